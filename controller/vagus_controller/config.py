@@ -95,14 +95,15 @@ class HttpConfig(Section, frozen=True, kw_only=True):
 class StoreConfig(Section, frozen=True, kw_only=True):
     # Database URL: an SQLite file, or postgresql://user@host/name.
     url: str = "sqlite:////var/lib/vagus-controller/vagus.db"
-    # Rows older than `keep_days` are deleted, and so are the oldest rows beyond `keep_rows`.
+    # History rows older than `keep_days` are deleted. If there are more than `keep_rows` rows, the oldest are deleted
+    # too.
     keep_days: float = 90.0
     keep_rows: int = 500_000
 
 
 class HistoryConfig(Section, frozen=True, kw_only=True):
-    # Retention of chart data at each resolution: raw samples (one every ten seconds), and the minimum, mean and maximum
-    # per minute and per hour.
+    # How long chart data is kept at each resolution. Raw data has one sample every ten seconds. The two coarser
+    # resolutions hold the minimum, mean and maximum of each minute and of each hour.
     raw_hours: float = 2.0
     minute_days: float = 7.0
     hour_days: float = 400.0
@@ -122,12 +123,13 @@ class LivenessConfig(Section, frozen=True, kw_only=True):
 
 
 class LoadConfig(Section, frozen=True, kw_only=True):
-    # A node's load is its number of runnable and blocked tasks per core. The load may exceed the node's usual load by
-    # `enter_per_core`. Any load above that limit is summed over time, and a large enough sum counts as a load spike.
+    # A node's load is the number of its runnable and blocked tasks per core. The load may exceed the node's usual load
+    # by up to `enter_per_core`. Any load beyond this allowance is added up over time. A large enough sum is a load
+    # spike.
     enter_per_core: float = 1.4
     exit_per_core: float = 0.8
-    # Seconds after which a load of twice `enter_per_core` counts as a spike; a higher load counts sooner. Raising this
-    # or `exit_for_s` gives fewer alerts but a slower reaction.
+    # A load that is twice `enter_per_core` above the usual load becomes a spike after this many seconds. A higher load
+    # becomes a spike sooner. Raising `enter_for_s` or `exit_for_s` gives fewer alerts but a slower reaction.
     enter_for_s: float = 4.0
     exit_for_s: float = 20.0
 
@@ -144,10 +146,13 @@ class ScopedSection(Section, frozen=True, kw_only=True):
     target: str = ""
 
 
-# Unset fields are omitted when thresholds are stored. An older release can then still read them, even though it does
-# not know the fields for newer sensors.
+# `omit_defaults` leaves unset fields out of the stored thresholds. This lets an older release read the thresholds,
+# although the older release does not know the fields for newer sensors.
 class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defaults=True):  # type: ignore[misc, call-arg]
-    """Alert thresholds for nodes and their links. An omitted value is inherited: node from site, site from fleet."""
+    """Alert thresholds for nodes and their links.
+
+    A node inherits any omitted value from its site, and a site inherits from the fleet.
+    """
 
     @property
     def limits(self) -> dict[str, float]:
@@ -156,12 +161,15 @@ class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defa
 
 
 class DampingConfig(Section, frozen=True, kw_only=True):
-    # Flap damping, as in BGP. Each move of a pair adds 1000 to the pair's penalty, and each failure of its primary path
-    # while it waits to fail back adds 500. Once the penalty exceeds `suppress`, the pair stays on its current path
-    # (unless that path is dead) until the penalty decays below `reuse`. These two defaults are the ones that routers
-    # use (RFC 7196). The half-life is shorter than the routers' 15 minutes, because a flap affects only two nodes, and
-    # the growing wait before a failback (see `longest_hold_s`) handles slower flapping. Raising the half-life keeps a
-    # pair off its primary path for longer after the last flap.
+    # Flap damping works as in BGP: a pair that changes paths too often collects a penalty. Each move adds 1000. Each
+    # failure of the primary path adds 500 if the pair is waiting to fail back. When the penalty exceeds `suppress`, the
+    # pair stays on its current path, unless that path is dead. The pair may move again when the penalty has decayed
+    # below `reuse`.
+    #
+    # The defaults for `suppress` and `reuse` are the values that routers use (RFC 7196). The half-life is shorter than
+    # the routers' 15 minutes, for two reasons. A flap affects only two nodes, and the growing wait before a failback
+    # (see `longest_hold_s`) already handles slow flapping. A longer half-life keeps a pair off its primary path for
+    # longer after the last flap.
     suppress: float = 2000.0
     reuse: float = 750.0
     half_life_s: float = 300.0
@@ -173,16 +181,16 @@ class DampingConfig(Section, frozen=True, kw_only=True):
 
 
 class QualityConfig(Section, frozen=True, kw_only=True):
-    # Whether to move pairs off a path that works but performs badly. `members` applies to pairs of etcd members, and
-    # `mode` to all other pairs.
+    # Whether to move pairs off a path that works but is slow or lossy. `members` applies to pairs of etcd members, and
+    # `mode` applies to all other pairs.
     #
-    # By default, other pairs wait for an operator's approval: quality measurements are noisy, the backup is often
-    # metered, and waiting only costs speed. etcd members move automatically, because waiting can cost the cluster its
-    # leader, and etcd's timers define clearly when a path is too slow.
+    # By default, pairs of etcd members move automatically. A delay can make etcd lose its leader, and etcd's timers
+    # define clearly when a path is too slow. All other pairs wait for an operator's approval. Their measurements are
+    # noisy, the backup is often metered, and a delay only means slower traffic.
     mode: Literal["off", "recommend", "auto"] = "recommend"
     members: Literal["off", "recommend", "auto"] = "auto"
-    # Seconds for which the current path must be degraded, and another path better, before a pair moves. A pair of etcd
-    # members waits at most ten election timeouts.
+    # A pair moves only after its current path has been degraded, and another path has been better, for this many
+    # seconds. A pair of etcd members waits at most ten election timeouts.
     for_s: float = 30.0
     # Fraction by which another path must be faster than the current one to count as better. Speed is measured as the
     # 99th percentile response time of small messages.

@@ -19,7 +19,10 @@ def with_head_support(app: ASGIApp) -> ASGIApp:
         request_sent = False
 
         async def receive_wrapper() -> Any:
-            """Return an empty request, then a disconnect once the response headers are sent, which ends any stream."""
+            """Return an empty request on the first call, and a disconnect on later calls.
+
+            The disconnect is delayed until the response headers are sent. It stops a route that would stream forever.
+            """
             nonlocal request_sent
             if not request_sent:
                 request_sent = True

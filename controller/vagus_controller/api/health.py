@@ -47,16 +47,16 @@ class ControllerHealth:
         config = self.engine.config
         disks = (note for note in (self.store.note, self.archive.note) if note)
         accounts = self.access.notes if self.access is not None else []
-        # Notifications need `http.url` to link to the web page. Warn if it is missing, because operators often add a
-        # channel before they set the URL.
+        # A notification can link to the web page only if `http.url` is set. Operators often add a notification channel
+        # before they set the URL, so warn about the missing URL.
         linkless = config.notify.channel and not config.http.url
         links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
         return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
 
     def report(self) -> None:
-        """Tell the engine about any problems with storing data, and add each new warning to the event log.
+        """Pass any problems with storing data to the engine, and add each new warning to the event log.
 
-        Warnings become events because the web page shows events, but not the daemon's own log.
+        Warnings go into the event log so that they appear on the web page. The page does not show the daemon's own log.
         """
         self.engine.on_disk_problems(self._disk_problems(), monotonic())
         before, self._reported_notes = self._reported_notes, set(self.notes())
@@ -67,9 +67,10 @@ class ControllerHealth:
         return [problem for problem in (self.store.problem, self.archive.problem, self.joiner.problem) if problem]
 
     def _unmatched_settings(self) -> list[str]:
-        """Return a warning for each setting that refers to nodes or sites that the fleet does not have.
+        """Return a warning for each setting that names an unknown node or site.
 
-        Return nothing until the broker has delivered the nodes' announcements, which name their sites.
+        The controller learns each node's site from the node's presence message. The list is therefore empty until the
+        broker has delivered those messages.
         """
         nodes = self.engine.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):

@@ -74,8 +74,8 @@ def history_routes(
     async def load_node_history(
         name: str, period: tuple[int, int, int], links: bool, peer: list[str] | None
     ) -> NodeHistory:
-        # Check that the node exists. Look in the stored chart data first, because `operator.snapshot()` takes longer in
-        # a large fleet than building the chart does.
+        # Check that the node exists. Look in the stored chart data first, because `operator.snapshot()` is slow. In a
+        # large fleet, the snapshot takes longer than the chart itself.
         if not charts.has_node(name):
             node_names = operator.snapshot().names
             if name not in node_names:

@@ -1,7 +1,7 @@
-"""Builds Prometheus metrics from a snapshot of the fleet at each scrape. docs/interfaces.md lists them.
+"""Builds Prometheus metrics from a snapshot of the fleet at each scrape. docs/interfaces.md lists the metrics.
 
-To bound the number of series, fleets with more than `MAX_PAIRS` pairs get only counts by state instead of series per
-pair.
+Normally each pair has its own time series. A fleet with more than `MAX_PAIRS` pairs would have too many series, so it
+gets only totals for each state.
 """
 
 from __future__ import annotations

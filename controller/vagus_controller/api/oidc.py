@@ -49,11 +49,12 @@ _SIGN_IN_TIMEOUT_S: Final = 600
 _CACHE_TTL_S: Final = 3600.0
 _TIMEOUT_S: Final = 10.0
 _LEEWAY_S: Final = 60
-# Accept only asymmetric signatures, which only the provider can make. "none" and client-secret signatures are rejected.
+# Accept only asymmetric signature algorithms, because only the provider can create such signatures. This rejects
+# unsigned tokens ("none") and tokens signed with the client secret.
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 _MAX_NAME_LENGTH: Final = 64
-# Exceptions that the OIDC libraries raise when the provider or the network misbehaves. They parse the provider's JSON
-# themselves, and raise RecursionError if it is deeply nested.
+# Exceptions that the OIDC libraries raise when the provider or the network misbehaves. RecursionError is included
+# because the libraries raise it when the provider sends deeply nested JSON.
 _PROVIDER_ERRORS: Final = (
     AuthlibBaseError,
     JoseError,
@@ -101,7 +102,10 @@ def role_from_claims(oidc: OidcConfig, claims: dict[str, Any]) -> Role | None:
 
 
 def name_from_claims(oidc: OidcConfig, claims: dict[str, Any]) -> str:
-    """Return an OpenID user's name for the audit log. It always contains an @, so it cannot match a local user."""
+    """Return an OpenID user's name for the audit log.
+
+    The name always contains an @, so it cannot be confused with the name of a local user.
+    """
     email = claims.get("email") if claims.get("email_verified") is True else None
     for name in (email, claims.get("preferred_username"), claims.get("sub")):
         if isinstance(name, str) and name.strip():

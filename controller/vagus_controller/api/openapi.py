@@ -1,6 +1,7 @@
-"""Makes the OpenAPI document as precise as msgspec's validation.
+"""Adds the validation rules that msgspec enforces to the OpenAPI document.
 
-Litestar's own document does not mention that unknown fields are forbidden, or the bounds of optional values.
+The document that Litestar generates omits two things: that unknown fields are forbidden, and the minimum and maximum of
+optional values.
 """
 
 from __future__ import annotations
@@ -81,7 +82,10 @@ def _struct_types(handler: HTTPRouteHandler) -> Iterator[Any]:
 
 
 def _copy_bounds(schema: dict[str, Any], definition: Any) -> None:
-    """Copy a parameter's numeric bounds into its schema. For an optional parameter, they go on the non-null choice."""
+    """Copy a parameter's minimum and maximum from `definition` into `schema`.
+
+    An optional parameter's schema has two alternatives, a number or null. The bounds go into the number's schema.
+    """
     choices = [choice for choice in schema.get("oneOf", []) if choice != {"type": "null"}]
     target = choices[0] if len(choices) == 1 else schema
     for name, key in _BOUNDS.items():

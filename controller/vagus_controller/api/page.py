@@ -1,10 +1,11 @@
-"""Serves the web pages: static HTML shells in which ES modules render data from the API and its stream.
+"""Serves the web pages. Each page is static HTML, and its JavaScript fills in data from the API and the event stream.
 
 A page NAME consists of `templates/NAME.html` inside `templates/base.html`, plus `static/NAME.css` and `static/NAME.js`.
-No fleet data is inserted into the HTML, so nothing from the network can become markup.
+The server inserts no fleet data into the HTML, so data from the network cannot inject markup.
 
-There is no build step. Static files are served under a folder named after their combined hash, so browsers can cache
-them forever and modules can import each other by relative name.
+There is no build step. All static files are served from one URL folder, whose name is a hash of all the files. The URLs
+change whenever a file changes, so browsers can cache the files forever. The JavaScript modules can still import each
+other by relative name.
 """
 
 from __future__ import annotations

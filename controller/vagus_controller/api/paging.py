@@ -1,6 +1,7 @@
-"""Paginates API lists, with a Link header (RFC 8288) that points to the next page.
+"""Splits the API's lists into pages. A Link header (RFC 8288) points to the next page.
 
-History is paged backwards in time with `limit` and `before`. Named items are paged with `limit` and `after`.
+The query parameter `limit` sets the page size. History is listed newest first, and `before` selects the entries older
+than a given ID. Items with names are sorted by name, and `after` selects the items that follow a given name.
 """
 
 from __future__ import annotations

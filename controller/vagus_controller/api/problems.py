@@ -97,7 +97,10 @@ def _on_deep_nesting(_request: Request[Any, Any, Any], _error: RecursionError) -
 
 
 def _on_http_error(request: Request[Any, Any, Any], error: HTTPException) -> Response[Any]:
-    """Convert an `HTTPException`, including Litestar's own. For an invalid body, its `extra` lists the fields."""
+    """Convert an `HTTPException`, raised by a route or by Litestar, into a problem response.
+
+    If the request body was invalid, the exception's `extra` attribute lists the invalid fields.
+    """
     if error.status_code == 404 and _is_browser_request(request):
         return Response(render_template("lost"), status_code=404, media_type="text/html")
     if error.status_code >= 500 and error.__cause__ is not None:

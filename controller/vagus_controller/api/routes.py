@@ -74,12 +74,12 @@ ProblemSource = Callable[[], list[str]]
 
 _WHY_HISTORY_LIMIT: Final = 20
 _MAX_PAIRS: Final = 1000
-# Limits for the suggestions in an "unknown name" error. We suggest names that contain the typed text only if that text
-# has at least `_MIN_SUBSTRING_LENGTH` characters. A list of known names may be `_MAX_HINT_LENGTH` characters long.
+# An "unknown name" error suggests known names. It suggests names that contain the user's text only if the text has at
+# least `_MIN_SUBSTRING_LENGTH` characters. The list of known names is limited to `_MAX_HINT_LENGTH` characters.
 _MIN_SUBSTRING_LENGTH: Final = 3
 _MAX_HINT_LENGTH: Final = 200
-# Size limit in bytes for a request to move several pairs. It has room for twice `_MAX_PAIRS` names of maximum length,
-# so that a request with too many or invalid pairs gets a specific error instead of being rejected for its size.
+# Size limit in bytes for a request to move several pairs. The limit fits twice `_MAX_PAIRS` names of maximum length.
+# With this extra room, a request with too many pairs or invalid names gets a specific error instead of "too large".
 _MAX_PLAN_BYTES: Final = 2 * _MAX_PAIRS * 140
 
 Reason = Annotated[str, Meta(max_length=MAX_REASON_LENGTH)]
@@ -98,7 +98,7 @@ class SwitchoverAsk(RequestModel, frozen=True, kw_only=True):
     pair: PairName
     path: Name
     reason: Reason = ""
-    # Whether to move even if the path is not proven. This requires a reason.
+    # Whether to move even if the path is not proven to work. A forced move requires a reason.
     force: bool = False
 
 
@@ -450,7 +450,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         checks = operator.explain(pair.name)
         history_subject = f"{pair.name}/{path}" if path else pair.name
     ledger, events = await asyncio.gather(
-        # If the subject is a single link, look up its pair instead, because decisions are recorded per pair.
+        # The ledger records decisions per pair. So if the subject is a single link, look up the link's pair.
         asyncio.to_thread(
             history.ledger, HistoryQuery(_WHY_HISTORY_LIMIT, subject=pairs[0].name if path else history_subject)
         ),
@@ -508,9 +508,9 @@ def _incident_not_found(operator: Operator, incident_id: int) -> NotFoundExcepti
 
 
 def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
-    """Return the fleet's own spelling of a site or node name. Raises `NotFoundException` if there is no match.
+    """Return the site or node name that the user's text `typed` refers to, spelled as in the fleet.
 
-    For any other scope, return `typed` unchanged.
+    Raises `NotFoundException` if nothing matches. If the scope is neither a site nor a node, return `typed` unchanged.
     """
     if scope not in ("site", "node"):
         return typed

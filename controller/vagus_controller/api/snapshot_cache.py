@@ -1,4 +1,7 @@
-"""Caches the JSON of each node and pair last sent to stream clients, so that each is encoded only once."""
+"""Caches the JSON that stream clients last received for each node and pair.
+
+A full snapshot for a new client reuses this JSON, so no node or pair is encoded twice.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,11 @@ from msgspec.structs import replace
 from vagus_controller.models.views import FleetChange, FleetView, NodeView, Pair, PairView
 
 _encode = msgspec.json.Encoder().encode
-# How the JSON of a freshly encoded node or pair ends. Its last field is the age of the data, which starts at zero.
-# Replacing this suffix updates the age without encoding everything again.
+# The last bytes of a freshly encoded node or pair. The last JSON field is the age of the data, which starts at 0.0. To
+# update the age, `_with_age` replaces only these bytes instead of encoding the whole object again.
 _ZERO_AGE_SUFFIX: Final = b"0.0}"
-# Cached data younger than this many seconds is sent with an age of zero. The stream is not updated more often than this
-# anyway.
+# Cached data younger than this many seconds is sent with an age of zero. More precision is not useful, because this is
+# also the shortest interval between the stream's updates.
 _MIN_AGE_S: Final = 0.25
 
 

@@ -97,9 +97,10 @@ def _uses_dead_path(pair: PairView) -> bool:
 
 
 def uptime(present: list[set[int]], hours: set[int]) -> float | None:
-    """Return the mean share of `hours` in which each node reported, or None if there is no data.
+    """Return a group's uptime as a fraction, or None if there is no data.
 
-    Hours before a node's first report do not count.
+    `present` holds, for each node, the hours in which the node reported. A node's uptime is the share of `hours` in
+    which the node reported, starting from its first report. The group's uptime is the mean over its nodes.
     """
     shares = []
     for node_hours in present:
@@ -158,7 +159,7 @@ def _render_incidents(fleet: FleetView) -> str:
 
 
 def _public_title(title: str) -> str:
-    """Capitalise an incident's title and hide any IP addresses. Titles about certificates can contain them."""
+    """Capitalise an incident's title and hide IP addresses, which can appear in titles about certificates."""
     redacted = " ".join("…" if _is_address(word) else word for word in title.split(" "))
     return redacted[:1].upper() + redacted[1:]
 
@@ -220,9 +221,9 @@ class StatusPage:
             self._uptime_task = None
 
     def _compute_uptimes(self, fleet: FleetView, at: float) -> dict[str, float | None]:
-        """Compute each group's uptime from the hours in which its nodes have stored chart data.
+        """Compute each group's uptime. A node counts as up in every hour for which it has stored chart data.
 
-        Hours without data from any node are ignored, because the controller itself was down then.
+        An hour in which no node has data is ignored, because the controller itself was down during that hour.
         """
         end = int(at) // _HOUR_S * _HOUR_S
         start = end - self._status.uptime_days * _DAY_S

@@ -1,14 +1,21 @@
-"""Streams changes as server-sent events to open pages and `vagusctl watch`, without ever waiting for a client.
+"""Streams live updates to open web pages and to `vagusctl watch`, as server-sent events.
 
-The first message is `fleet`, a full snapshot. After it come `change` (see `views.FleetChange`), `event`, `ledger`,
-`incident` (a new or changed one; missed ones are in /incidents), and `ping` after a period of silence.
+The controller never waits for a slow client. A client receives these types of message:
 
-Changes are encoded and compressed once for all clients, at most every 250 ms. A full snapshot is assembled from the
-parts already sent. Missing parts are built in steps, so that the controller keeps working in between. A client that
-falls too far behind on changes gets a new snapshot instead.
+- `fleet`: a full snapshot of the fleet. This is the first message.
+- `change`: what has changed in the fleet since the previous message (see `views.FleetChange`).
+- `event` and `ledger`: a new entry in the event log or in the ledger (the audit log).
+- `incident`: a new or changed incident. A client that missed some must read them from /incidents.
+- `ping`: sent when there has been no other message for a while.
 
-Events and ledger entries are never dropped silently. A client that lets too many pile up is disconnected, and catches
-up from history using the ID of its last message, `<last event>-<last ledger entry>`.
+Changes are sent at most every 250 ms. Each change is encoded and compressed once for all clients. A full snapshot
+reuses the JSON of the nodes and pairs that were already sent. The remaining nodes and pairs are encoded in batches, so
+that the controller can do other work in between. A client that falls too far behind gets a new snapshot instead of the
+changes that it missed.
+
+Events and ledger entries are never dropped silently. If too many are queued for a client, the client is disconnected.
+When the client reconnects, it sends the ID of its last message, and gets the missed entries from the history. That ID
+has the form `<last event ID>-<last ledger entry ID>`.
 """
 
 from __future__ import annotations
@@ -47,10 +54,11 @@ _MAX_POLL_SHARE: Final = 0.1
 _MAX_POLL_INTERVAL_S: Final = 2.0
 # Seconds for which a full snapshot is reused, for example when many clients reconnect after a restart.
 _SNAPSHOT_TTL_S: Final = 2.0
-# Seconds for which the cache is kept up to date after the last client leaves. This keeps navigation fast: when a user
-# follows a link, there is briefly no client, because the old page's stream ends before the new page's opens.
+# Seconds for which the cache is kept up to date after the last client leaves. When a user follows a link, the old page
+# closes its stream shortly before the new page opens one. Keeping the cache makes the new page load quickly.
 LINGER_S: Final = 30.0
-# Number of uncached nodes and pairs to build per step; about 15 ms of work.
+# A full snapshot encodes the nodes and pairs that are not cached yet in batches of this size. A batch takes about 15
+# ms.
 _BUILD_BATCH: Final = 250
 # Seconds of silence before a ping is sent. The page considers a stream dead after 6 s.
 PING_AFTER_S: Final = 3.0
@@ -60,7 +68,8 @@ MAX_SUBSCRIBERS: Final = 100
 MAX_QUEUED: Final = 1000
 # Maximum number of changes queued for one client. Beyond that, the client gets a full snapshot instead.
 MAX_CHANGES: Final = 20
-# Maximum number of missed entries replayed to a reconnecting client. It must read older ones from /events and /ledger.
+# Maximum number of missed events, and of missed ledger entries, that are resent to a client that reconnects. The client
+# must read older entries from /events and /ledger.
 MAX_RESUMED: Final = 500
 _COMPRESSION_LEVEL: Final = 3
 # Messages of this many bytes or more take milliseconds to compress, so they are compressed in threads.
@@ -111,7 +120,8 @@ def compress_block(data: bytes | memoryview) -> bytes:
 class StreamSubscriber:
     """The queue of messages for one stream client.
 
-    `accepts_gzip` is True if the client accepts gzip. `accounts` is True if it may see ledger entries about accounts.
+    `accepts_gzip` is True if the client accepts gzip. `accounts` is True if the client may see ledger entries about
+    user accounts.
     """
 
     def __init__(self, accepts_gzip: bool = False, *, accounts: bool = True) -> None:
@@ -147,9 +157,10 @@ class StreamSubscriber:
     def catch_up(
         self, seen: tuple[int, int] | None, newest: tuple[int, int], entries: list[EventEntry | LedgerEntry]
     ) -> None:
-        """Queue the history `entries` that the client missed between the IDs `seen` and `newest`.
+        """Queue the history `entries` that the client missed while it was disconnected.
 
-        Entries that were queued live in the meantime may overlap with them, and are deduplicated.
+        `seen` holds the last event and ledger IDs that the client received, and `newest` holds the last IDs in the
+        history. A new entry may have been queued while the history was being read. Such an entry is sent only once.
         """
         later = [
             entry
@@ -193,10 +204,11 @@ class ChangeFeed:
         self._deltas, self._snapshot_cache = Deltas(), SnapshotCache()
         self._get_snapshot: Callable[[], Snapshot] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        # Timer that runs after the last client has left, while the cache is still kept up to date.
+        # Starts when the last client leaves, and clears the cache after `LINGER_S` seconds.
         self._linger_timer: asyncio.TimerHandle | None = None
         self._next_poll_at = 0.0
-        # The last full snapshot while it is still reusable, the time when it was built, and the changes since then.
+        # The last full snapshot (None once it is too old to reuse), the time when it was built, and the changes since
+        # then.
         self._full_message: StreamMessage | None = None
         self._full_message_at = 0.0
         self._changes_since_full: list[StreamMessage] = []
@@ -338,8 +350,8 @@ def read_missed(
 class StreamResponse(ASGIResponse):
     """A response that streams one subscriber's messages.
 
-    It ends when the client disconnects, loses its authorisation (`is_authorized`) or stops reading, or when the feed
-    closes. `catch_up` queues the entries that the client missed, and `get_snapshot` returns a current snapshot of the
+    The response ends when the client disconnects or stops reading, when `is_authorized` returns False, or when the feed
+    closes. `catch_up` queues the entries that the client missed. `get_snapshot` returns a current snapshot of the
     fleet.
     """
 

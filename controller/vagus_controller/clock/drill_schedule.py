@@ -1,4 +1,7 @@
-"""Decides when scheduled drills are due. This depends on the wall clock, so it lives outside the core."""
+"""Decides when a scheduled drill (a rehearsed failover) is due.
+
+This module is outside `core`, because the schedule depends on the wall clock.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,8 @@ from cronsim import CronSim, CronSimError
 
 from vagus_controller.core.failover.windows import Windows
 
-# A drill that was missed by this many seconds or more, because of a clock jump or a stall, is skipped.
+# A drill is skipped if it is overdue by this many seconds or more. That can happen when the clock jumps or the
+# controller hangs.
 _LATE_S: Final = 60.0
 _CRON_FIELDS: Final = 5
 

@@ -21,8 +21,8 @@ def handle_clock_jump(
 ) -> None:
     """Detect a jump of the system clock, correct the affected timestamps, and record an event.
 
-    After a jump, `on_jump(by_s, since)` is called. It should add `by_s` seconds to any other timestamps from `since`
-    onwards.
+    After a jump, this function calls `on_jump(by_s, since)`, so that the caller can correct its own timestamps. The
+    callback should add `by_s` seconds to every timestamp that is `since` or later.
     """
     result = clock.check()
     if result is None:

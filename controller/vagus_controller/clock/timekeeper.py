@@ -36,26 +36,27 @@ class CorrectionRange(NamedTuple):
 
 
 class Timekeeper:
-    """A callable that returns the controller's time of day, from any thread.
+    """Returns the controller's time of day when called. Any thread may call it.
 
-    A jump of the system clock takes effect only after `check` has evaluated it, so no timestamp uses an unchecked time.
+    When the system clock jumps, the returned time does not jump until `check` has accepted the new time. So no
+    timestamp comes from an unchecked clock.
     """
 
     def __init__(self, store: HistoryStore, read_clocks: ClockReader | None = None, boot: str | None = None) -> None:
-        """`boot` identifies the current boot of the machine, and defaults to the kernel's boot ID."""
+        """Set up the timekeeper. `boot` is the ID of the machine's current boot; by default, the kernel provides it."""
         self._store = store
         self._read_clocks = read_clocks or _read_clocks
         self._boot = _boot_id() if boot is None else boot
         self.clock = Clock(*self._read_clocks())
         self._first_id = 0
-        # A pair (time of day, boot-clock time) that caps `expiry_time`: starting from that time of day, it may advance
-        # at most twice as fast as the boot clock. None until the previous run's clock state has been read.
+        # The starting point for an upper limit on `expiry_time`, as (time of day, boot-clock time). From this point,
+        # the limit advances twice as fast as the boot clock. None until the previous run's clock state has been read.
         self._limit: tuple[float, float] | None = None
         self._mark_trusted()
         self._saved_at = float("-inf")
 
     def _mark_trusted(self) -> None:
-        """Mark everything written so far as correctly stamped, so that later clock corrections skip it."""
+        """Mark all timestamps written so far as correct, so that later clock corrections do not change them."""
         self._trusted_at, self._rows = self._read_clocks()[1], self._store.next_ids()
 
     def __call__(self) -> float:
@@ -68,8 +69,8 @@ class Timekeeper:
         """
         now = self._read_clocks()[1]
         if self._limit is None:
-            # The database was not open at startup. The caller is the store's writer thread, so the database is open now
-            # and the saved clock state can be read.
+            # The saved clock state could not be read at startup, because the database was not open. The database is
+            # open now, because the caller is the thread that writes to it.
             state = self._load_state()
             self._limit = (math.inf if state is None else state.aged, now)
         aged, since = self._limit
@@ -82,7 +83,8 @@ class Timekeeper:
         wall, newest = self._read_clocks()[0], self._store.newest_at(self._first_id)
         if newest < MIN_VALID_TIME:
             return None
-        # Older releases saved no clock state and trusted the system clock, so their rows may be decades in the future.
+        # Older releases saved no clock state and always trusted the system clock. Rows written by those releases may
+        # have timestamps that are decades in the future.
         if wall >= MIN_VALID_TIME and newest > wall + MAX_AHEAD_S:
             newest = wall
         self._store.correct_later_than(newest + MAX_AHEAD_S)
@@ -101,9 +103,10 @@ class Timekeeper:
             self._trusted_at, self._rows = state.sure_at, state.rows
 
     def check(self) -> tuple[ClockChange, CorrectionRange | None] | None:
-        """Check the system clock, and return None if nothing has changed.
+        """Check whether the system clock has jumped, gone wrong or become correct again.
 
-        Otherwise return the change, and the range of data whose timestamps need correcting, if any.
+        Return None if nothing has changed. Otherwise return the change and the range of data whose timestamps must be
+        corrected. The range is None if no timestamps are affected.
         """
         correction = CorrectionRange(self._trusted_at + self.clock.offset, self._rows)
         change = self.clock.read(*self._read_clocks())

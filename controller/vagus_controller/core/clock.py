@@ -1,16 +1,21 @@
-"""Estimates the time of day from a wall clock that may be wrong.
+"""Estimates the time of day on a machine whose wall clock may be wrong.
 
-A Raspberry Pi can boot in 1970, in 2069, or hours off, until NTP answers. Two references cannot jump: the machine's
-boot clock, and the last time that the previous run saved.
+A Raspberry Pi can boot with its wall clock set to 1970, to 2069, or a few hours off, until NTP corrects the clock. This
+module checks the wall clock against two values that cannot jump. One is the boot clock, which counts the seconds since
+the machine booted. The other is the time that the controller saved during its previous run.
 
-- An impossible time is ignored. Time continues from the last known value, using the boot clock.
-- Any other time is followed, even if it jumps. Timestamps written since the clock was last trusted shift with it, which
-  preserves the order of rows and the ages of sessions.
-- Old data expires by a separate time, `aged`, which advances at most twice as fast as the boot clock. A wall clock that
-  is years ahead for an hour therefore deletes only one extra hour of history. After the controller was down, `aged`
-  catches up gradually.
+- The wall clock is ignored if it shows a date before 2025, or a date more than ten years after the saved time. After a
+  reboot, it is also ignored if it is more than an hour behind the saved time. The estimate then continues from the last
+  known time, at the speed of the boot clock.
+- In all other cases, the estimate follows the wall clock, even when the wall clock jumps.
+- The wall clock becomes "trusted" after a day without a jump. If the wall clock jumps before it is trusted, the
+  timestamps taken from the untrusted clock are shifted by the same amount. This preserves the order of the database
+  rows and the ages of the sign-in sessions.
+- A separate time, `Clock.aged`, decides when history is old enough to delete. `aged` advances at most twice as fast as
+  the boot clock. So if the wall clock is years ahead for one hour, only one extra hour of history is deleted. After the
+  controller was down, `aged` catches up gradually.
 
-The NTP status is not checked, because the service's sandbox hides it and many machines have no NTP.
+This module does not check the NTP status. The service's sandbox hides the status, and many machines have no NTP.
 """
 
 from __future__ import annotations
@@ -24,7 +29,8 @@ MIN_VALID_TIME: Final = 1_735_689_600.0
 # Longest plausible downtime of a controller (ten years). A clock that is further ahead of the saved time is treated as
 # wrong.
 MAX_AHEAD_S: Final = 10 * 365.25 * 86_400
-# Seconds by which the clock may lag behind the saved time after a boot. `fake-hwclock` saves the time only hourly.
+# After a boot, the wall clock is still accepted if it is up to this many seconds behind the controller's saved time.
+# `fake-hwclock`, which sets a Pi's clock at boot, saves the time only once an hour.
 _MAX_BEHIND_S: Final = 3_600.0
 # Smallest clock change in seconds that counts as a jump. Smaller changes are drift, which NTP corrects.
 JUMP_S: Final = 60.0
@@ -33,11 +39,13 @@ _TRUST_AFTER_S: Final = 86_400.0
 
 
 class ClockState(Struct, frozen=True, kw_only=True):
-    """The clock state that is saved for the next run.
+    """The clock state that the controller saves for its next run.
 
-    `at` is the estimated time, `shown` the wall clock and `now` the boot clock, all read at the same moment. `boot`
-    identifies the machine's boot. If the clock is corrected later, the data written after the boot-clock time `sure_at`
-    is shifted; in the database, that data starts at the row IDs in `rows`.
+    `at` is the estimated time of day, `shown` is the wall clock, and `now` is the boot clock. All three were read at
+    the same moment. `boot` is the machine's boot ID.
+
+    Timestamps written up to the boot-clock time `sure_at` are final. Later timestamps are shifted if the clock is
+    corrected. `rows` holds the ID of the first such row in each history table.
     """
 
     at: float
@@ -52,12 +60,14 @@ class ClockState(Struct, frozen=True, kw_only=True):
 
 
 class ClockChange(NamedTuple):
-    """A change in the state of the machine's clock.
+    """Describes a change of the machine's wall clock. `kind` is one of:
 
-    `kind` is "wrong" if the clock is now ignored, "right" if it is correct again, or "jumped" if it jumped and the
-    estimate follows it. `off_s` is the size of the jump, or else how far the wrong clock is or was ahead of the
-    estimate. `by_s` is how far the estimated time moves. `rows` is True if the timestamps of the database rows written
-    since the clock was last trusted must move too.
+    - "wrong": the wall clock is ignored from now on. `off_s` is how far it is ahead of the estimated time.
+    - "right": the wall clock is correct again. `off_s` is how far ahead it was before.
+    - "jumped": the wall clock jumped, and the estimated time follows it. `off_s` is the size of the jump.
+
+    `by_s` is the number of seconds by which the estimated time moves. `rows` is True if the database rows written since
+    the clock was last trusted need their timestamps shifted too.
     """
 
     kind: Literal["wrong", "right", "jumped"]
@@ -67,11 +77,12 @@ class ClockChange(NamedTuple):
 
 
 class Clock:
-    """Tracks the estimated time of day.
+    """Tracks the estimated time of day, which is the boot clock plus `offset`.
 
-    In all methods, `wall` is the machine's wall clock and `now` its boot clock. The estimate is the boot clock plus
-    `offset`. After a reboot, `gap_s` is the apparent downtime: the time at startup minus the last saved time. The boot
-    clock cannot confirm that value.
+    In all methods, `wall` is the machine's wall clock and `now` is the machine's boot clock.
+
+    After a reboot, `gap_s` is how long the controller seems to have been down: the time at startup minus the last saved
+    time. `gap_s` may be wrong, because the boot clock cannot measure time across a reboot.
     """
 
     def __init__(self, wall: float, now: float, boot: str = "", saved: ClockState | None = None) -> None:
@@ -92,8 +103,8 @@ class Clock:
             self.doubted = self._reported = saved.doubted
             self._read_at, self._steady_since = saved.now, saved.steady_since
             return
-        # Distrust a wall clock that is well behind the saved time. The exception is a difference above `MAX_AHEAD_S`,
-        # which means that the saved time is the wrong one.
+        # Ignore a wall clock that is far behind the saved time. But if the difference exceeds `MAX_AHEAD_S`, assume
+        # that the saved time is wrong and the wall clock is right.
         behind = saved.aged - MAX_AHEAD_S < wall < saved.aged - _MAX_BEHIND_S
         self.doubted = behind or self._is_implausible(wall)
         if self.doubted:

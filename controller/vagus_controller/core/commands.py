@@ -1,6 +1,7 @@
 """The commands that operators can give to the controller's core.
 
-A command raises `Refused` with advice on what to do instead, or `KeyError(name)` for an unknown name.
+If a command cannot be carried out, it raises `Refused` with advice on what to do instead. If it is given an unknown
+name, it raises `KeyError(name)`.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ class _AlreadyOnPath(Refused):
 
 
 class _Selection(Struct):
-    """The pairs that were selected for a move of several pairs at once.
+    """The result of selecting pairs for a command that moves several pairs.
 
-    `steps` are the moves to make. `unfit` maps pairs to the reason why their target path is unsuitable. `skipped`
-    explains each pair that was left out.
+    `steps` lists the moves to make. `unfit` holds the pairs whose target path is unsuitable, each with the reason.
+    `skipped` has an explanation for each pair that was left out.
     """
 
     steps: list[Decision]

@@ -1,7 +1,9 @@
-"""Produces one fleet-wide verdict on MQTT certificates that have expired or will expire soon.
+"""Produces one verdict for the whole fleet on MQTT certificates that have expired or will expire soon.
 
-The controller and each agent check the certificates that they use. An expired certificate stops its node from
-reporting, so a silent node's last report still counts. etcd's certificates are checked by the quorum detector instead.
+The controller and each agent check their own certificates. A node with an expired certificate can no longer send
+reports. So the detector keeps using a node's last report after the node goes silent.
+
+etcd's certificates are not covered here; the quorum detector checks them.
 """
 
 from __future__ import annotations
@@ -17,14 +19,15 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Certificate
 
 _WARN_S: Final = 14 * 86_400.0
-# A certificate that seems to have expired this long ago indicates a wrong clock; a Raspberry Pi's can be decades ahead.
+# If a certificate seems to have expired more than this many seconds ago, the machine's clock is probably wrong. A
+# Raspberry Pi's clock can be decades ahead.
 _CLOCK_WRONG_S: Final = 5 * 365 * 86_400.0
 
 
 def find_expiring(
     service: Literal["broker", "etcd"], node: str | None, certificates: Iterable[Certificate], age_s: float
 ) -> list[ExpiringCertificate]:
-    """Return the certificates that have expired or will expire soon, `age_s` seconds after they were reported."""
+    """Return the certificates that have expired or will expire soon. `age_s` is the age of the report on them."""
     findings = []
     for certificate in certificates:
         if certificate.expires_s is not None and (left_s := certificate.expires_s - age_s) < _WARN_S:
@@ -42,7 +45,8 @@ def find_expiring(
 class CertificateDetector:
     """Tracks the MQTT certificates that the controller and the nodes report.
 
-    `evaluate` updates `verdict` and `expired`. `expired` is keyed by node, with None for this controller.
+    `evaluate` updates the attributes `verdict` and `expired`. `expired` maps a node's name to an expired certificate
+    that the node uses. The key None stands for this controller.
     """
 
     def __init__(self, fleet: str, now: float) -> None:
@@ -54,9 +58,9 @@ class CertificateDetector:
         """Record all soon-to-expire certificates of a node, or of this controller if `node` is None."""
         previous = self._reported.pop(node, None)
         if previous is not None and _has_server(previous[1]) and not _has_server(certificates):
-            # This node no longer reports the broker's certificate as expiring, so it was probably renewed. Drop it from
-            # all nodes' reports, because silent nodes cannot report the renewal. If it is still expiring, the other
-            # nodes will report it again.
+            # This node no longer reports that the broker's certificate is expiring, so the certificate was probably
+            # renewed. Silent nodes cannot report the renewal, so remove the certificate from all stored reports. If the
+            # certificate was not renewed after all, the other nodes will report it again.
             self._reported = {
                 name: (at, [certificate for certificate in reported if certificate.role != "server"])
                 for name, (at, reported) in self._reported.items()

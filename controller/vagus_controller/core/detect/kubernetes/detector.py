@@ -1,7 +1,9 @@
-"""Compares the Node status that Kubernetes reports with what the probes measure. A fleet has one cluster.
+"""Compares the status of each Kubernetes Node with what vagus's probes measure.
 
-A broken pod network is reported even while no agent can read the Nodes, because the same fault may be what makes the
-API server unreachable.
+The detector assumes that the fleet has only one Kubernetes cluster.
+
+A broken pod network is reported even while no agent can read the list of Nodes. The fault that breaks the pod network
+may also make the API server unreachable.
 """
 
 from __future__ import annotations
@@ -18,8 +20,9 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report
 
 _INTERVAL_S: Final = 2.0
-# Seconds for which Kubernetes and vagus must disagree before that is reported, so that a failover has time to finish.
-# The kinds in `_LONG_HOLD_S` wait longer, because an agent notices an added or removed Node only at its next poll.
+# A disagreement between Kubernetes and vagus is reported only after this many seconds, so that a failover has time to
+# finish. The kinds of disagreement in `_LONG_HOLD_S` wait longer, because an agent notices an added or removed Node
+# only when it next polls Kubernetes.
 _HOLD_S: Final = 4.0
 _LONG_HOLD_S: Final = {
     DifferenceKind.STALE_ROUTE: 30.0,
@@ -36,10 +39,11 @@ class _ClusterReport(NamedTuple):
 
 
 class KubernetesDetector:
-    """Tracks the Kubernetes Nodes and where their status differs from vagus's view.
+    """Tracks the Kubernetes Nodes, and the cases in which Kubernetes and vagus disagree about a Node.
 
-    `nodes` holds the Nodes last read, keyed by their agent's name, or by the Node's name if it has no agent. While no
-    agent can read the Nodes, the last list is kept, `current` is False, and `errors` holds each agent's error.
+    `nodes` holds the Nodes from the last successful read. The key is the name of the Node's agent, or the Node's own
+    name if it has no agent. While no agent can read the Nodes, `nodes` stays unchanged and `current` is False. `errors`
+    holds the error of each agent that failed to read the Nodes.
     """
 
     def __init__(self) -> None:
@@ -61,7 +65,10 @@ class KubernetesDetector:
     def evaluate(
         self, fleet: Fleet, liveness: Mapping[str, Verdict], links: LinkDetector, now: float
     ) -> list[tuple[Difference, bool]]:
-        """Return the differences that began or ended since the last call, each paired with True if it began."""
+        """Return the disagreements that began or ended since the last call.
+
+        Each item is (disagreement, True) for one that began, or (disagreement, False) for one that ended.
+        """
         if not (self._reports or self._pods) or now < self._next_check_at:
             return []
         self._next_check_at = now + _INTERVAL_S
@@ -120,8 +127,8 @@ class KubernetesDetector:
             routed.update(*(network.other_subnets for network in networks))
             missing = {link.peer for link in links if link.state == "no-route"}
             if nodes and name in ready and any(network.backend in ("vxlan", "wireguard") for network in networks):
-                # An agent reports a route as missing only if it has seen that route before. So also check here that the
-                # node has a route to the pods of every Ready peer.
+                # An agent reports a missing route only if the route existed before. To find routes that never existed,
+                # check that the node has a route to the pods of every Ready peer.
                 peers = {peer for pair in fleet.pairs_of(name) for peer in pair if peer != name} & ready
                 missing |= {
                     peer for peer in peers if nodes[peer].pod_networks and routed.isdisjoint(nodes[peer].pod_networks)
@@ -136,7 +143,10 @@ class KubernetesDetector:
 
 
 def unprotected_addresses(fleet: Fleet, name: str, node: KubernetesNode) -> tuple[str, ...]:
-    """Return the Kubernetes Node's Tailscale addresses that its agent would not move to a backup path."""
+    """Return the Node's Tailscale addresses that would stop working if Tailscale failed.
+
+    These are the addresses that the Node's agent does not move to a backup path.
+    """
     state = fleet.nodes.get(name)
     if state is None or state.presence is None or not state.presence.addresses:
         return ()

@@ -1,8 +1,10 @@
 """Maintains the status and the verdict of every link.
 
-Most pairs have all their links up most of the time. Such a pair is re-evaluated when an end reports a change or goes
-silent; otherwise its measurements are checked only now and then (`_sample`). All other pairs are checked on every
-evaluation, or in turns if there are many.
+To save CPU time, `evaluate` does not check every pair on every call:
+
+- A pair whose links are all up is checked when one of its nodes reports a change or goes silent. Apart from that,
+  `_sample` checks the pair's measurements now and then. Most pairs are in this group most of the time.
+- Every other pair is checked on every call. If there are very many such pairs, they take turns.
 """
 
 from __future__ import annotations
@@ -26,13 +28,13 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 
 _HINDERED: Final = (Condition.UNPROVEN, Condition.RIDING_BACKUP)
-# Seconds that the agents get to report a new link as up or down.
+# A new link counts as starting for this many seconds, while its agents have not yet reported it as up or down.
 _STARTUP_S: Final = 60.0
-# Maximum number of changed pairs, and of unhealthy pairs, checked per evaluation; each takes about 20 µs. Thousands of
-# nodes may change at once, and that must not block the event loop.
+# One evaluation checks at most this many changed pairs, and at most this many unhealthy pairs. A pair takes about 20
+# µs. The limit keeps the event loop responsive when thousands of nodes change at once.
 _MAX_PAIRS_PER_TICK: Final = 1000
-# Each evaluation also checks the measurements of some pairs that reported no change: this share of them, up to the
-# maximum. In a small fleet, every pair is checked once in 5 s.
+# Each evaluation also checks the measurements of some pairs that reported no change. It takes `_SAMPLED_SHARE` of all
+# pairs, but at most `_MAX_SAMPLED`. In a small fleet, every pair gets its turn once in 5 s.
 _MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
 
@@ -59,9 +61,10 @@ class _LinkCache:
 class LinkDetector:
     """Evaluates all links of the fleet.
 
-    `verdicts` has one entry per pair and path. `checked` lists the pairs that the last `evaluate` checked, and
-    `updates` the verdicts that changed. The caller must keep the attributes `members` and `timers`, which describe the
-    etcd cluster, up to date.
+    `verdicts` has one entry for each pair and path. After a call to `evaluate`, `checked` lists the pairs that were
+    checked, and `updates` lists the verdicts that changed.
+
+    The attributes `members` and `timers` describe the etcd cluster. The caller must keep both up to date.
     """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
@@ -74,7 +77,8 @@ class LinkDetector:
         self._settings = config.failover
         self._quality = config.failover.quality
         self._cache: dict[Key, _LinkCache] = {}
-        # Ordered queues of pairs to check: those with a reported change, and those that were unhealthy last time.
+        # Two queues of pairs to check. `_changed` holds the pairs that reported a change, and `_unhealthy` holds the
+        # pairs that were unhealthy at their last check.
         self._changed: dict[Pair, None] = {}
         self._unhealthy: dict[Pair, None] = {}
         self._dead: set[Pair] = set()
@@ -117,10 +121,13 @@ class LinkDetector:
         return sorted(self._dead)
 
     def hindered(self) -> list[Pair]:
-        """Return the pairs that have a path which is not dead but may not carry their traffic, sorted.
+        """Return the sorted pairs that have a doubtful path: a path that is not dead, but may fail to carry traffic.
 
-        That is a path that has not been shown to work, whose packets really travel through the backup, or on which an
-        agent reports a problem that affects real traffic.
+        A path is doubtful in three cases:
+
+        - The path has not been shown to work.
+        - The path's packets actually travel through the backup network.
+        - An agent reports a problem on the path that affects real traffic.
         """
         return sorted(self._hindered)
 
@@ -188,8 +195,8 @@ class LinkDetector:
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
-        # Keep checking a pair while one of its nodes is silent. That node may have sent a link event after its last
-        # report. The event expires later than the report does, so the link's state can still change.
+        # Keep checking a pair while one of its nodes is silent. The silent node may have sent a link event after its
+        # last report. Such an event expires later than the report, and the link's state can change when it expires.
         if not healthy or not self._silent.isdisjoint(pair):
             self._unhealthy[pair] = None
         else:
@@ -221,8 +228,8 @@ class LinkDetector:
 
 def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict:
     healthy, obstructed, was_healthy = link.severity is Severity.OK, link.has_obstacle, cache.healthy
-    # Keep checking a link that loses large probes, because it may soon drop all large packets. We would otherwise miss
-    # that: it shows only in the measurements, and new measurements do not mark a pair as changed.
+    # A link that loses large probes may soon drop all large packets, so keep checking the link. This fault shows only
+    # in the measurements, and new measurements alone do not trigger a check.
     suspicious = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
     cache.healthy = healthy and link.states == (LinkState.UP, LinkState.UP) and not suspicious
     cache.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)

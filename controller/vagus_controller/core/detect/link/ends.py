@@ -1,10 +1,16 @@
-"""Derives a link's basic state from the newest reports of its two ends, for `link/evaluation.py`.
+"""Decides whether a link is dead or working, from the newest reports of the nodes at its two ends.
 
-| one end | the other end | the link |
-| --- | --- | --- |
-| down | down, by its own report or as the first end learns over another path | dead |
-| down for `confirm_within_s` | silent or never got a reply, and not known to see the link up | dead |
-| got a reply within `proven_within_s` | the same, or silent while its probes show the link as up | answers |
+`link/evaluation.py` builds on these results. Call the two nodes A and B. The link is dead in two cases:
+
+- A and B both see the link as down. B's view may come from B's own report, or from A, which learns it over another
+  path.
+- A has seen the link as down for `confirm_within_s`, and B is silent or has never got a reply. This does not apply if A
+  knows that B sees the link as up.
+
+The link is working if A got a reply within `proven_within_s`, and one of the following is true:
+
+- B also got a reply within that time.
+- B sends no reports, but its probes to A show that B sees the link as up.
 """
 
 from __future__ import annotations
@@ -25,14 +31,14 @@ from vagus_controller.core.fleet.node import LinkSeen
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
-# A reply normally shows that a link works for `proven_within_s` seconds. On a rarely probed link, it does so for at
-# least this many probe intervals.
+# A probe reply normally proves for `proven_within_s` seconds that a link works. A rarely probed link gets no new reply
+# in that time, so a reply also stays valid for at least this many probe intervals.
 _PROOF_PROBE_INTERVALS: Final = 2.5
-# A reply also stays valid for at least one probe interval plus this many report intervals. We learn of a reply only
-# with the next report, and large fleets report rarely.
+# A reply also stays valid for at least one probe interval plus this many report intervals. The controller learns of a
+# reply only from the node's next report, and nodes in large fleets report rarely.
 _PROOF_REPORT_INTERVALS: Final = 1.5
-# Thresholds at which a node counts as too busy to answer probes promptly: the seconds by which its agent runs late, the
-# runnable tasks per core, and the kernel's CPU pressure (PSI).
+# A node counts as too busy to answer probes promptly when it reaches any of these three limits: the delay of its agent
+# in seconds, the number of runnable tasks per core, or the kernel's CPU pressure (PSI).
 _OVERLOAD_LAG_S: Final = 0.1
 _OVERLOAD_TASKS_PER_CORE: Final = 3.0
 _OVERLOAD_CPU_PRESSURE: Final = 0.6
@@ -84,10 +90,10 @@ def missing_proof(
 
 
 def _proves_both_ends(seen: LinkSeen | None, now: float, within_s: float) -> bool:
-    """Return whether this end's report shows that the link works at both ends.
+    """Return whether the report `seen`, from one end, shows that the link works at both ends.
 
-    Each probe says whether its sender sees the link as up. So one node can report the view of a peer that cannot reach
-    the broker.
+    Each probe carries its sender's view of the link. So a node can report its peer's view, even if the peer cannot
+    reach the broker.
     """
     if seen is None or seen.link.proven_s is None:
         return False
@@ -107,10 +113,10 @@ def _explain_absence(fleet: Fleet, pair: Pair, path: str, index: int, now: float
 
 
 def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
-    """Return the worst fault that stops real traffic on the link, according to either end, or None.
+    """Return the worst fault that either end reports and that stops real traffic on the link, or None.
 
-    If the kernel routes a pair's traffic to the wrong interface, the agent reports that only for the path in use. This
-    function applies that fault to the pair's other paths too.
+    One such fault is that the kernel routes the pair's traffic to the wrong interface. The agent reports this fault
+    only for the path in use, but this function applies it to all of the pair's paths.
     """
     defects = []
     for index, seen in enumerate(ends):

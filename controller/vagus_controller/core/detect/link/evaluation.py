@@ -1,18 +1,27 @@
-"""Judges one link from the reports of both ends.
+"""Determines a link's condition from the reports of the nodes at its two ends.
 
-| one end | the other end | condition |
-| --- | --- | --- |
-| down | down, silent, or never got a reply | down |
-| down | up, with replies since the outage began | one-way |
-| down | up, but only before the outage; or suspect | unchanged for `confirm_within_s`, then down |
-| never got a reply | anything but down | unproven |
-| down, but receives the other's probes | down, and receives none | one-way |
-| down, but Tailscale reports a direct connection | down | direct-but-dead |
-| up or degraded | up, degraded or silent | its defect or impairment, otherwise up |
-| silent | silent | unknown |
+Call the two nodes A and B. If A reports the link as down, the condition depends on B:
 
-An end in the state `suspect` is still verifying a failure, so its last settled state applies. A link that is up gets a
-warning if one end reports an obstacle, for example for the address family that is not probed.
+- If B also reports the link as down, is silent, or has never got a reply, the condition is "down".
+- If B has got replies since the outage began, the condition is "one-way".
+- If B reports the link as up but has got no reply since the outage began, the condition stays unchanged for
+  `confirm_within_s` and then becomes "down". The same applies if B is still verifying a failure.
+
+There are two special cases when both nodes report the link as down:
+
+- If only one node still receives the other's probes, the condition is "one-way".
+- If Tailscale keeps reporting a direct connection, the condition is "direct-but-dead".
+
+If neither node reports the link as down:
+
+- If both nodes are silent, the condition is "unknown".
+- If one node has never got a reply, the condition is "unproven".
+- Otherwise the condition names the link's problem, such as "blocked" or "slow". Without a problem, it is "up".
+
+While a node is verifying a failure, it reports the state `suspect`. The node's previous state is then used instead.
+
+A link that is up still gets a warning if a node reports an obstacle, which is a problem that can stop real traffic. An
+example is a problem with the address family (IPv4 or IPv6) that the probes do not use.
 """
 
 from __future__ import annotations
@@ -44,20 +53,23 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState, Relay
 from vagus_protocol.usability import ALIVE, Usability
 
-# Seconds after which Tailscale's claim of a direct connection on a dead link must be wrong. Tailscale trusts a path for
-# 6.5 s after its last packet, and an agent polls it every 5 s and reports every 2 s.
+# If a link has been dead for this many seconds and Tailscale still reports a direct connection, Tailscale is wrong.
+# Before then, the information may just be outdated: Tailscale trusts a connection for 6.5 s after its last packet, and
+# the agent polls Tailscale every 5 s and reports every 2 s.
 _DIRECT_CLAIM_S: Final = 15.0
-# Seconds after an outage during which relaying is normal: Tailscale uses its relay until it finds a direct route again.
+# For this many seconds after an outage, a relayed link is normal. Tailscale uses its relay until it finds a direct
+# route again.
 _RELAY_GRACE_S: Final = 60.0
 # A slow or lossy link is blamed on an overloaded node only if that node is overloaded within this many seconds of the
 # problem's start. An overload that begins later cannot be the cause.
 _EXCUSED_S: Final = 30.0
 _EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
-# An agent reports a link as down after it loses several probes in quick succession. If the other end is losing at least
-# this share of its own probes, the link may just be lossy, and those probes were lost by chance.
+# An agent reports a link as down after it loses several probes in a row. On a lossy link, that can happen by chance. So
+# if the other end loses at least this share of its own probes, the link counts as lossy rather than down.
 _LOSSY_SHARE: Final = 0.1
-# Seconds after which one end's report alone makes a link dead, provided that this end reaches the peer over another
-# path. The wait lets an end that lost a few probes by chance report the link as up again, which takes over a second.
+# When only one end reports a link as down, the link counts as dead after this many seconds. That end must still reach
+# its peer over another path. The wait covers an end that lost a few probes by chance: such an end needs more than a
+# second to report the link as up again.
 _ONE_SIDED_S: Final = 3.0
 _DEFECT_CONDITIONS: Final = {
     Usability.DIVERTED: Condition.DIVERTED,
@@ -67,7 +79,11 @@ _DEFECT_CONDITIONS: Final = {
 
 
 class LinkEvaluator:
-    """Evaluates one link. `evaluate` has no side effects; `record` stores a status as input for later ones."""
+    """Evaluates one link.
+
+    `evaluate` returns a status and has no side effects. `record` remembers a status, so that later evaluations can take
+    it into account.
+    """
 
     def __init__(self, pair: Pair, path: str, settings: config.QualityConfig, baseline: RttBaseline) -> None:
         self.baseline = baseline
@@ -140,7 +156,7 @@ class LinkEvaluator:
         self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
 
     def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
-        """Return whether the end that saw the outage still reports it, but reaches the peer over another path."""
+        """Return whether one node still reports the outage, but reaches its peer over another path."""
         local = ends[outage.end]
         if local is None or local.link.state is not LinkState.DOWN:
             return False
@@ -154,8 +170,8 @@ class LinkEvaluator:
             return Outage(index, Confirmation.AGREES)
         if max(now - self._disagree_since, 0.0) < confirm_within_s:
             return Outage(index, Confirmation.AWAITED)
-        # If the other end's last reply arrived before the outage began, its "up" means nothing. This is common on idle
-        # pairs, which are rarely probed.
+        # The other end may report the link as up only because it has not probed since the outage began. So ignore its
+        # view if its last reply is older than the outage. This is common for idle pairs, which are rarely probed.
         if (
             remote is None
             or remote.at - (remote.link.proven_s or 0.0) <= local.at - local.link.since_s + confirm_within_s
@@ -219,6 +235,6 @@ class LinkEvaluator:
 def _settled_state(seen: LinkSeen | None, previous: LinkState | None) -> LinkState | None:
     if seen is None:
         return None
-    # `suspect` means that the agent is still verifying a failure, so keep the previous state. If that is unknown,
-    # assume "up", because only a link that had replies can become suspect.
+    # `suspect` means that the agent is still verifying a failure, so keep the previous state. If there is no previous
+    # state, assume "up", because a link can become suspect only after it has had replies.
     return (previous or LinkState.UP) if seen.link.state is LinkState.SUSPECT else seen.link.state

@@ -1,13 +1,13 @@
-"""Classifies how a working link is impaired, from the counters and measurements of both ends.
+"""Finds the impairments of a working link, such as loss or delay, from the measurements of both ends.
 
-Each impairment starts at one threshold and ends at a lower one. `failover/quality.py` decides how long it must last
-before traffic moves.
+An impairment starts when a measurement reaches one threshold, and ends when the measurement falls to a lower threshold.
+`failover/quality.py` decides how long an impairment must last before traffic moves.
 
-For a link that is down, the classifier also detects whether one direction still works. A missing echo does not show
-which direction lost the packet, but both ends' counts of sent and received probes do. It compares rates instead of
-counts, because the two reports are not simultaneous.
+For a link that is down, this module also detects whether one direction still works. A missing reply does not show
+whether the probe or the reply was lost. So the module compares the probes that one end sent with the probes that the
+other end received. It compares probes per second instead of totals, because the two ends report at different times.
 
-Memory per link is constant: a set of counters and two rates for each end.
+Each link needs a constant amount of memory: a set of counters and two rates for each end.
 """
 
 from __future__ import annotations
@@ -26,27 +26,31 @@ from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_protocol.messages import LinkState
 
-# Time constant in seconds of the averaged probe rates. A rate is trusted only after it has been observed this long.
+# The rates of sent and received probes are exponential averages with this time constant, in seconds. A rate is used
+# only after it has been measured for this long.
 _TAU_S: Final = 10.0
 _MAX_GAP_S: Final = 60.0
-# Loss is one-way if one direction loses at least `_MIN_ONE_WAY_LOSS`, the other at most `_MAX_REVERSE_LOSS_RATIO` times
-# as much, and the difference is at least `_MIN_DEVIATIONS` standard deviations. The last test is needed because, with
-# 20 % loss in both directions and 80 probes, one direction sometimes shows four times the loss of the other.
+# Loss counts as one-way if all three conditions hold:
+# - The worse direction loses at least `_MIN_ONE_WAY_LOSS`.
+# - The better direction loses at most `_MAX_REVERSE_LOSS_RATIO` times as much.
+# - The difference is at least `_MIN_DEVIATIONS` standard deviations. This rules out chance: with 20 % loss in both
+#   directions and 80 probes, one direction sometimes shows four times the loss of the other.
 _MIN_ONE_WAY_LOSS: Final = 0.04
 _MAX_REVERSE_LOSS_RATIO: Final = 0.25
 _MIN_DEVIATIONS: Final = 3.5
-# Minimum probes per second for evaluating the loss in a direction.
+# The loss in one direction is computed only if the sender sends at least this many probes per second.
 _MIN_PROBE_RATE: Final = 0.3
 _REORDER_THRESHOLDS: Final = (0.05, 0.02)
-# The share of reordered probes is averaged over about this many probes, so one late probe on a rarely probed link does
-# not count.
+# The share of reordered probes is averaged over about this many probes. A single late probe is then not enough to
+# report reordering, even on a rarely probed link.
 _REORDER_WINDOW_PROBES: Final = 40.0
-# Seconds for which reordering is ignored after a tunnel switches connections, as from a relay to a direct one. Packets
-# on the faster connection overtake those in flight, and both ends need this long to report those packets.
+# Reordering is ignored for this many seconds after a tunnel changes its connection, for example from relayed to direct.
+# Packets on the new, faster connection overtake packets on the old one. The two ends need this long to report the
+# overtaken packets.
 _SWITCH_GRACE_S: Final = 20.0
 _EXIT_SHARE: Final = 0.8
 _SLOW_FOR_S: Final = 15.0
-# Number of probes that must arrive in one report interval to show that a down link still works in that direction.
+# On a link that is down, one direction still counts as working if this many probes arrive in one report interval.
 _MIN_RECEIVED_PROBES: Final = 2
 
 
@@ -64,8 +68,8 @@ class Impairment(Enum):
 class Direction(NamedTuple):
     """An impairment in one direction of a link.
 
-    `source` is the position of the sending node in the pair (0 or 1). `share` is the fraction of its packets affected,
-    and `back` the fraction in the opposite direction.
+    `source` is the position of the sending node in the pair (0 or 1). `share` is the fraction of that node's packets
+    that are affected. `back` is the affected fraction in the opposite direction.
     """
 
     source: int
@@ -219,8 +223,8 @@ class Classifier:
 
     def _classify(self, reading: Reading, etcd_limit_s: float | None) -> tuple[Impairment, ...]:
         settings, previous = self._settings, self.figures.impairments
-        # Between etcd members, count the loss double, so that they reach the threshold at half the loss. If nothing was
-        # lost in the last 10 s, ignore the loss that the 60 s average still shows.
+        # Between etcd members, double the loss, so that half as much loss reaches the threshold. If nothing was lost in
+        # the last 10 s, treat the loss as zero, although the 60 s average still shows some.
         loss = reading.loss_60s * (1 if etcd_limit_s is None else 2) if reading.loss_10s else 0.0
         limit_s = math.inf if etcd_limit_s is None else etcd_limit_s
         impairments = []
@@ -254,9 +258,10 @@ class Classifier:
         return Direction(int(forward < reverse), higher, lower)
 
     def _loss_deviation(self, share: float) -> float:
-        """Return the standard deviation of the loss difference between the directions, if both really lose `share`.
+        """Return the standard deviation of the difference between the two directions' measured loss.
 
-        An exponential average with time constant τ counts as a sample of the probes sent during 2τ.
+        This assumes that both directions really lose the fraction `share`, so that any difference is due to chance. The
+        rates are exponential averages with the time constant τ, so the sample size is the number of probes sent in 2τ.
         """
         counted = sum(1.0 / end.send_rate for end in self._ends) / (2.0 * _TAU_S)
         return math.sqrt(share * (1.0 - share) * counted)

@@ -1,8 +1,10 @@
-"""Holds a link's quality measurements, and compares them with another link's.
+"""Holds a link's quality measurements, and decides which of two links is better.
 
-Links are compared by one number, `reach_s`: the time within which 99 of 100 small messages are answered, if lost ones
-are retransmitted as TCP does. A link is better only if it wins by a margin, and differences in loss count only beyond
-the random variation of one minute's probes.
+Links are compared by one number, `reach_s`. This is the time within which 99 of 100 small messages are answered,
+assuming that lost messages are resent as in TCP.
+
+A link counts as better only if its `reach_s` is lower by a margin. Loss is measured from only one minute of probes, so
+a small difference in loss can be chance. Such a difference is ignored.
 """
 
 from __future__ import annotations
@@ -18,16 +20,16 @@ from vagus_protocol.messages import Link
 _MIN_RTO_S: Final = 0.2
 _DEVIATIONS: Final = 4.0
 _UNANSWERED_SHARE: Final = 0.01
-# A difference in loss within this many standard deviations counts as chance. The value is high because many paths are
-# compared continuously for years, so even rare coincidences would cause moves.
+# A difference in loss of fewer than this many standard deviations counts as chance. The value is high because many
+# paths are compared continuously for years. With a lower value, rare coincidences would cause moves.
 _CHANCE_DEVIATIONS: Final = 3.0
 
 
 class Reading(NamedTuple):
-    """A link's measurements, each the worse of the two ends' values.
+    """A link's measurements. Each field holds the worse of the values that the two ends measured.
 
-    `baseline_s` is None until the usual round-trip time has been learned. `probes` is a lower bound on the number of
-    probes behind `loss_60s`.
+    `baseline_s` is the usual round-trip time, or None until it has been learned. `loss_60s` was computed from at least
+    `probes` probes.
     """
 
     rtt_s: float
@@ -48,8 +50,8 @@ class Reading(NamedTuple):
             return worst
         if loss >= 1.0:
             return math.inf
-        # `sent` is the number of transmissions after which only 1 % of messages is unanswered. Each retransmission
-        # doubles the wait.
+        # `sent` is how many times a message must be sent until only 1 % of messages are still unanswered. The wait
+        # doubles with each retransmission.
         sent = math.log(_UNANSWERED_SHARE) / math.log(loss)
         return worst + max(worst, _MIN_RTO_S) * (math.exp2(min(sent - 1.0, 30.0)) - 1.0)
 

@@ -1,7 +1,7 @@
-"""Defines `LinkStatus`, the controller's assessment of a link, as enums and facts without any text.
+"""Defines `LinkStatus`, the controller's assessment of a link.
 
-`LinkDetector.status` creates it. The failover logic, incidents and API views all read this one assessment, and
-`core/detect/link/text.py` turns it into text.
+A `LinkStatus` holds only enums and measurements; `core/detect/link/text.py` turns it into text. `LinkDetector.status`
+creates the status. The failover logic, the incidents and the API views all use the same status.
 """
 
 from __future__ import annotations
@@ -56,7 +56,10 @@ ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPRO
 
 
 def condition_rank(state: str) -> int:
-    """Rank how bad a link state is for traffic. Return 0 for a harmless state, or a string that is no link state."""
+    """Return a number that is higher the worse the link state is for traffic.
+
+    Return 0 if the state is harmless, or if `state` is not the name of a link state.
+    """
     return max(_RANK.get(state, 0) - _RANK[Condition.UNPROVEN], 0)
 
 
@@ -97,9 +100,10 @@ class ProofGap(Enum):
 
 
 class MissingProof(NamedTuple):
-    """Describes why one end's report does not show that a link works.
+    """Describes why one end's report does not prove that a link works.
 
-    `age_s` is the age of the end's last report or reply, and `limit_s` the maximum age allowed for a reply.
+    `age_s` is the age of that end's last report (if the end is silent) or of its last probe reply (if the reply is too
+    old). `limit_s` is the maximum age allowed for a reply.
     """
 
     end: int
@@ -120,7 +124,10 @@ class Defect(NamedTuple):
 
 
 class Overload(NamedTuple):
-    """A node that is too busy to answer probes in time. `lag_s` is how late its agent runs, or None if negligible."""
+    """A node that is too busy to answer probes in time.
+
+    `lag_s` is the number of seconds by which the node's agent is behind schedule, or None if the delay is negligible.
+    """
 
     node: str
     load: float
@@ -186,9 +193,9 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
         )
 
     def can_replace(self, other: LinkStatus) -> bool:
-        """Return whether traffic may move from `other` to this link.
+        """Return whether traffic may move from the link `other` to this link.
 
-        This link must be proven. If `other` is unusable, it is enough that this link answers probes and is in better
-        shape.
+        Normally this link must be proven to work. If `other` is unusable, the rule is weaker: this link must answer
+        probes, and must have a higher `usability` than `other`.
         """
         return self.proven or (other.unusable and not self.missing and self.usability > other.usability)

@@ -1,23 +1,28 @@
-"""Decides which nodes are alive, and whether the controller is in a position to judge that.
+"""Decides which nodes are alive, from their own reports and from the probes of their peers.
 
-| node state | its reports | its peers |
-| --- | --- | --- |
-| fresh, late | on time; slightly overdue | not consulted |
-| offline | ended with a clean goodbye | not consulted |
-| cut off | silent | at least one still gets replies to its probes |
-| node down | silent | all that probe it report it down, on every path |
-| unknown | silent | none has evidence, or the controller distrusts its own connection |
-| rebooted | on time, from a new boot that followed no goodbye | not consulted |
-| duplicate | alternate between two agents with this name, each silent at times | not consulted |
-| cloned | on time, from two machines with the same machine ID | not consulted |
+A node that sends reports has one of these states:
 
-A node that stays offline or unknown becomes a warning, unless a pause or a maintenance window covers it.
+- "fresh": its reports arrive on time.
+- "late": its next report is slightly overdue.
+- "rebooted": it has just booted again, and its agent had not announced a shutdown.
+- "duplicate": two agents use its name, and their reports alternate.
+- "cloned": another node has the same machine ID.
 
-Timeouts adapt to the evidence, as in memberlist's Lifeguard. The more sites fail to reach a silent node on any path,
-the sooner it is declared down. A controller that is behind with its own work waits longer (`Fleet.timeout_factor`).
+A node that has stopped sending reports has one of these states:
 
-The controller suspects itself first. If its broker session is down or has only just returned, or much of the fleet went
-silent at once, its own uplink is the likelier cause, and no node is declared down.
+- "offline": its agent announced a clean shutdown.
+- "cut off": at least one peer still gets probe replies from the node.
+- "node down": every peer that probes the node finds every path to the node down.
+- "unknown": no peer has evidence either way, or the controller doubts its own connection.
+
+A node that stays offline or unknown causes a warning, except during a pause or a maintenance window for that node.
+
+The timeout for a silent node varies, as in memberlist's Lifeguard. The timeout gets shorter with each site that cannot
+reach the node on any path. It gets longer when the controller is behind with its own work (`Fleet.timeout_factor`).
+
+The controller doubts its own connection in three cases: it is not connected to the broker, it has only just
+reconnected, or much of the fleet went silent at once. In these cases no node is declared down, because the fault is
+more likely in the controller's own uplink.
 """
 
 from __future__ import annotations
@@ -56,15 +61,15 @@ _REACHED_WITHIN_S: Final = 5.0
 _SIMULTANEOUS_INTERVALS: Final = 2.0
 # Once this many sites cannot reach a silent node, the node is declared down as soon as its report is late.
 _MAX_WITNESSES: Final = 3
-# Number of report intervals to wait before reporting a reboot, counted from the new boot or from the last report with
-# the previous boot ID. A changed boot ID can also mean that two machines use the same node name. The wait reveals that,
-# because the old ID then appears again.
+# A changed boot ID usually means a reboot, but it can also mean that two machines use the same node name. With two
+# machines, the old boot ID soon appears again. So a reboot is reported only after this many report intervals. The wait
+# starts at the new boot or at the last report with the old boot ID, whichever is later.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
-# Seconds before an offline node becomes a warning. An upgrade or a reboot brings an agent back within this time.
+# An offline node causes a warning after this many seconds. An upgrade or a reboot takes less time than that.
 _OFFLINE_S: Final = 120.0
-# Seconds before a node that was never seen becomes a warning. During installation, the controller runs for minutes
-# before the agents are set up.
+# A node that has never reported causes a warning after this many seconds. The wait is long because, during
+# installation, the controller runs for minutes before the agents are set up.
 _INSTALL_S: Final = 900.0
 
 _SEVERITY: Final = {
@@ -80,13 +85,16 @@ _SEVERITY: Final = {
 }
 _IN_CONTACT: Final = {Contact.CONNECTED: ("connected", Severity.OK), Contact.SETTLING: ("settling", Severity.INFO)}
 _NO_CONTACT: Final = ("blind", "settling")
-# Link states without probe replies. Only replies matter for liveness: they prove that a machine is alive, even over a
-# path that is unfit for traffic.
+# Link states in which probes get no replies. Only replies matter for liveness. A reply proves that a machine is alive,
+# even if the path cannot carry real traffic.
 UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
 
 
 def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple[PeerObservation, ...]]:
-    """Return whether the reporting peers of `node` reach it (None if they cannot tell), and what each peer sees."""
+    """Return whether any peer reaches `node`, and what each peer sees.
+
+    Only peers that report on time are considered. The first value is None if their reports are inconclusive.
+    """
     missed_at = _missed_at(fleet.nodes[node])
     observations = tuple(
         PeerObservation(peer.name, tuple(_path_observation(peer, seen, missed_at, now) for seen in links))
@@ -111,9 +119,9 @@ def _missed_at(state: NodeState) -> float | None:
 
 
 def _is_stale(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> bool:
-    """Return whether a rarely probed link's last reply predates the node's first missing report.
+    """Return whether a rarely probed link got its last reply before the node's first missing report was due.
 
-    Such a reply is no evidence that the silent node is still alive.
+    Such an old reply does not show that the silent node is still alive.
     """
     every_s = witness.probe_interval_s(seen.link.path, seen.link) or 0.0
     if every_s <= _REACHED_WITHIN_S or seen.link.state not in ALIVE:
@@ -122,7 +130,7 @@ def _is_stale(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: 
 
 
 def reply_age(witness: NodeState, seen: LinkSeen, now: float) -> float | None:
-    """Return the seconds since the node `witness` last got a reply on a link, or None if that was not recently."""
+    """Return how many seconds ago the node `witness` last got a reply on the link, or None if not recently."""
     if seen.link.proven_s is None:
         return None
     age = seen.link.proven_s + (now - seen.at)
@@ -131,15 +139,15 @@ def reply_age(witness: NodeState, seen: LinkSeen, now: float) -> float | None:
 
 
 def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
-    """Return how many seconds a node may be silent before its peers' evidence decides its state.
+    """Return how many seconds to wait for a silent node before judging it by its peers' probes.
 
-    Without evidence, this is the configured silence timeout. It shrinks towards the "late" timeout as more sites fail
-    to reach the node on any path.
+    The longest wait is the configured silence timeout. Each site that cannot reach the node on any path shortens the
+    wait. The shortest wait is the time after which a report counts as late.
     """
     min_s, max_s = fleet.late_after(state) * fleet.timeout_factor, fleet.silent_after(state) * fleet.timeout_factor
     if state.lost_connection:
-        # The broker has announced that the node's connection broke (its MQTT last will). That does not prove that the
-        # node is down, but it justifies the shortest timeout.
+        # The broker has announced that the node's connection broke, by publishing the node's MQTT last will. The node
+        # may still be alive, but there is no point in a long wait for its report.
         return min_s
     sites = set()
     for witness in fleet.fresh_watchers(state.name, now):
@@ -158,10 +166,10 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
 
 
 class LivenessDetector:
-    """Tracks the liveness of every node, and the controller's own contact with the fleet.
+    """Tracks whether each node is alive, and whether the controller itself is in contact with the fleet.
 
-    `verdicts` holds each node's verdict from the last `evaluate`, and `updates` those that changed. `expired` is set
-    from `CertificateDetector.expired`.
+    After a call to `evaluate`, `verdicts` holds each node's verdict, and `updates` lists the verdicts that changed. The
+    caller sets `expired` to the expired certificates from `CertificateDetector.expired`.
     """
 
     def __init__(self, config: Config) -> None:
@@ -170,7 +178,7 @@ class LivenessDetector:
         self.verdicts: dict[str, Verdict] = {}
         self.updates: list[Verdict] = []
         self.expired: Mapping[str | None, ExpiringCertificate] = {}
-        # For each node that is not reporting on time, the time at which that began.
+        # Maps each node whose state is not "fresh" to the time when it left that state.
         self._not_fresh: dict[str, float] = {}
         # Nodes whose machine has just rebooted.
         self._booted: set[str] = set()
@@ -227,8 +235,9 @@ class LivenessDetector:
         name, facts = state.name, Facts()
         detail: LivenessDetail
         if state.duplicates is not None and state.duplicates.is_active(state.interval_s, now):
-            # Check first whether two agents use this name. Each of them is then heard only rarely, and the latest
-            # report may not be from the machine that the peers see, so the checks below would mislead.
+            # Check first whether two agents use this name, because the checks below would then give wrong results. Each
+            # of the two agents gets only a few reports through. The latest report may also come from a different
+            # machine than the one that the peers probe.
             status, detail = LivenessState.DUPLICATE, Duplicate(name, state.duplicates.two_machines)
         elif fleet.is_fresh(state, now):
             status, detail = _classify_reporting(fleet, state, now)
@@ -239,8 +248,8 @@ class LivenessDetector:
         else:
             status, detail = _classify_overdue(fleet, state, contact, now)
         reason, evidence = text.describe(status, detail, contact)
-        # Mention an expired certificate as the likely cause, even for a node that shut down cleanly. If its agent was
-        # only restarting, the certificate keeps it from reconnecting, so it still looks shut down.
+        # Name an expired certificate as the likely cause, even if the node shut down cleanly. An agent that restarts
+        # with an expired certificate cannot reconnect, so the node still appears to be shut down.
         expired = self.expired.get(name)
         if expired is not None and status in (LivenessState.CUT_OFF, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             reason += f"; {certificates.with_remedy(expired)}"
@@ -253,9 +262,9 @@ class LivenessDetector:
         return next_verdict(previous, "liveness", name, status.value, severity, reason, evidence, now, facts)
 
     def _should_warn(self, state: NodeState, status: LivenessState, contact: Verdict, now: float) -> bool:
-        """Return whether the node has been offline or unknown for long enough to warn.
+        """Return whether the node has been offline or unknown for long enough to cause a warning.
 
-        An agent that restarts but sends no report does not restart this wait.
+        If the node's agent restarts but sends no report, the wait does not start again.
         """
         since = max(self._not_fresh.get(state.name, now), state.report_at or 0.0, state.first_seen or 0.0)
         if status is LivenessState.OFFLINE:
@@ -310,11 +319,13 @@ class LivenessDetector:
         return ControllerContact(Contact.CONNECTED)
 
     def _find_mass_silence(self, fleet: Fleet, now: float) -> tuple[list[str], int] | None:
-        """Detect that too many nodes went silent together, which points to the controller's own connection.
+        """Check whether too many nodes went silent together, which suggests a fault in the controller's connection.
 
-        Return the largest such group and the number of nodes that were reporting before, or None. Once one node of the
-        group has timed out, the others count even if they are only late. Otherwise the first nodes would be declared
-        down seconds before the rest timed out.
+        If so, return the largest such group of nodes, and the number of nodes that were reporting before. Otherwise
+        return None.
+
+        At least one node of the group must have timed out. The other nodes need only be late. If all had to time out,
+        the first nodes would be declared down in the seconds before the group was complete.
         """
         silent = []
         for state in fleet.overdue(now):
@@ -340,8 +351,8 @@ class LivenessDetector:
         if not any(_has_timed_out(fleet, fleet.nodes[name], now) for name in names):
             return None
         if len(names) == 2 and all(check_peers(fleet, name, now)[0] is False for name in names):
-            # Two nodes can really fail together, which is most of a three-node fleet. If their peers cannot reach them
-            # either, do not blame the controller's connection.
+            # In a fleet of three, two silent nodes are most of the fleet, but two nodes can really fail together. So do
+            # not blame the controller's connection if the peers cannot reach the two nodes either.
             return None
         return names, reporting + len(silent) - best[0]
 
@@ -358,20 +369,22 @@ def _is_online(state: NodeState) -> bool:
     """Return whether the node is expected to send reports."""
     if state.first_seen is None or state.stopped_cleanly:
         return False
-    # If we have no report from the node, only the broker's stored notice that it disconnected, then it has not been
-    # online since this controller started.
+    # The broker may hold an old notice that the node disconnected. If there is such a notice but no report, the node
+    # has not been online since this controller started.
     return not (state.lost_connection and state.report_at is None)
 
 
 def _waited_since(fleet: Fleet, state: NodeState) -> float:
-    """Return when we began waiting for the node's next report: at its last message, or when we last connected to the
-    broker, whichever is later.
+    """Return the time when the wait for the node's next report began.
+
+    This is the time of the node's last message, or the time when the controller last connected to the broker, whichever
+    is later.
     """
     return max(_last_seen_at(state), fleet.session_at or 0.0)
 
 
 def _last_seen_at(state: NodeState) -> float:
-    """Return the time of the node's last report or, if there is none yet, of the message that announced it."""
+    """Return the time of the node's last report, or of its presence message if it has not reported yet."""
     return (state.report_at if state.report_at is not None else state.presence_at) or 0.0
 
 

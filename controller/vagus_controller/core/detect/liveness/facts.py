@@ -30,10 +30,10 @@ class Contact(Enum):
 
 
 class ControllerContact(NamedTuple):
-    """The controller's own ability to receive reports.
+    """Describes whether the controller can receive the nodes' reports.
 
-    `session` is the last status from the MQTT client. `silent` lists the nodes that stopped reporting at the same time,
-    out of `total` nodes.
+    `session` is the last status text from the MQTT client. `silent` lists the nodes that stopped reporting at the same
+    time. `total` is the number of nodes that were reporting before then.
     """
 
     contact: Contact
@@ -74,8 +74,12 @@ class Cloned(NamedTuple):
 class Overdue(NamedTuple):
     """A node whose report is overdue.
 
-    `silent_s` is None if the node has never reported. `waiting` names what the detector still waits for before it gives
-    a verdict.
+    `silent_s` is the time since the last report, or None if the node has never reported. `waiting` is the reason why
+    the node cannot be judged yet:
+
+    - "agent": the node's agent has only just started.
+    - "session": the wait for a report has only just begun, for example after the controller reconnected.
+    - "controller": the controller itself is not in contact with the fleet.
     """
 
     silent_s: float | None

@@ -1,8 +1,9 @@
-"""Finds the causes of a load spike from the other data in a report, the most likely root cause first.
+"""Finds the causes of a load spike in the other data of a node's report, and lists the most likely cause first.
 
-No check requires the kernel's pressure statistics (PSI), which Raspberry Pi kernels disable by default. Conditions that
-began after the spike are listed last: a processor that is throttled because the spike heated it is a consequence, not a
-cause.
+The checks also work without the kernel's pressure statistics (PSI), which Raspberry Pi kernels disable by default.
+
+A spike can heat the processor until the firmware throttles it. So throttling or undervoltage that began after the spike
+started is probably an effect of the spike, and is listed last.
 """
 
 from __future__ import annotations
@@ -14,18 +15,19 @@ from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
-# Thresholds as fractions. `_MIN_MEMORY_AVAILABLE` is a fraction of total memory; those for I/O wait, disk activity,
-# memory pressure and CPU steal are fractions of time.
+# Thresholds for the causes of a spike. `_MIN_MEMORY_AVAILABLE` is a fraction of the total memory. The other four are
+# fractions of time.
 _IO_SHARE: Final = 0.2
 _DISK_BUSY: Final = 0.9
 _MEMORY_PRESSURE: Final = 0.1
 _MIN_MEMORY_AVAILABLE: Final = 0.05
 _STEAL_SHARE: Final = 0.1
-# A process is blamed if it uses at least `_PROCESS_CORES` cores, and that is at least `_PROCESS_EXTRA_CORES` cores more
-# than it usually uses.
+# A process is blamed for a spike if it uses at least `_PROCESS_CORES` cores. It must also use at least
+# `_PROCESS_EXTRA_CORES` cores more than usual.
 _PROCESS_CORES: Final = 0.5
 _PROCESS_EXTRA_CORES: Final = 0.3
-# Thresholds for a TCP retransmission storm: segments per second, and their share of all segments sent.
+# TCP retransmissions count as a cause if at least `_RETRANSMITS` segments are resent per second. The resent segments
+# must also be at least `_RETRANSMIT_SHARE` of all segments sent.
 _RETRANSMITS: Final = 20.0
 _RETRANSMIT_SHARE: Final = 0.05
 _MAX_PROCESSES: Final = 3
@@ -34,10 +36,11 @@ _MAX_PROCESSES: Final = 3
 class SpikeContext(NamedTuple):
     """Information about a load spike that a single report does not contain.
 
-    `usual` maps process names to their usual CPU use in cores. `throttled_later` is True if throttling began only after
-    the spike. `retransmits` is the number of TCP segments resent per second, and `retransmit_share` their share of all
-    segments; both are None if unknown. `hung` counts the tasks in load1 that are neither running nor waiting for a
-    disk.
+    - `usual` maps each process name to the number of cores that the process usually uses.
+    - `throttled_later` is True if throttling began after the spike started.
+    - `retransmits` is the number of TCP segments resent per second, or None if unknown.
+    - `retransmit_share` is the fraction of all sent segments that were resent, or None if unknown.
+    - `hung` is the number of tasks that the load average counts, but that neither run nor wait for a disk.
     """
 
     usual: Mapping[str, float]
@@ -91,8 +94,8 @@ def is_benign(report: Report, system: System, context: SpikeContext, election_s:
         return False
     if any(each.state is LinkState.DEGRADED for each in report.links):
         return False
-    # Ignore the tasks that appear only in the one-minute load average (`hung`). That average lags behind when the load
-    # drops, and the difference looks like blocked tasks.
+    # Ignore the tasks that appear only in the one-minute load average (`hung`). When the load drops, the average stays
+    # high for a while, so tasks that have ended would look like blocked tasks.
     return all(
         each.kind in ("cpu", "process", "steal") for each in find_causes(report, system, context._replace(hung=0.0))
     )
@@ -115,7 +118,10 @@ def _is_low_on_memory(system: System) -> bool:
 
 
 def _find_io_wait(system: System, context: SpikeContext) -> SpikeCause | None:
-    """Return a finding if tasks are blocked, either on a local disk or on something that no disk explains."""
+    """Return a cause if tasks are blocked, or None.
+
+    The cause's kind is "io" if the tasks may be waiting for a local disk, and "blocked" if all disks are mostly idle.
+    """
     disk = max(system.disk_io, key=lambda device: (device.busy or 0.0, device.await_s or 0.0), default=None)
     disk_busy = disk is not None and (disk.busy or 0.0) >= _DISK_BUSY
     blocked = (system.blocked or 0) + context.hung

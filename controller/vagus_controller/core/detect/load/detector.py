@@ -1,14 +1,20 @@
-"""Detects load spikes and their causes from the stream of reports, using a few hundred bytes per node.
+"""Detects load spikes and their causes from the nodes' reports, using a few hundred bytes of memory per node.
 
-This module turns reports into samples. `surge.py` decides whether a node is much busier than usual, and
-`load/causes.py` finds the cause.
+This module takes one load sample from each report. `surge.py` decides whether the samples show that a node is much
+busier than usual, and `load/causes.py` finds the cause.
 
-The signal is the mean number of running or blocked tasks since the last report. If a report lacks that, the
-instantaneous count is used, or else the count derived from load1 (`load1.py`). Tasks that wait for neither a core nor a
-disk appear only in load1; they count too once three updates of load1 agree.
+A sample is the number of running or blocked tasks. It comes from the first of these values that the report contains:
 
-Each node's baseline survives a restart through `saved` and `restore`. For a new node, the kernel's three load averages
-are used to estimate the load before a rise that is still in progress.
+- the mean number of tasks since the previous report;
+- the number of tasks at the time of the report;
+- load1, the one-minute load average, from which `load1.py` derives the number of tasks.
+
+Some blocked tasks wait for neither a core nor a disk, and appear only in load1. These tasks are included in the sample
+once three consecutive updates of load1 have shown them.
+
+A node's usual load is called its baseline. `dump_state` and `restore` keep the baselines across a restart of the
+controller. A new node has no baseline, and may already be in a spike. Its baseline is therefore estimated from the
+kernel's three load averages.
 """
 
 from __future__ import annotations
@@ -35,20 +41,20 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Report, System
 
-# Upper limit for the load signal, which keeps the arithmetic finite for absurd reports.
+# Upper limit for a load sample, in tasks per core. The limit prevents overflows when a report contains absurd values.
 _MAX_LEVEL: Final = 1e6
 # Load per core is computed as if every machine had at least this many cores, because a few tasks at once are harmless
 # even on a single core. With the default threshold of 1.4 per core, every machine then tolerates about 4.5 extra tasks.
 _MIN_CORES: Final = 3.2
-# Machines with more cores than a Raspberry Pi get a higher threshold while their load looks like a parallel build. On
-# smaller machines, the higher threshold would hide the smallest real spikes.
+# The number of cores in a Raspberry Pi. A machine with more cores gets a higher spike threshold while its load looks
+# like a parallel software build. On a Pi or a smaller machine, the higher threshold would hide small but real spikes.
 _PI_CORES: Final = 4
-# All services start at once after a boot, so `_BOOT_TASKS_PER_CORE` tasks per core are ignored at first. That number
-# falls to zero over `_BOOT_S` seconds.
+# All services start at once after a boot, which is not a spike. So `_BOOT_TASKS_PER_CORE` tasks per core are ignored
+# right after a boot. The number of ignored tasks falls to zero over `_BOOT_S` seconds.
 _BOOT_TASKS_PER_CORE: Final = 7.0
 _BOOT_S: Final = 180.0
-# If reports pause for more than this many intervals, the evidence for a spike is discarded, because the load during the
-# pause is unknown.
+# If a node sends no report for more than this many report intervals, the evidence collected for a spike is discarded.
+# The load during that time is unknown.
 _GAP_INTERVALS: Final = 5.0
 # The text of a "normal" verdict is updated only when the load per core has changed by this much.
 _TEXT_UPDATE_STEP: Final = 0.25
@@ -56,8 +62,8 @@ _TEXT_UPDATE_STEP: Final = 0.25
 _SIMULTANEOUS_S: Final = 6.0
 # Maximum number of seconds for which tasks that have ended still appear in the count derived from the load average.
 _LOAD1_LAG_S: Final = 12.0
-# A process's usual CPU use is the mean of one sample every `_PROCESS_SAMPLE_S` seconds. It counts as known after
-# `_MIN_SAMPLES` samples (five minutes), and later samples change it only slowly.
+# A process's usual CPU use is the mean of samples taken every `_PROCESS_SAMPLE_S` seconds. The mean is used once there
+# are `_MIN_SAMPLES` samples (five minutes). Later samples change the mean only slowly.
 _PROCESS_SAMPLE_S: Final = 10.0
 _MIN_SAMPLES: Final = 30
 _MAX_SAMPLES: Final = 500
@@ -67,7 +73,8 @@ _MAX_PROCESSES: Final = 4
 class _SavedBaseline(msgspec.Struct, array_like=True):
     """What the detector has learned about one node's usual load, saved so that it survives a restart.
 
-    It holds `Surge.average`, `Surge.minutes`, whether a spike was in progress, and `Steal.episodes`.
+    `average` and `minutes` are the attributes of the same names in `Surge`. `spike` is True if a spike was in progress.
+    `steals` is the value of `Steal.episodes`.
     """
 
     average: float
@@ -77,7 +84,10 @@ class _SavedBaseline(msgspec.Struct, array_like=True):
 
 
 class _SavedBaselines(msgspec.Struct):
-    """The saved baselines of all nodes. `at` is the time of saving on the monotonic clock, to which `minutes` refer."""
+    """The saved baselines of all nodes.
+
+    `at` is the monotonic time when the baselines were saved. Each baseline's `minutes` are counted on the same clock.
+    """
 
     at: float
     nodes: dict[str, _SavedBaseline]
@@ -180,7 +190,8 @@ class LoadDetector:
         self._config = config
         self._updates: list[Verdict] = []
         self._series: dict[str, _NodeLoad] = {}
-        # Restored baselines of nodes that have not reported system metrics yet in this run.
+        # Baselines from the controller's previous run. A node's entry is removed when the node first reports system
+        # metrics.
         self._restored: dict[str, _SavedBaseline] = {}
 
     def dump_state(self, now: float) -> bytes:
@@ -194,7 +205,7 @@ class LoadDetector:
         return msgspec.json.encode(_SavedBaselines(now, self._restored | nodes))
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Restore the baselines that `saved` returned in a previous run.
+        """Restore the baselines from `saved`, which `dump_state` returned in a previous run.
 
         Return "" on success. If the data is corrupt, restore nothing and return the error.
         """
@@ -204,14 +215,14 @@ class LoadDetector:
             return str(error)
         self._restored = state.nodes
         if now < state.at:
-            # The controller's machine has rebooted, which reset the monotonic clock. The load saved for each minute of
-            # the hour no longer lines up with that clock, so discard it.
+            # The controller's machine has rebooted, which reset the monotonic clock. `minutes` stores a load for each
+            # minute of the hour on the old clock. Those minutes do not match the new clock, so discard them.
             for baseline in self._restored.values():
                 baseline.minutes = b""
         return ""
 
     def reconfigure(self, config: Config) -> None:
-        """Apply new thresholds. A spike that was already reported continues until it ends by the new thresholds."""
+        """Apply new thresholds. A spike in progress is kept, and the new thresholds decide when it ends."""
         self._config = config
         for series in self._series.values():
             series.surge.reconfigure(config.load)
@@ -222,7 +233,10 @@ class LoadDetector:
         return updates
 
     def on_report(self, node: str, report: Report, now: float) -> Verdict:
-        """Process a report, and return the node's load verdict: "normal", "spike", or "unknown" without metrics."""
+        """Process a report, and return the node's load verdict.
+
+        The verdict's state is "normal" or "spike", or "unknown" if the report has no system metrics.
+        """
         return self._set_verdict(node, self._evaluate(node, report, now))
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
@@ -321,8 +335,8 @@ class LoadDetector:
         load1, surge = series.load1, series.surge
         covered_s = load1.update(system.load1, now)
         if system.runnable is None and system.active_mean is None:
-            # Only load1 is available. Each of its updates is counted once, and covers the time since the previous
-            # update.
+            # The report has only load1, which changes less often than reports arrive. Take one sample for each update
+            # of load1. The sample covers the time since the previous update.
             tasks, step = load1.tasks, covered_s
             if step == 0.0 and not surge.active:
                 surge.level = _level(tasks, system)
@@ -348,8 +362,9 @@ class LoadDetector:
         level, usual = _per_core(surge, system)
         found = causes.find_causes(report, system, _context(series, system, started_at))
         known_kinds = {cause.kind for cause in self.causes.get(node, found)}
-        # A fading spike can look like plain CPU load, or like blocked tasks because the load average lags. So replace
-        # the known cause with one of those only if it persists.
+        # While a spike fades, its cause can wrongly appear to be plain CPU load. It can also appear to be blocked
+        # tasks, because the load average lags. So a new "cpu", "blocked" or "io" cause replaces the known cause only
+        # after `_LOAD1_LAG_S` seconds.
         doubtful = all(cause.kind in ("cpu", "blocked", "io") and cause.kind not in known_kinds for cause in found)
         ending = surge.level <= surge.usual + self._settings(node).exit_per_core
         if ending or not doubtful:
@@ -360,7 +375,7 @@ class LoadDetector:
         if culprits:
             series.culprits = culprits
         elif series.culprits and found[-1].kind == "cpu":
-            # Keep blaming the process that caused the spike, even if it now uses less CPU or has left the reports.
+            # Keep blaming the process that caused the spike, even if it now uses less CPU or is no longer reported.
             found[-1] = SpikeCause("process", processes=series.culprits)
         self.causes[node] = tuple(found)
         evidence = text.evidence(system, causes.impaired_links(report))
@@ -396,22 +411,26 @@ def _level(tasks: float, system: System) -> float:
 
 
 def _per_core(surge: Surge, system: System) -> tuple[float, float]:
-    """Return the current and the usual load divided by the real number of cores, even if that is below `_MIN_CORES`."""
+    """Return the current load and the usual load, both in tasks per real core.
+
+    The values in `surge` assume at least `_MIN_CORES` cores, so they are scaled up for a machine with fewer cores.
+    """
     scale = max(system.cores, _MIN_CORES) / system.cores
     return surge.level * scale, surge.usual * scale
 
 
 def _estimate_baseline(system: System) -> float:
-    """Estimate the number of tasks before a rise in load that is still in progress.
+    """Estimate the node's usual number of tasks, allowing for a load that may have risen recently.
 
-    After a step of N tasks t seconds ago, load15 still lacks N · exp(-t / 900 s) and load5 lacks N · exp(-t / 300 s).
-    Together, these two values give N.
+    Suppose that the load rose by N tasks t seconds ago. The load averages follow slowly. load15 is still N · exp(-t /
+    900 s) below the current load, and load5 is N · exp(-t / 300 s) below it. These two differences determine N, and the
+    result is the current load minus N.
     """
     tasks = _active_tasks(system) if system.runnable is not None or system.active_mean is not None else system.load1
     missing_15, missing_5 = tasks - system.load15, tasks - system.load5
     if missing_15 <= 0.0:
         return tasks
-    # The ratio grows with the age of the rise. Cap it at e², its value after 15 minutes, because an older rise cannot
-    # be distinguished from the usual load.
+    # `ratio` grows with the time since the load rose, and reaches e² after 15 minutes. Limit `ratio` to e², because an
+    # older rise cannot be distinguished from the usual load.
     ratio = missing_15 / missing_5 if missing_5 > 0.0 else 1.0
     return max(0.0, tasks - missing_15 * min(max(ratio, 1.0), math.exp(2.0)) ** 0.5)

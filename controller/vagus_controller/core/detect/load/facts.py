@@ -12,10 +12,17 @@ SpikeKind = Literal["undervoltage", "throttled", "memory", "io", "blocked", "ste
 class SpikeCause(NamedTuple):
     """One cause of a load spike.
 
-    Depending on `kind`, `value` is a temperature in °C, the fraction of memory left, the number of blocked tasks, the
-    fraction of CPU steal, retransmitted segments per second, or the number of watched processes. `processes` names the
-    processes that use the most CPU, and `cores` gives their usage while they are still busy. `stuck` is true if the
-    disk completes no requests.
+    The meaning of `value` depends on `kind`:
+
+    - "throttled": the temperature in °C.
+    - "memory": the fraction of memory that is still available.
+    - "blocked": the number of blocked tasks.
+    - "steal": the fraction of CPU time that the hypervisor takes away.
+    - "retransmits": the number of TCP segments resent per second.
+    - "cpu": the number of processes that the agent watches.
+
+    `processes` names the processes that use the most CPU. `cores` holds the number of cores that each process uses, and
+    is empty once the processes are no longer busy. `stuck` is True if `disk` completes no requests.
     """
 
     kind: SpikeKind

@@ -1,11 +1,14 @@
-"""Recovers the current number of tasks from the one-minute load average.
+"""Derives the current number of tasks from load1, the one-minute load average.
 
-Every 5 s plus one tick, the kernel computes load1 ← load1 · e + tasks · (1 - e), with e = 1884/2048
-(kernel/sched/loadavg.c), and shows it with two decimals. Two consecutive values therefore give the task count to about
-± 0.12. If the value stays the same across an update, it equals the count.
+Linux updates load1 every 5 s plus one timer tick (kernel/sched/loadavg.c), with this formula:
 
-A value that changes more often is not Linux's, but a continuous one-minute average (other systems, containers), and is
-inverted as such.
+    new = old · decay + tasks · (1 - decay), where decay = 1884/2048
+
+This module solves the formula for `tasks`, using two consecutive values of load1. The kernel shows only two decimals,
+so the result is accurate to about ± 0.12. If an update leaves load1 unchanged, the number of tasks equals load1.
+
+On other systems and in some containers, load1 changes more often than every 5 s. The module then treats load1 as a
+continuous one-minute average, and computes `decay` from the elapsed time.
 """
 
 from __future__ import annotations
@@ -15,22 +18,23 @@ from typing import Final
 
 UPDATE_S: Final = 5.004
 _DECAY: Final = 1884 / 2048
-# If load1 has not changed for this many seconds, a kernel update must have happened and left it the same.
+# If load1 has not changed for this many seconds, the kernel must have updated it to the same value.
 _UNCHANGED_S: Final = 7.1
-# If load1 changes twice within this many seconds, the system computes it continuously. Linux updates it only every 5 s,
-# which reports sent every 2 s show as changes at least 4 s apart.
+# If load1 changes twice within this many seconds, the system must be computing it continuously. Linux updates load1
+# only every 5 s. With a report every 2 s, the changes on Linux appear at least 4 s apart.
 _SMOOTH_S: Final = 2.9
 _SMOOTH_TAU_S: Final = 60.0
 # A report that arrives within this many seconds of the previous one is ignored, because it adds no information.
 _MIN_GAP_S: Final = 0.1
-# After a gap of more than this many seconds, the previous load1 is too old to derive a task count from.
+# If two samples are more than this many seconds apart, the earlier one is too old for deriving a task count.
 _MAX_GAP_S: Final = 60.0
 
 
 class Load1:
-    """Derives task counts from successive load1 values.
+    """Derives the number of tasks from successive values of load1.
 
-    `tasks` is the count at the newest update, and `recent` holds the counts at the three newest updates.
+    `tasks` is the number derived from the latest update of load1. `recent` holds the numbers from the last three
+    updates.
     """
 
     __slots__ = ("_sampled_at", "_updated_at", "_value", "recent", "tasks")
@@ -70,8 +74,8 @@ class Load1:
             if since < _SMOOTH_S:
                 covered_s, decay = since, math.exp(-since / _SMOOTH_TAU_S)
             else:
-                # Count only the kernel updates since the last sample. Earlier updates left load1 unchanged, so they saw
-                # the old number of tasks, and including them would distort the new number.
+                # Count only the kernel's updates since the last sample. Any earlier updates left load1 unchanged, so
+                # the number of tasks had not changed yet. Including the earlier updates would distort the result.
                 updates = max(1, round(gap / UPDATE_S))
                 covered_s, decay = updates * UPDATE_S, _DECAY if updates == 1 else _DECAY**updates
             tasks = max(0.0, (load1 - previous * decay) / (1.0 - decay))

@@ -1,15 +1,21 @@
-"""Detects that a node is much busier than usual, from a stream of samples and with constant memory.
+"""Detects a surge: a period in which a node is much busier than usual. Memory use per node is constant.
 
-The signal is the number of tasks per core that are running, or waiting for a core or a disk. This is the input of the
-load average, without its one-minute delay. A CUSUM (Page, 1954) accumulates the excess over `usual` plus an allowance,
-and falls back to 0 without excess. A sum above the threshold is a surge. One sample can add only part of the threshold,
-so no single sample causes a surge.
+Each sample is the number of tasks per core that are running, or waiting for a core or a disk. The kernel computes its
+load average from the same number, but the average lags by a minute.
 
-`usual` is the average of the last 15 minutes, plus the extra load seen at this minute of recent hours, such as cron
-jobs. Neither part learns during the first minutes of a surge, so that a surge does not become the baseline. Hourly jobs
-are assumed to be short: load that stays above the plain average for longer is a surge too.
+The detector uses a cumulative sum (CUSUM; Page, 1954). The load may exceed the usual load by `enter_per_core`. Load
+above this limit increases the sum, and load below the limit decreases the sum, down to 0. A surge begins when the sum
+reaches a threshold. One sample can add only part of the threshold, so a single sample never causes a surge.
 
-Minutes are counted on the monotonic clock, because the start of the hour is irrelevant and that clock cannot jump.
+The usual load (`usual`, also called the baseline) is the sum of two parts:
+
+- `average` is the average load of the last 15 minutes.
+- `minutes` holds the extra load seen at each minute of recent hours, such as the load of hourly cron jobs.
+
+Neither part is updated during the first minutes of a surge, so that the surge does not become the usual load. Hourly
+jobs are assumed to be short. Load that stays far above `average` for `_MAX_JOB_S` seconds is a surge at any minute.
+
+Minutes are counted on the monotonic clock, which cannot jump. It does not matter when the real hour starts.
 """
 
 from __future__ import annotations
@@ -29,8 +35,8 @@ _MAX_USUAL: Final = 3.0
 _LEARN_AFTER_S: Final = 900.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
-# To learn the load of an hourly job, subtract the load from this many minutes earlier. Work that was already running
-# then is not mistaken for an hourly job.
+# The load of an hourly job is the current load minus the load this many minutes earlier. The subtraction keeps work
+# that was already running from being mistaken for an hourly job.
 _JOB_LOOKBACK_MINUTES: Final = 3
 # Each hour, the extra load remembered for each minute is multiplied by this factor. The decay is slow because jobs vary
 # in length, and the longest recent run should still count as usual.
@@ -40,9 +46,9 @@ _HOURLY_DECAY: Final = 0.96
 _MAX_JOB_S: Final = 100.0
 # One sample can add at most this fraction of the threshold to the running sum, so a surge takes at least two reports.
 _SAMPLE_SHARE: Final = 0.6
-# Parallel builds deliberately run up to 1.5 jobs per core on top of the usual work. So if the load looks like a build,
-# it may reach this multiple of `enter_per_core` without counting as a surge. Load above that is detected as quickly as
-# usual.
+# A parallel software build deliberately runs up to 1.5 jobs per core on top of the usual work. So a load that looks
+# like a build may reach this multiple of `enter_per_core` without counting as a surge. A higher load is detected
+# without extra delay.
 _BUILD_FACTOR: Final = 1.35
 
 
@@ -99,8 +105,8 @@ class Surge:
     ) -> bool:
         """Process a sample that covers the last `step` seconds, and return whether there is a surge.
 
-        `excused` is the number of tasks per core to ignore; while it is not 0, the baseline does not learn. `builds` is
-        True if the load may come from a build.
+        `level` is the load in tasks per core, and `excused` is the part of `level` to ignore. The baseline is updated
+        only while `excused` is 0. `builds` is True if the load may come from a software build.
         """
         self.level = level
         minute = int(now // _MINUTE_S) % _MINUTES
@@ -114,7 +120,8 @@ class Surge:
             not self.active or (self.started_at is not None and now - self.started_at > _LEARN_AFTER_S)
         ):
             self.average = min(self.average + above_average * min(step / _USUAL_TAU_S, 1.0), _MAX_USUAL)
-            # Do not learn a build as an hourly job, or it would hide a spike at the same minute of a later hour.
+            # Do not record a software build as an hourly job. The recorded load would hide a real spike at the same
+            # minute of a later hour.
             self._minute_sum += 0.0 if builds else above_average * step
             self._minute_s += step
         if self.active:
@@ -147,8 +154,9 @@ class Surge:
     def _start_minute(self, minute: int) -> None:
         """Start a new minute, and remember the finished minute's extra load for the following hours."""
         minutes, previous = self.minutes, self._minute
-        # Expect the highest load that was seen at this minute or a neighbouring one, because a job's start and length
-        # vary. Look it up before storing the minute that just ended, so that only earlier hours count.
+        # An hourly job varies in its start and length, so expect the highest load of this minute and the two
+        # neighbouring minutes. Read these values before storing the minute that just ended, so that they come only from
+        # earlier hours.
         self._hourly_load = max(minutes[minute - 1], minutes[minute], minutes[(minute + 1) % _MINUTES])
         if previous >= 0 and self._minute_s > 0.0 and not self.active:
             mean = self._minute_sum / self._minute_s

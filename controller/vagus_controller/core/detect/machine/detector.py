@@ -1,10 +1,15 @@
-"""Detects machine problems that an operator should fix, regardless of load.
+"""Detects problems with a node's machine that an operator should fix, whether or not the load is high.
 
-These are an unwritable disk, undervoltage, heat, network stalls, an unresponsive device, OOM kills, and a disk, memory
-or sensor value above its threshold.
+The problems are:
 
-Network stalls appear at both ends of a pair, but are attributed to one node: the one on Wi-Fi, or else the one that has
-stalls with more peers.
+- an unwritable disk, or a device that does not respond;
+- undervoltage or overheating;
+- processes killed for lack of memory (OOM kills);
+- disk use, memory use or a sensor value above its threshold;
+- network stalls, which are repeated brief delays of packets.
+
+Both nodes of a pair see the same network stalls, but only one node is blamed. If only one of them is on Wi-Fi, that
+node is blamed. Otherwise the node that has stalls with more peers is blamed.
 """
 
 from __future__ import annotations
@@ -33,27 +38,27 @@ from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Report, Stalls, System
 from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 
-# Seconds without a symptom before a finding ends, because undervoltage and heat come and go within seconds. A higher
-# value merges more episodes into one finding, but ends it later.
+# A problem counts as over after this many seconds without its symptom. The wait is needed because undervoltage and heat
+# come and go within seconds. A higher value merges more episodes into one problem, but reports the end later.
 _CLEAR_AFTER_S: Final = 60.0
 # Seconds for which undervoltage must last to be reported. Brief dips, as when a disk spins up, are harmless.
 _MIN_UNDERVOLTAGE_S: Final = 10.0
-# Seconds for which a node must be hot before that is a warning. Any long job heats a Pi, but lasting heat means poor
+# A node must be hot for this many seconds to cause a warning. Any long job heats a Pi, but lasting heat means poor
 # cooling.
 #
-# Keep this below `_CHURN_S` in `incidents/lifecycle.py`, which is how long a restarted controller keeps such an
-# incident open. Otherwise the incident would close before the heat is reported again.
+# Keep this value below `_CHURN_S` in `incidents/lifecycle.py`. After a restart, the controller keeps a heat incident
+# open for `_CHURN_S`. With a higher value here, the incident would close before the heat is reported again.
 _HOT_S: Final = 240.0
 # Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
 _MIN_STALLS: Final = 4
-# A disk that was reported as full stays so until its usage is this fraction below the threshold.
+# Once a disk counts as full, its used fraction must fall this far below the threshold to end the warning.
 _CLEAR_MARGIN: Final = 0.02
 _WARM_S: Final = 60.0
-# Seconds for which memory use must stay above its threshold to be reported. The finding ends once the use has been
-# `_CLEAR_MARGIN` below the threshold for `_CLEAR_AFTER_S`.
+# Memory use must stay above its threshold for this many seconds to cause a warning. The warning ends when memory use
+# has been at least `_CLEAR_MARGIN` below the threshold for `_CLEAR_AFTER_S` seconds.
 _LOW_MEMORY_S: Final = 30.0
-# Temperature limit in °C if none is configured. A Raspberry Pi's firmware starts to throttle at this temperature, but a
-# Pi 5 does not report the throttling.
+# Temperature limit in °C if none is configured. A Raspberry Pi's firmware starts to throttle the CPU at this
+# temperature. The temperature itself must be checked, because a Pi 5 does not report throttling.
 _DEFAULT_LIMIT_C: Final = 80.0
 
 _Finding = tuple[str, Severity, MachineProblem]
@@ -73,7 +78,8 @@ class MachineDetector:
         self._stall_reports: dict[str, dict[str, Stalls]] = {}
         self._oom: defaultdict[str, OomHistory] = defaultdict(OomHistory)
         self._low_memory: defaultdict[str, Hysteresis] = defaultdict(lambda: Hysteresis(_LOW_MEMORY_S, _CLEAR_AFTER_S))
-        # Each node's latest memory figures above the threshold, which the warning shows until it clears.
+        # Each node's memory figures from its last report above the threshold. The warning shows these figures until it
+        # ends.
         self._shortage: dict[str, LowMemory] = {}
 
     def pop_updates(self) -> list[Verdict]:
@@ -82,7 +88,10 @@ class MachineDetector:
         return updates
 
     def temperature_limit(self, node: str, system: System) -> float:
-        """Return the temperature in °C at which the node counts as hot: the configured or else the hardware's limit."""
+        """Return the temperature in °C at which the node counts as hot.
+
+        A configured threshold takes precedence over the hardware's own limit.
+        """
         return self._thresholds.for_node(node).get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
 
     def on_report(self, node: str, report: Report, now: float) -> None:
@@ -203,9 +212,9 @@ class MachineDetector:
             self._update_verdict(state.name, [], now)
 
     def _track_symptom(self, node: str, symptom: str, present: bool, clear_after_s: float, now: float) -> float | None:
-        """Track an intermittent symptom, and return for how many seconds it has been recurring.
+        """Track a symptom that comes and goes, and return the seconds between its first and its latest occurrence.
 
-        Return None if it has not been seen within `clear_after_s`.
+        If the symptom has been absent for more than `clear_after_s` seconds, forget it and return None.
         """
         episode = self._episodes.pop((node, symptom), None)
         if episode is not None and now - episode[1] > clear_after_s:

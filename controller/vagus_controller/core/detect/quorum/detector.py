@@ -1,29 +1,35 @@
-"""Determines whether etcd has a quorum, from what each voting member's own endpoint reports.
+"""Determines whether etcd has a quorum. Each agent queries the etcd member on its own node and reports the result.
 
-| state | condition |
-| --- | --- |
-| none | no node runs etcd |
-| healthy | a majority serves linearizable reads, and one more voter may fail (or there is only one) |
-| at-risk | there is a quorum, or an election is running, but one more failure would lose it |
-| churning | there is a quorum, but its leader or term changed 3 times in 5 minutes |
-| lost | no voter can read, and too many are failing for the rest to form a majority |
-| unknown | too few voters report, or too few agents can query their member |
+The main test is a linearizable read, which succeeds only if there is a quorum. A "voter" is a voting etcd member. The
+verdict has one of these states:
 
-Some problems are reported in every state: alarms, members that follow different leaders for longer than an election
-takes, nodes whose etcd belongs to another cluster, certificates that expire soon or lack the service address, members
-that use Tailscale addresses, and a database close to its quota. `members.py` finds the causes, and `quorum/ranking.py`
-decides which problem is named first.
+- "none": no node runs etcd.
+- "healthy": a majority of the voters serve reads, and the quorum would survive one more failure. A working cluster with
+  a single voter is healthy too.
+- "at-risk": there is a quorum or an election is running, but the quorum would not survive one more failure.
+- "churning": there is a quorum, but the leader or the Raft term changed 3 times in 5 minutes. The election that ends a
+  loss of quorum does not count as a change.
+- "lost": no voter serves reads, and the voters that are not failing are too few to form a majority.
+- "unknown": too few voters report, or too few agents can query their member. This state becomes a warning after a
+  minute. It becomes critical instead if no member serves reads and at least one member is known to fail or hang.
 
-"Unknown" becomes a warning after a minute. It becomes critical if by then no member serves reads and one is known to
-fail or hang.
+One successful read proves that there is a quorum. Failed reads prove less. If the silent voters could form a majority
+among themselves, the quorum may still exist. These rules decide whether a member counts as failing:
 
-Reads also fail during an ordinary election. A member that answers therefore counts as failing only when its reads have
-failed for longer than an election takes with the cluster's timers. A member that is not running counts at once. A
-single election is normal, and the one that ends a loss of quorum does not count as churn.
+- Reads also fail during a normal election. So a member that answers counts as failing only after its reads have failed
+  for longer than an election takes. The cluster's timers determine this duration.
+- A member that does not answer counts as failing at once, but only if its agent has reached the member before.
+  Otherwise the agent may simply be querying the wrong endpoint.
 
-A linearizable read succeeds only with a quorum, so one successful read proves that there is one. The lack of a
-successful read proves a loss only if the silent voters could not form a majority of their own. A member that does not
-answer counts as failing only if its agent has reached it before; otherwise it may not be at that endpoint at all.
+The following problems are reported in every state:
+
+- etcd alarms, and a database that is close to its quota;
+- members that follow different leaders for longer than an election takes;
+- nodes whose etcd belongs to another cluster;
+- certificates that expire soon or lack the node's service address;
+- members that use Tailscale addresses.
+
+`members.py` finds the causes, and `quorum/ranking.py` decides which problem is named first.
 """
 
 from __future__ import annotations
@@ -71,8 +77,8 @@ _CHURN_WINDOW_S: Final = 300.0
 _HISTORY_S: Final = 3600.0
 # Maximum number of leader changes remembered. This bounds memory, and is far above the threshold for churning.
 _MAX_CHANGES: Final = 1000
-# A lower Raft term, as after restoring a cluster, is accepted once the higher term has not been seen for this many
-# seconds.
+# The Raft term normally only grows, but it drops when a cluster is restored from a backup. The detector accepts a lower
+# term after no member has reported the higher term for this many seconds.
 _FORGET_TERM_S: Final = 60.0
 # k3s appends a suffix to member names: the member on node pi1 is called "pi1-3f2a91bc".
 _K3S_SUFFIX: Final = re.compile(r"-[0-9a-f]{8}$")
@@ -124,15 +130,17 @@ class QuorumDetector:
         self._reported_timers: list[EtcdTimers] = []
         # When the reads of each member were first seen to fail.
         self._reads_failing_since: dict[str, float] = {}
-        # Maps a member ID to a path, for members whose peer address is reachable over that path only.
+        # Some members have a peer address that is reachable over only one path. Maps each such member's ID to that
+        # path.
         self._path_of: dict[str, str] = {}
         self._cluster = ""
         self._node_of: dict[str, str] = {}
         self._membership_log = members.MembershipLog()
         self._certificates = members.MemberCertificates()
         self._quota = QuotaMonitor()
-        # Maps each node to the run of its agent (the session ID) in which its etcd member last answered. We track this
-        # here because agents of release 0.1 do not report whether their member has ever answered.
+        # Maps each node to the session ID that its agent had when the node's etcd member last answered. An agent gets a
+        # new session ID whenever it restarts. The controller tracks this itself, because agents of release 0.1 do not
+        # report whether their member has ever answered.
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
@@ -174,8 +182,8 @@ class QuorumDetector:
             return self._verdict
         reports = {state.name: etcd for state in hosts if (etcd := _fresh_etcd_report(fleet, state, now)) is not None}
         self._answered |= {name: fleet.nodes[name].session for name, etcd in reports.items() if etcd.answering}
-        # Pass all nodes, not only known etcd hosts: a host that died before this controller started cannot report that
-        # it runs etcd.
+        # Pass all nodes, not only the nodes known to run etcd. A node that died before this controller started has
+        # never reported that it runs etcd.
         self._update_membership(list(fleet.nodes.values()), reports, now)
         voters = self._allow_for_election(self._collect_voters(fleet, hosts, now), now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
@@ -258,25 +266,26 @@ class QuorumDetector:
             newest = max(lists, key=lambda etcd: (etcd.read_s is not None, etcd.applied_index or 0))
             self._membership = newest.members
             if newest.read_s is not None:
-                # Log membership changes only from a member that can serve reads, because any other may have an outdated
-                # list. Do it now, while we still know which nodes the removed members ran on.
+                # Log membership changes only if the list comes from a member that serves reads. Other members may have
+                # an outdated list. Log the changes now, because the code below forgets which nodes the removed members
+                # ran on.
                 self._map_members_to_nodes(nodes)
                 self._membership_log.observe(self._membership, self._name, now)
-        # A member that is not answering does not report its ID, so remember which node it runs on for as long as it is
-        # in the member list.
+        # A member that stops answering no longer reports its ID. So remember each member's node until the member is
+        # removed from the member list.
         listed = {member.id for member in self._membership}
         self._node_of = {member: node for member, node in self._node_of.items() if member in listed}
-        # Each agent reports the path over which it reaches the other members, but none for members on its own LAN. So
-        # merge the reports of all agents.
+        # Each agent reports the path over which it reaches each other member, except for members on its own LAN. No
+        # single report is complete, so merge the reports of all agents.
         self._path_of |= {member.id: member.path for etcd in lists for member in etcd.members if member.path}
         self._path_of = {member: path for member, path in self._path_of.items() if member in listed}
         self._map_members_to_nodes(nodes)
 
     def _choose_cluster(self, reports: list[Etcd]) -> str:
-        """Return the ID of the etcd cluster to which most of the answering members belong.
+        """Return the ID of the etcd cluster that has the most answering members.
 
-        On a tie, keep the known cluster: a node that started its own cluster can serve reads, but that proves nothing
-        about the one it left.
+        On a tie, keep the current cluster, even if only the other cluster serves reads. A node that started a new
+        cluster of its own can serve reads, but its reads prove nothing about the original cluster.
         """
         backing = Counter(etcd.cluster_id for etcd in reports)
         reading = Counter(etcd.cluster_id for etcd in reports if etcd.read_s is not None)
@@ -319,14 +328,14 @@ class QuorumDetector:
                 voter = _classify_voter(fleet, node or member.name or member.id, state_or_none, self._answered, now)
                 etcd = voter.etcd
                 if etcd is not None and (self._is_other_cluster(etcd) or etcd.member_id not in ("", member.id)):
-                    # This node runs a different etcd member than the listed one, so its reads prove nothing about this
-                    # voter.
+                    # The etcd member that now runs on this node is not the voter from the member list. Its reads
+                    # therefore prove nothing about the voter.
                     voter = Voter(voter.name, node, VoterStatus.OTHER_MEMBER)
                 voters.append(voter)
         return sorted(voters, key=lambda voter: voter.name)
 
     def _allow_for_election(self, voters: list[Voter], now: float) -> list[Voter]:
-        """Return the voters, treating a member as electing while an election can still explain its failed reads."""
+        """Return the voters, with the status `READS_WAIT` for those whose failed reads may be due to an election."""
         timers, previous = self.election_timers, self._reads_failing_since
         self._reads_failing_since = {}
         adjusted = []
@@ -335,8 +344,9 @@ class QuorumDetector:
             if voter.etcd is not None and voter.condition == "failing":
                 since = self._reads_failing_since[voter.name] = previous.get(voter.name, now)
                 reported_s = voter.etcd.reads_failing_s
-                # Older agents do not report how long reads have been failing. But if etcd's timers are short, an
-                # election takes less time than one read needs to time out, so an election cannot explain the failure.
+                # Older agents do not report how long reads have been failing. But with short etcd timers, a whole
+                # election takes less time than one read needs to time out. In that case, even one failed read has
+                # lasted too long to be explained by an election.
                 too_long = reported_s is None and timers.read_outlasts_election
                 waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
             adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
@@ -357,7 +367,10 @@ class QuorumDetector:
         return tuple(sorted(self._name(member.id) for member in self._membership))
 
     def _name(self, member_id: str) -> str:
-        """Return the name of a member's node. Without an agent, fall back to the member's own name, and then its ID."""
+        """Return the name of the node that runs the member.
+
+        If the node is not known, return the member's etcd name. If the member has no name, return its ID.
+        """
         node = self._node_of.get(member_id)
         if node is not None:
             return node
@@ -393,14 +406,14 @@ class QuorumDetector:
         alarms = {alarm for voter in voters if voter.etcd is not None for alarm in voter.etcd.alarms}
         findings: list[EtcdFinding] = [Alarm(finding) for finding in sorted(alarms)]
         findings += [finding for finding in strangers if finding.cluster is not None]
-        # Report members that follow different leaders only if that lasts. Their reports arrive up to two seconds apart,
-        # so they may briefly disagree.
+        # Report that members follow different leaders only if the disagreement lasts. The members' reports arrive up to
+        # two seconds apart, so a brief disagreement is normal.
         if self._split_since is not None and now - self._split_since >= self.election_timers.split_limit_s:
             findings.append(split[-1])
         unmoved = members.find_pinned_addresses(fleet, self._membership, self._path_of)
         findings += unmoved
-        # Check the certificates of learners too, and of members that do not answer, where a certificate may be the
-        # cause.
+        # Check the certificates of all members, including learners and members that do not answer. A bad certificate
+        # may be the reason why a member does not answer.
         reports: dict[str, Etcd | None] = {}
         for name in self._all_members(voters):
             state = fleet.nodes.get(name)
@@ -444,7 +457,7 @@ class QuorumDetector:
             self._leadership, self._leadership_at = (leader, term), now
 
     def _is_election(self, voters: list[Voter], now: float) -> bool:
-        """Return whether the only reason that members cannot read is an election within its time limit."""
+        """Return whether all members that cannot read are waiting for an election that is not yet overdue."""
         missing = {voter.condition for voter in voters} - {"reads"}
         if "electing" not in missing:
             self._electing_since = None
@@ -463,11 +476,11 @@ class QuorumDetector:
         leaderless_since, self._leaderless_since = self._leaderless_since, None
         if not counts["reads"]:
             if not any(voter.etcd is not None or voter.status is VoterStatus.GONE for voter in voters):
-                # No member is reporting, so the state is unknown. That holds even if a peer reports their machines as
-                # dead, because that peer may itself be the one that is cut off.
+                # No member is reporting, so the state is unknown. A peer may report that the members' machines are
+                # dead, but that proves nothing: the peer itself may be cut off.
                 return Tally(QuorumOutcome.NONE_HEARD)
-            # A member that accepts connections but has never answered is waiting for a quorum in order to finish
-            # starting. It cannot be part of a working majority.
+            # A member that accepts connections but has never answered is still starting, and cannot finish without a
+            # quorum. Such a member cannot be part of a working majority.
             hanging = sum(voter.status is VoterStatus.VACANT and voter.absence == "stuck" for voter in voters)
             if counts["unheard"] - hanging >= majority:
                 return Tally(QuorumOutcome.FEW_HEARD)
@@ -506,7 +519,8 @@ def _build_facts(
 ) -> QuorumFacts:
     """Build the facts for the quorum verdict.
 
-    `findings` must be ranked. `severity` is that of the quorum state alone.
+    `findings` must be sorted by `ranking.rank_findings`. `severity` is the severity of the quorum state, without regard
+    to the findings.
     """
     cause = leading = ranking.leading_finding(severity, findings)
     if leading is None and not any(each.status is VoterStatus.NODE_DOWN for each in voters):
@@ -549,7 +563,7 @@ def _fresh_etcd_report(fleet: Fleet, state: NodeState, now: float) -> Etcd | Non
 def _classify_voter(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> Voter:
     """Determine the status of one voting member.
 
-    `answered` maps each node to the agent session in which its member last answered.
+    `answered` maps each node to the session ID that its agent had when the node's etcd member last answered.
     """
     if state is None:
         return Voter(name, None, VoterStatus.NO_AGENT)
@@ -592,7 +606,10 @@ def _answering_status(etcd: Etcd) -> VoterStatus:
 
 
 def _match_node(member: EtcdMember, nodes: list[NodeState]) -> str:
-    """Find a member's node by name or peer address, for a member whose ID no agent reported. Return "" if none fits."""
+    """Return the name of the node that matches the member's name or peer address, or "" if no node matches.
+
+    This is the fallback for a member whose ID no agent has reported.
+    """
     for state in nodes:
         if state.name in (member.name, _K3S_SUFFIX.sub("", member.name)):
             return state.name
