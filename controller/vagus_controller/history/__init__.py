@@ -1,1 +1,1 @@
-"""The controller's history on disk: events, the ledger, incidents and charts."""
+"""The controller's history on disk: events, the ledger (the log of decisions), incidents and chart data."""

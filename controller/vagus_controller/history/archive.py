@@ -1,14 +1,21 @@
-"""Stores metrics over time for charts: in a separate file with SQLite, or in separate tables with PostgreSQL.
+"""Stores the nodes' metrics over time, for charts.
 
-    report ─► sample every 10 s ─► row of 1 minute ─► row of ten 1-minute records ─► row of six 1-hour records
+With SQLite, the metrics have their own file. With PostgreSQL, they have their own tables. The metrics are stored at
+three resolutions:
 
-Nothing here may delay a failover or crash the daemon. `collect` runs in the event loop and only queues reports, one per
-node every ten seconds; their pressure (PSI) and packet loss values cover ten seconds anyway. A writer thread does the
-rest in small steps, and yields to the event loop after each. If the disk fails, `problem` reports it and the writer
-retries, while the samples of the last minutes wait in memory.
+  - Raw: one sample of a node's report every 10 seconds. A database row covers one minute.
+  - Minute: one summary of the samples per minute. A row covers ten minutes.
+  - Hour: one summary per hour. A row covers six hours.
 
-Rows are keyed by the controller's wall clock, for display. If the clock is set back so that a period occurs twice, the
-samples of both occurrences are kept.
+This module must never delay a failover or crash the controller. `collect` runs in the event loop, so it only queues one
+report per node every ten seconds. That is often enough, because a report's pressure (PSI) and packet loss values cover
+ten seconds. A writer thread does all other work in small steps, and sleeps briefly after each step.
+
+If the disk fails, `problem` describes the failure and the writer keeps trying. Meanwhile, the samples of the last 15
+minutes wait in memory.
+
+Each row carries the time of the controller's wall clock, because charts show that time. If the clock is set back, the
+same period occurs twice. The samples from both occurrences are kept.
 """
 
 from __future__ import annotations
@@ -45,12 +52,14 @@ log = logging.getLogger("vagus.history")
 SCHEMA_VERSION: Final = 1
 # The maximum number of chart points that `best_step` allows.
 MAX_SLOTS: Final = 1500
-# A row's ID combines the node's number, the row's start second, and how often the clock was set back (modulo 8). A
-# node's rows are therefore stored together in time order, and a repeated hour gets its own IDs.
+# A row's ID has three parts: the node's number, the row's start time in seconds, and a counter of `_PASS_BITS` bits.
+# The first two parts keep a node's rows together and in time order. The counter increases whenever the clock is set
+# back, so rows for a repeated time get new IDs.
 _PASS_BITS: Final = 3
 _NODE_BITS: Final = 34 + _PASS_BITS
 _SAMPLE_GROUPS: Final = RAW.record_s
-# Limits on the reports queued for the writer, and on one node's samples (15 minutes) kept while the disk fails.
+# At most `_MAX_QUEUED` reports wait for the writer thread. While the disk fails, at most `_MAX_WAITING` samples (15
+# minutes) per node stay in memory.
 _MAX_QUEUED: Final = 10_000
 _MAX_WAITING: Final = 90
 _WRITE_INTERVAL_S: Final = 1.0
@@ -64,8 +73,8 @@ _PRUNE_INTERVAL_S: Final = 600.0
 _JUMP_S: Final = 60.0
 _TRUST_S: Final = 590.0
 _SHRINK_FACTOR: Final = 0.9
-# Constants for estimating the size in PostgreSQL: bytes of overhead per row including its index, and a factor for
-# partly filled pages.
+# These two constants estimate the size of the data in PostgreSQL. `_ROW_BYTES` is the overhead of one row, including
+# its index entry. `_PAGE_OVERHEAD` is a factor that allows for partly filled pages.
 _ROW_BYTES: Final = 60
 _PAGE_OVERHEAD: Final = 1.15
 _STOP_WAIT_S: Final = 5.0
@@ -81,7 +90,7 @@ _nodes = sa.Table(
     sa.Column("id", _Id, primary_key=True, autoincrement=False),
     sa.Column("name", sa.String, nullable=False, unique=True),
 )
-# For each resolution (minutes, hours), the time up to which finer rows have been aggregated into it.
+# For the minute and the hour resolution, this table stores the time up to which summaries have been computed.
 _marks = sa.Table(
     "history_marks",
     _metadata,
@@ -128,8 +137,8 @@ class Archive:
             HOUR: settings.hour_days * 86400,
         }
         self._max_bytes = settings.max_mb * 1_000_000
-        # Returns an upper bound for the current time when deleting old rows, so that a wall clock that runs ahead does
-        # not expire rows too early.
+        # Old rows are deleted by the earlier of two times: the wall clock and the result of this function. A wall clock
+        # that runs ahead therefore does not delete rows too early.
         self.expiry_clock: Callable[[], float] = lambda: math.inf
         self._engine: Engine | None = None
         # Used only by the event loop.
@@ -139,14 +148,14 @@ class Archive:
         self._second = 0
         # How often the wall clock was set back.
         self._clock_setbacks = 0
-        # The offset of the wall clock from the monotonic clock, and the time of its last jump.
+        # The wall clock minus the monotonic clock, and the monotonic time at which the wall clock last jumped.
         self._clock_offset = 0.0
         self._steady_since = 0.0
         # Shared between the event loop and the writer thread.
         self._queue: deque[_QueuedReport | _SampleShift] = deque(maxlen=_MAX_QUEUED)
         self._clock = (0.0, 0.0)
         self._stopping = threading.Event()
-        # Written by the writer thread, and read by other threads under the lock.
+        # The writer thread changes the following fields. Other threads must hold the lock to read them.
         self._lock = threading.Lock()
         self._waiting: dict[str, list[MetricSample]] = {}
         self._sparks: dict[str, charts.SparkBuffer] = {}
@@ -171,20 +180,21 @@ class Archive:
 
     @property
     def note(self) -> str:
-        """A note on where chart data is stored after a downgrade, when the usual database is too new; otherwise ""."""
+        """A note that names the fallback database, if a newer release wrote the usual database. Otherwise ""."""
         return self._database.rollback_note("charts are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the writer thread, which opens the database. This does not wait indefinitely for a hung disk."""
+        """Start the writer thread, which opens the database. Wait at most `START_TIMEOUT_S` for the database."""
         self._writer = self._database.start_writer("vagus-history", self._try_open, self._run_writer)
 
     def _try_open(self) -> None:
         try:
             self._open()
         except Exception as error:
-            # Catch every error here. The writer thread tries again, and only then distinguishes bugs from disk errors.
+            # No error may end the thread here. The writer loop opens the database again, and logs a traceback if the
+            # cause is a bug.
             self._on_failure(error)
 
     def stop(self) -> None:
@@ -237,9 +247,10 @@ class Archive:
                 self._queue.append(_QueuedReport(name, at, state.payload, state.observed))
 
     def shift_times(self, since: float, until: float, by_s: float) -> None:
-        """Shift the samples stamped from `since` to `until` by `by_s` seconds, after the clock was corrected.
+        """Correct the times of samples after the wall clock was corrected.
 
-        The shift is rounded to whole minutes, so that rows stay aligned.
+        Samples with a time from `since` to `until` move by `by_s` seconds. `by_s` is rounded to whole minutes, so that
+        each row still covers one clock minute.
         """
         rounded_s = round(by_s / RAW.row_s) * RAW.row_s
         if rounded_s:
@@ -255,7 +266,7 @@ class Archive:
                 return
 
     def write_pending(self, *, flush_all: bool = False) -> None:
-        """Run one round of the writer: sample the queued reports and write the completed minutes."""
+        """Run one round of the writer thread: turn the queued reports into samples, and write the completed minutes."""
         try:
             self._sample_queued()
             if self._problem or self._engine is None:
@@ -338,7 +349,7 @@ class Archive:
             self._rolled_until[level] = until
 
     def _write(self, *, flush_all: bool) -> None:
-        """Write the completed minutes to disk, then roll up and prune if that is due."""
+        """Write the completed minutes to disk. Then compute summaries and delete old rows, if either task is due."""
         wall, steady_s = self._clock
         minute = int(wall) // RAW.row_s * RAW.row_s
         ready = {
@@ -387,13 +398,13 @@ class Archive:
             connection.execute(self._database.insert(_rows[level]).on_conflict_do_nothing(), rows)
 
     def _roll_up(self, level: Level, finer: Level, until: int) -> None:
-        """Aggregate the finer rows into rows of `level`, up to the time `until`.
+        """Summarise the rows of the resolution `finer` into rows of the resolution `level`, up to the time `until`.
 
-        This is idempotent. If the clock was set back and two rows cover the same time, the row with more samples wins.
+        Running this twice is safe. After the clock was set back, a summary for the same time may already exist. The
+        summary with more samples is then kept.
         """
         until -= until % level.row_s
-        # The time up to which rows have been aggregated can lie in the future, if the clock was ahead and has been
-        # corrected.
+        # If the clock was ahead and has been corrected, `_rolled_until` lies in the future. Move it back to `until`.
         range_start = self._rolled_until[level] = min(self._rolled_until[level], until)
         if range_start == until:
             return
@@ -424,7 +435,7 @@ class Archive:
         self._set_mark(level, until)
 
     def _restore_sparks(self) -> None:
-        """Load the last hour of sparklines from disk, once the current time is known."""
+        """Load the last hour of each node's load sparkline from disk. Wait until `collect` has provided the time."""
         wall = int(self._clock[0])
         if self._restored or not wall:
             return
@@ -445,9 +456,9 @@ class Archive:
     # --- retention ---------------------------------------------------------------------------------------------------
 
     def _prune(self, wall: int) -> None:
-        """Delete expired rows, then shorten the retention until the data fits the size limit.
+        """Delete expired rows. If the data is still too large, keep rows for a shorter time until the data fits.
 
-        PostgreSQL does not release disk space, but reuses it after a vacuum.
+        PostgreSQL does not return the freed space to the file system, but reuses the space after a vacuum.
         """
         if self._used_bytes() < _SHRINK_FACTOR * self._max_bytes:
             self._retention_share = min(self._retention_share / _SHRINK_FACTOR, 1.0)
@@ -488,8 +499,8 @@ class Archive:
             )
             if file_bytes <= self._max_bytes:
                 return file_bytes
-            # PostgreSQL's files include free space, so estimate the data's size from the rows, their index and page
-            # overhead.
+            # PostgreSQL's file sizes include free space. Estimate the size of the data alone: add up the rows, then add
+            # the overhead for the index and the pages.
             sizes = [
                 connection.scalar(sa.select(sa.func.sum(sa.func.pg_column_size(table.c.data) + _ROW_BYTES)))
                 for table in _rows.values()
@@ -505,7 +516,8 @@ class Archive:
     def best_step(self, start: int, end: int) -> int:
         """Return the finest resolution, in seconds per point, for a chart from `start` to `end`.
 
-        Data of that resolution must still be stored for `start`, and the chart must have at most `MAX_SLOTS` points.
+        A resolution must meet two conditions. Its stored data must reach back to `start`, and the chart must have at
+        most `MAX_SLOTS` points.
         """
         wall, _ = self._clock
         for level in LEVELS:
@@ -540,12 +552,13 @@ class Archive:
         )
 
     def _load_chunks(self, node: str, start: int, end: int, step_s: int) -> list[Chunk]:
-        """Return a node's data for a time range.
+        """Return a node's data from `start` to `end`.
 
-        This uses the coarsest rows that are fine enough for `step_s`, finer rows for the time not yet rolled up, and
-        the samples that are still in memory.
+        The older data comes from the coarsest rows that are still fine enough for `step_s`. Recent data has no summary
+        yet, so it comes from finer rows. The newest samples come from memory.
         """
-        # Read memory before the disk, so that a sample that is written in between is seen twice instead of missed.
+        # Read memory first and the disk second. The writer may move a sample to the disk between the two reads. In this
+        # order, the sample is found twice. In the opposite order, it would be missed.
         with self._lock:
             waiting = list(self._waiting.get(node, ()))
             number, until, engine = self._node_ids.get(node), dict(self._rolled_until), self._engine

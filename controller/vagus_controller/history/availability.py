@@ -1,8 +1,12 @@
-"""Measures how long the overlay and the traffic were down, and keeps the totals per half hour for 30 days.
+"""Measures how long the overlay was down, and how long traffic was interrupted.
 
-An outage counts once, however many pairs it affects. It begins with the last reply over the failed path. If both nodes
-report the move by the next tick, traffic counts as restored from the moment the move was decided. Otherwise it counts
-as restored once both have reported the move.
+The totals are kept per half hour for 30 days. If several pairs are down at the same time, that time counts only once.
+
+An outage begins with the last probe reply over the failed path. When vagus moves the traffic to another path, the end
+of the interruption depends on how soon the two nodes report the move:
+
+  - If both nodes report the move before the next measurement, the interruption ends when the move was decided.
+  - Otherwise, the interruption ends when both nodes have reported the move.
 """
 
 from __future__ import annotations
@@ -23,13 +27,13 @@ from vagus_controller.views.faults import gone_nodes
 from vagus_protocol.json_text import from_json
 
 SLOT_S: Final = 1800
-# range name → (number of slots, seconds per slot)
+# For each time range that a client can request: the number of slots, and the seconds per slot.
 RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
 _MAX_SLOTS: Final = 31 * 48
-# If two ticks are more than this many seconds apart, the time between them counts as not observed.
+# If two measurements are more than this many seconds apart, the time between them counts as not observed.
 _MAX_TICK_GAP_S: Final = 5.0
-# Nodes that exchange traffic detect an outage within this many seconds. If the last probe reply is older than that, the
-# pair was idle and lost no traffic in the meantime.
+# Nodes that exchange traffic detect an outage within this many seconds. If the detection took longer, the pair was idle
+# and lost no traffic. An outage is therefore counted from at most this long before its detection.
 _DETECTION_S: Final = 1.0
 
 
@@ -52,8 +56,8 @@ class AvailabilityMeter:
         self._at = -math.inf
         # The times up to which overlay and traffic outages have been counted.
         self._overlay_until = self._traffic_until = 0.0
-        # `_down` holds the pairs whose primary path is unusable, `_interrupted` those whose traffic is on an unusable
-        # path, and `_moved` those that vagus has moved.
+        # `_down` holds the pairs whose primary path is unusable. `_interrupted` holds the pairs whose traffic is on an
+        # unusable path. `_moved` holds the pairs that vagus has moved automatically.
         self._down: set[Pair] = set()
         self._interrupted: set[Pair] = set()
         self._moved: set[Pair] = set()
@@ -82,7 +86,8 @@ class AvailabilityMeter:
         if down:
             overlay_s = now - max(self._overlay_until, min(previous_at if self._down else now, outage_start))
             self._overlay_until = now
-        # Include the pairs that failed and were moved between two ticks, which never appear in `_interrupted`.
+        # A pair can fail and be moved between two measurements. Such a pair never appears in `_interrupted`, so add the
+        # pairs that are newly down.
         restored = (self._interrupted | (down - self._down)) & moved - interrupted
         end = (
             now
@@ -100,10 +105,10 @@ class AvailabilityMeter:
 
 
 def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
-    """Return the pair's unusable paths, or an empty set if one of its nodes may simply have lost power.
+    """Return the pair's unusable paths. Return an empty set if one of the two nodes may simply have lost power.
 
-    A node may have lost power if it has not reported since the paths failed and has answered no probe on any path.
-    `confirmed` is true if that was already ruled out for this pair.
+    A power loss is ruled out if both nodes have reported since the paths failed. It is also ruled out if a probe has
+    been answered on any path since the failure. `confirmed` is true if an earlier call already ruled out a power loss.
     """
     fleet, paths = engine.fleet, engine.fleet.paths_of(pair)
     failed = {
@@ -122,7 +127,10 @@ def _last_reply(engine: Engine, pair: Pair, path: str) -> float:
 
 
 def _paths_in_use(engine: Engine, pair: Pair) -> set[str]:
-    """Return the paths that the pair's nodes report using, or the assigned path if neither node is reporting."""
+    """Return the paths that the two nodes use, according to their reports.
+
+    If neither node has a current report, return the path that the controller assigned to the pair.
+    """
     paths = set()
     for node, peer in (pair, pair[::-1]):
         state, verdict = engine.fleet.nodes.get(node), engine.liveness.verdicts.get(node)
@@ -156,8 +164,8 @@ class Availability:
         slot = int(at // SLOT_S)
         self._slots[slot] = _total((self._slots.get(slot, AvailabilitySample()), sample))
         if len(self._slots) > _MAX_SLOTS:
-            # Drop the half hour that was written first. That need not be the earliest one, if the clock was ahead for a
-            # while.
+            # Drop the half hour that was added first. If the clock was ahead for a while, this may not be the half hour
+            # with the earliest time.
             del self._slots[next(iter(self._slots))]
 
     def view(self, range_: str, at: float) -> AvailabilityView:

@@ -1,4 +1,4 @@
-"""Builds the series that the web page draws from stored chunks of metrics."""
+"""Turns stored metrics into the data series for the charts of the web page."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def node_history(
     links: bool,
     peers: Collection[str] = (),
 ) -> NodeHistory:
-    """Build a node's history. If `links` is true, include its links, limited to `peers` if any are given."""
+    """Build the chart data for one node.
+
+    If `links` is true, include the node's links. If `peers` is not empty, include only the links to those peers.
+    """
     accepts = _filter_with_peers(peers) if links and peers else _is_known_metric if links else _is_machine_metric
     cells, samples = aggregate(chunks, start, end, step_s, accepts)
     first, last = _used_range(samples)
@@ -61,7 +64,7 @@ def node_history(
 
 
 def pair_history(ends: Sequence[tuple[str, Iterable[Chunk]]], start: int, end: int, step_s: int) -> PairHistory:
-    """Build a pair's history. `ends` holds each node's name and its chunks."""
+    """Build the chart data for a pair. `ends` holds the name and the stored metrics of each of the two nodes."""
     (a, _), (b, _) = ends
     gathered = [
         aggregate(chunks, start, end, step_s, _filter_for_peer(peer))
@@ -109,7 +112,7 @@ def _link_bands(cells: dict[str, Cells], first: int, last: int) -> list[LinkBand
 
 
 def _is_known_metric(key: str) -> bool:
-    """Return whether this release knows the metric. A newer release may have written others."""
+    """Return whether this release knows the metric. A newer release may have stored additional metrics."""
     return key.partition(":")[0] in METRICS
 
 
@@ -126,7 +129,7 @@ def _filter_with_peers(peers: Collection[str]) -> Callable[[str], bool]:
 
 
 def _filter_for_peer(peer: str) -> Callable[[str], bool]:
-    """Return a filter that selects the metrics about `peer`: those of its links and of the route to it."""
+    """Return a filter that selects the link metrics and the route metrics for `peer`."""
 
     def accepts(key: str) -> bool:
         metric, _, target = key.partition(":")
@@ -136,7 +139,7 @@ def _filter_for_peer(peer: str) -> Callable[[str], bool]:
 
 
 def _used_range(samples: Sequence[int]) -> tuple[int, int]:
-    """Return the slice bounds that exclude the empty slots at both ends."""
+    """Return slice bounds for `samples` that leave out the empty time slots at the start and at the end."""
     used = [slot for slot, count in enumerate(samples) if count]
     return (used[0], used[-1] + 1) if used else (0, 0)
 

@@ -1,7 +1,8 @@
-"""Opens a SQLite or PostgreSQL database by URL, checks its schema, and describes its failures.
+"""Opens a SQLite or PostgreSQL database by URL, checks its schema version, and describes its failures.
 
-After a rollback, a database written by a newer release is left untouched. This release then keeps its own data next to
-it, in another file or in another schema of the same PostgreSQL database.
+After a downgrade of vagus, the database may have a newer schema than this release supports. This release then leaves
+that database unchanged and uses a fallback database. With SQLite, the fallback is another file in the same directory.
+With PostgreSQL, the fallback is another schema (namespace) in the same database.
 """
 
 from __future__ import annotations
@@ -35,8 +36,9 @@ _HANG_TIMEOUT_S: Final = 20.0
 START_TIMEOUT_S: Final = 5.0
 # Maximum number of threads that read at the same time.
 MAX_READERS: Final = 8
-# libpq defaults, which the URL can override. Keepalives let the controller notice a dead server, and let the server
-# drop a dead controller's sessions, which would otherwise lock out its next run.
+# Default connection options for libpq, which the URL can override. With TCP keepalives, the controller notices a dead
+# server. The server also closes the sessions of a dead controller. Otherwise the restarted controller would find those
+# sessions and refuse to use the database.
 _POSTGRESQL_DEFAULTS: Final = {
     "connect_timeout": "2",
     "keepalives_idle": "10",
@@ -53,22 +55,22 @@ class UnusableDatabase(SQLAlchemyError):
 
 class Database:
     def __init__(self, url: URL, tables: sa.MetaData, version_table: sa.Table, version: int) -> None:
-        """`version_table` is the table that stores the schema version, and `version` is the one this release uses."""
+        """`version_table` is the table that stores the schema version. `version` is this release's schema version."""
         self.is_sqlite = url.get_backend_name() == "sqlite"
         # Select psycopg 3 explicitly, because SQLAlchemy defaults to psycopg2.
         self._url = url if self.is_sqlite else url.set(drivername="postgresql+psycopg")
         self._configured_name = url.database or "" if self.is_sqlite else _without_secrets(url)
-        # The application name by which PostgreSQL lists this connection. All controllers that use these tables share
-        # the prefix, and each adds a unique suffix.
+        # PostgreSQL lists each connection with an application name. All controllers use the same prefix for these
+        # tables, and each adds a random suffix. A controller can thus detect another controller in its database.
         self._application_prefix = f"vagus {version_table.name} "
         self._application_name = self._application_prefix + secrets.token_hex(4)
         self._tables = tables
         self._version_table = version_table
         self._version = version
-        # The database's schema version if a newer release wrote it, else 0.
+        # If a newer release wrote the database, this is the database's schema version. Otherwise it is 0.
         self._newer_version = 0
         self._log_limiter = LogRateLimiter(_LOG_INTERVAL_S)
-        # thread ID → the time since which that thread has been waiting for the database
+        # For each thread that is waiting for the database: the thread's ID, and the time when the wait began.
         self._waiting_since: dict[int, float] = {}
         self._readers = threading.BoundedSemaphore(MAX_READERS)
 
@@ -80,7 +82,7 @@ class Database:
         return self._fallback_file() if self.is_sqlite else f"{self._configured_name}, schema {self._namespace}"
 
     def rollback_note(self, subject: str) -> str:
-        """Return a note that the data is stored next to a newer release's database, or "" if it is not."""
+        """Return a note that names the fallback database, or "" if the configured database is in use."""
         if not self._newer_version:
             return ""
         return (
@@ -90,9 +92,11 @@ class Database:
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Engine, Connection]]:
-        """Open the database, and yield a new engine and a transaction in which all tables exist.
+        """Open the database and create any missing tables.
 
-        The engine is closed if an error occurs. Otherwise it stays open for the caller.
+        Yield a new engine and a connection with an open transaction.
+
+        If an error occurs, the engine is closed. Otherwise the engine stays open for the caller.
         """
         self._newer_version = self._detect_newer_version()
         engine = self._create_engine(fallback=self._newer_version > 0)
@@ -126,19 +130,20 @@ class Database:
         return version if version > self._version else 0
 
     def newest_id(self, table: sa.Table) -> int:
-        """After a downgrade, return the highest ID in the newer release's database, so that IDs are not reused.
+        """After a downgrade, return the highest ID of `table` in the newer release's database.
 
-        Return 0 if there is no such database.
+        The fallback database continues after this ID, so that no ID is used twice. Return 0 if no fallback is in use.
         """
         return self._query_configured(sa.select(sa.func.max(table.c.id))) if self._newer_version else 0
 
     def _query_configured(self, query: sa.Select[Any]) -> int:
-        """Query a number from the configured database without modifying it.
+        """Run a query that returns one number on the configured database. Do not modify the database.
 
-        Return 0 if there is no result or the query fails. `opened` reports any real error later.
+        Return 0 if the query has no result or fails. If the database is really broken, `opened` reports the error
+        later.
         """
         if self.is_sqlite:
-            # Open the file read-only, because the usual pragmas would modify it.
+            # Open the file read-only, because the pragmas in `_set_up_sqlite` would modify the file.
             engine = sa.create_engine("sqlite://", creator=self._connect_read_only)
         else:
             engine = self._create_engine(fallback=False)
@@ -172,8 +177,8 @@ class Database:
         self._version_table.create(connection, checkfirst=True)
         version = connection.scalar(sa.select(sa.func.max(self._version_table.c.version)))
         if version is not None and version > self._version:
-            # `_detect_newer_version` normally catches this case. It misses it if the database was locked at that
-            # moment, or if a newer release has migrated the database since.
+            # `_detect_newer_version` normally finds a newer schema first. That check fails if the database is locked. A
+            # newer release may also have migrated the database after the check.
             raise UnusableDatabase(f"a newer release has just migrated it to schema {version}")
         self._tables.create_all(connection)
         if version is None:
@@ -202,16 +207,17 @@ class Database:
     def insert(self, table: sa.Table) -> sqlite.Insert | postgresql.Insert:
         if self.is_sqlite:
             return sqlite.insert(table)
-        # Import this here, so that a controller that uses SQLite starts faster. With PostgreSQL it is already loaded.
+        # Import the dialect late, so that a controller with SQLite starts faster. A controller with PostgreSQL has
+        # already loaded the dialect.
         from sqlalchemy.dialects import postgresql
 
         return postgresql.insert(table)
 
     @contextmanager
     def track_wait(self) -> Iterator[None]:
-        """Track how long this thread waits for the database, to detect a hang.
+        """Track how long this thread waits for the database, in order to detect a hung disk.
 
-        These blocks may be nested. Each inner block restarts the timer.
+        `with` blocks of this context manager may be nested. The timer restarts when an inner block begins or ends.
         """
         thread = threading.get_ident()
         nested = thread in self._waiting_since
@@ -295,15 +301,18 @@ def _set_up_sqlite(connection: Any, _record: Any) -> None:
     cursor.execute("PRAGMA journal_mode=WAL")
     cursor.execute("PRAGMA synchronous=NORMAL")
     cursor.execute("PRAGMA journal_size_limit=4194304")
-    # Limit each connection's page cache to 128 KiB. The default 2 MB fills within hours, and the kernel caches the file
-    # anyway.
+    # Limit each connection's page cache to 128 KiB to save memory. The default cache would grow to 2 MB within hours,
+    # and the kernel caches the file anyway.
     cursor.execute("PRAGMA cache_size=-128")
-    # Match case-sensitively, as PostgreSQL does and as node names require.
+    # Node names are case-sensitive, so LIKE must be case-sensitive too. PostgreSQL already behaves this way.
     cursor.execute("PRAGMA case_sensitive_like=ON")
     cursor.close()
 
 
 def _without_secrets(url: URL) -> str:
-    """Return a server's URL without secrets, for messages. libpq also accepts passwords as query parameters."""
+    """Return a database server's URL without secrets, for use in messages.
+
+    A query parameter can also contain a password, so only the parameters `host` and `port` are kept.
+    """
     query = {name: value for name, value in url.query.items() if name in ("host", "port")}
     return url.set(query=query).render_as_string(hide_password=True)

@@ -1,4 +1,8 @@
-"""Records events, decisions and incidents in the store, on the change stream and in the log."""
+"""Records events, decisions and incidents.
+
+Each entry is saved in the history store and sent to the API clients that follow live changes. Events and decisions are
+also written to the log.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +23,13 @@ from vagus_runtime.rate_limit import RateLimiter
 
 log = logging.getLogger("vagus")
 
-# A warning counts as a repeat if this many characters at its start match an earlier one.
+# Two warnings count as the same warning if their first characters are equal. This is the number of characters compared.
 _WARNING_KEY_CHARS: Final = 80
 _QUIET: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN)
 
 
 class EventLog:
-    """Writes history entries to `store`, and passes each one to `broadcast` for the clients of the change stream."""
+    """Writes history entries to `store`. Also passes each entry to `broadcast`, which sends it to API clients."""
 
     def __init__(
         self, store: HistoryStore, broadcast: Callable[[HistoryUpdate], None], clock: Callable[[], float] = time.time
@@ -53,7 +57,10 @@ class EventLog:
             self.event("controller", notice.kind, notice.subject, notice.text, notice.severity)
 
     def warn(self, who: str, text: str, kind: str = "refused") -> None:
-        """Record a warning about bad input, at most once a minute per message and with a limit per sender."""
+        """Record a warning about bad input from the sender `who`.
+
+        The same warning is recorded at most once a minute. The number of warnings per sender is also limited.
+        """
         notice = self._warning_limiter.admit(who, text[:_WARNING_KEY_CHARS], monotonic())
         if notice is not None:
             self.event("controller", kind, who, text + notice, Severity.WARNING)
@@ -76,16 +83,16 @@ class EventLog:
         return entry
 
     def outcome(self, entry: LedgerEntry, outcome: str) -> None:
-        """Store the outcome of a ledger entry and publish the entry again."""
+        """Store the outcome of a decision, and send the updated ledger entry to API clients."""
         self._store.update_outcome(entry.id, outcome)
         self._changes += 1
         self._broadcast(HistoryUpdate(self._changes, "ledger", msgspec.structs.replace(entry, outcome=outcome)))
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        """Record an event for each node, link or other subject whose state or severity changed.
+        """Record an event for each subject (such as a node or a link) whose state or severity has changed.
 
-        A subject's first state is recorded only if it is a warning or critical. A return to OK is recorded only if an
-        earlier state of the same subject was recorded. The caller may omit unchanged subjects.
+        A subject's first state is recorded only if its severity is warning or critical. A change to OK is recorded only
+        if an earlier state of the same subject was recorded. The caller may omit unchanged subjects.
         """
         for verdict in verdicts:
             key = (verdict.kind, verdict.subject)

@@ -1,8 +1,12 @@
-"""Extracts the values for charts from a report, as integers by key.
+"""Extracts the values for charts from a node's report.
 
-A key is a name from `METRICS`, followed by the device or link if a machine has several: "load", "disk_used:/",
-"rtt:PEER:PATH". Each value is multiplied by the metric's scale and rounded, so that most take one or two bytes on disk.
-A metric that the machine lacks has no key, because absent is not the same as zero.
+The result is a dict that maps keys to integers. A key starts with the name of a metric in `METRICS`, such as "load".
+Some metrics exist once per device or link. Their keys also name the device or link: "disk_used:/", "rtt:PEER:PATH".
+
+Each value is multiplied by a fixed factor (the metric's `unit.scale`) and rounded to an integer. Most of these integers
+take only one or two bytes on disk.
+
+If a machine does not provide a metric, the key is left out. A missing value must not look like zero.
 """
 
 from __future__ import annotations
@@ -19,14 +23,18 @@ ROUTE_METRICS: Final = ("direct", "relayed", "backup")
 
 # The largest magnitude that fits in a signed 32-bit integer.
 _MAX_VALUE: Final = 2**31 - 1
-# Limits on devices, links and name length, because an untrusted report may list thousands.
+# A report is untrusted input and could list thousands of devices or links. Limit their number, and the length of device
+# names.
 _MAX_DEVICES: Final = 16
 _MAX_LINKS: Final = 500
 _MAX_NAME_LENGTH: Final = 100
 
 
 def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
-    """Return the scaled values from a node's report and from the routes that its kernel uses."""
+    """Return a node's current chart values by key. Each value is multiplied by its metric's `unit.scale` and rounded.
+
+    The metrics come from `report`. `observed` adds which path the node's traffic takes to each peer.
+    """
     values: dict[str, float | None] = {}
     for name, metric in METRICS.items():
         value = metric.source(report) if metric.source else None
@@ -48,7 +56,7 @@ def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
 
 
 def unscale(key: str, figure: float) -> float:
-    """Convert a stored integer, or a mean of several, back to the metric's unit."""
+    """Convert a stored integer back to the metric's unit. `figure` may also be the mean of several stored integers."""
     return round(figure) / METRICS[key.partition(":")[0]].unit.scale
 
 
@@ -58,10 +66,10 @@ def _scale(key: str, value: float) -> int:
 
 
 def _route_flags(links: tuple[Link, ...], observed: Observed) -> dict[str, float | None]:
-    """Return three flags per peer for how traffic reaches it: directly, through a relay or over a backup.
+    """Return three flags per peer: "direct", "relayed" and "backup". The flag for the route in use is 1.
 
-    If the route is unknown (Tailscale does not report it for idle peers), all three are 0. The averages of the three
-    flags therefore add up to the fraction of time for which the route is known.
+    Tailscale does not report the route to an idle peer. All three flags are then 0. Over time, the three averages
+    therefore add up to the fraction of time for which the route was known.
     """
     values: dict[str, float | None] = {}
     paths: dict[str, list[Link]] = {}

@@ -12,7 +12,7 @@ from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, HistoryQuery
 
-# Maximum rows per table (about 5 MB) kept in memory while the disk fails. Beyond this, the oldest are dropped.
+# While the disk fails, at most this many rows per table (about 5 MB) stay in memory. The oldest rows are dropped first.
 MAX_WAITING: Final = 10_000
 
 metadata = sa.MetaData()
@@ -67,7 +67,10 @@ E = TypeVar("E", bound=EventEntry | LedgerEntry | IncidentView)
 
 
 def _concerns(subject: sa.ColumnElement[str], name: str) -> sa.ColumnElement[bool]:
-    """Return an SQL condition that matches `name` itself and its pairs and links, like `views.concerns`."""
+    """Return an SQL condition that is true if `subject` is `name`, or is a pair or link that includes `name`.
+
+    This is the SQL version of `views.concerns`.
+    """
     return sa.or_(
         subject == name,
         subject.startswith(f"{name}/", autoescape=True),
@@ -82,7 +85,8 @@ def _is_about(table: sa.Table, name: str) -> sa.ColumnElement[bool]:
     condition = _concerns(table.c.subject, name)
     if table is not incidents:
         return condition
-    # Find the subject among the incident's problems by searching the JSON text. Node names need no JSON escaping.
+    # An incident also matches if one of its problems is about `name`. The problems are stored as JSON, so search the
+    # JSON text. Node names contain no characters that JSON would escape.
     key = '"subject": "'
     parts = (f'{key}{name}"', f"{key}{name}/", f"{key}{name}--", f'--{name}"', f"--{name}/")
     body = sa.cast(table.c.body, sa.String)
@@ -109,13 +113,13 @@ def from_row(row: dict[str, Any], kind: type[E]) -> E:
 
 
 class Journal(Generic[E]):
-    """One table, and its rows that are waiting to be written, keyed by ID in arrival order."""
+    """One database table, and the rows that still have to be written to it. The rows are kept in arrival order."""
 
     def __init__(self, table: sa.Table, kind: type[E]) -> None:
         self.table = table
         self.kind = kind
-        # Until the database reports its last ID, use the time in milliseconds. That is higher than any stored ID, so
-        # IDs only ever grow.
+        # The highest stored ID is unknown until the database is open. Until then, start from the current time in
+        # milliseconds. That number is higher than any stored ID, so IDs never decrease.
         self.next_id = int(max(time.time(), MIN_VALID_TIME) * 1000)
         self.used = False
         self.waiting: dict[int, E] = {}
@@ -135,7 +139,7 @@ class Journal(Generic[E]):
         return entry
 
     def mark_written(self, entries: list[E]) -> None:
-        """Remove written entries from the buffer, except an incident that has changed again since."""
+        """Remove the written entries from the buffer. Keep any entry that changed while it was being written."""
         for entry in entries:
             entry_id = entry.id
             if self.waiting.get(entry_id) is entry:

@@ -1,12 +1,17 @@
-"""Aggregates metric samples into minute and hour records.
+"""Summarises metric samples per minute and per hour.
 
-    samples ─► chunks of a minute ─► chunks of ten minute records ─► chunks of six hour records
+A record holds a node's metrics for one period. A chunk holds several records of one node, and is stored as one database
+row. There are three levels of resolution:
 
-A chunk holds several records of one node as columns, and is stored as one database row. Each coarser level is built
-from the stored rows of the finer one, so a restart loses nothing and a rollup can safely run twice.
+  - `RAW`: a record is one sample, taken every 10 seconds. A chunk covers one minute.
+  - `MINUTE`: a record summarises one minute. A chunk covers ten minutes.
+  - `HOUR`: a record summarises one hour. A chunk covers six hours.
 
-`aggregate` builds both the rollups and the charts. It accepts chunks in any order and with overlapping times: a wall
-clock that was set back produces two records for one moment, which a chart shows as one.
+A rollup computes a coarser level from the stored rows of the next finer level. A restart therefore loses no summaries,
+and a rollup can safely run twice.
+
+Rollups and charts both use `aggregate`, which accepts chunks in any order. The chunks may also overlap in time. This
+happens when the wall clock is set back. Two records for the same moment are then merged into one point.
 """
 
 from __future__ import annotations
@@ -43,11 +48,13 @@ class MetricSample(NamedTuple):
 
 
 class Chunk(msgspec.Struct, array_like=True, gc=False):
-    """Several records of one node, stored as columns.
+    """Several records of one node, stored as one list of values per metric.
 
-    `start` is the Unix time at which the chunk begins, and `offsets` are relative to it. `counts` holds the number of
-    samples per record; an empty list means one each. `below` and `above` hold the distance of the minimum and maximum
-    from the mean, only for keys where it is not zero.
+    `start` is the Unix time at which the chunk begins. `offsets` holds the time of each record, in seconds after
+    `start`. `counts` holds the number of samples in each record, and is empty if every record is a single sample.
+
+    `mean` holds each record's mean value. `below` holds the mean minus the minimum, and `above` holds the maximum minus
+    the mean. A metric is left out of `below` or `above` if all of these differences are zero.
     """
 
     start: int
@@ -72,7 +79,7 @@ def decode(data: bytes) -> Chunk:
 
 
 class Sampler:
-    """Creates samples, reusing a node's tuple of keys for as long as its keys stay the same."""
+    """Creates samples. To save memory, a node's samples share one tuple of keys until the keys change."""
 
     def __init__(self) -> None:
         self._keys: dict[str, tuple[str, ...]] = {}
@@ -131,9 +138,9 @@ class Cells:
 def aggregate(
     chunks: Iterable[Chunk], start: int, end: int, step: int, accepts: Callable[[str], bool] | None = None
 ) -> tuple[dict[str, Cells], list[int]]:
-    """Aggregate the chunks from `start` up to `end` into slots of `step` seconds.
+    """Sort the records from `start` up to `end` into time slots of `step` seconds, and summarise each slot.
 
-    Return the cells for each key, and the number of samples in each slot.
+    Return two values: the `Cells` for each metric key, and the number of samples in each slot.
     """
     slots = max(-(-(end - start) // step), 0)
     samples = [0] * slots

@@ -23,7 +23,7 @@ class StatePersistence:
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
 
     def restore(self) -> None:
-        """Restore what the previous run saved. Log an error for each corrupt part, and continue without it."""
+        """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt."""
         load, engine = self._store.load_state, self._engine
         if (saved := load("incidents")) is not None and (error := engine.incidents.restore(saved, monotonic())):
             log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
@@ -41,7 +41,7 @@ class StatePersistence:
         self._store.save_state("incidents", state)
 
     def wait_for_incidents(self, timeout_s: float) -> bool:
-        """Block until the incident state is on disk, and return whether it is."""
+        """Wait up to `timeout_s` for the incident state to reach the disk. Return True if the state is on disk."""
         return self._store.wait_for_state("incidents", timeout_s)
 
     def save_baselines(self, now: float) -> None:

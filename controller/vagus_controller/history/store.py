@@ -1,8 +1,10 @@
-"""Stores events, ledger entries, incidents and saved state in SQLite or PostgreSQL.
+"""Stores events, ledger entries (decisions), incidents and saved state in SQLite or PostgreSQL.
 
-Nothing here may delay a failover or crash the daemon. The `record_*` methods only append to memory, and a writer thread
-commits in batches. Reads include the rows that are not on disk yet. If the disk is full, read-only, damaged or hung,
-`problem` reports it, the newest rows stay in memory, and the writer retries until it works.
+This module must never delay a failover or crash the controller. The `record_*` methods therefore only add rows to a
+buffer in memory. A writer thread commits the rows in batches. Queries also return the rows that are not on disk yet.
+
+If the disk is full, read-only, damaged or hung, `problem` describes the failure. The newest rows then stay in memory,
+and the writer keeps trying until the disk works again.
 """
 
 from __future__ import annotations
@@ -30,11 +32,12 @@ log = logging.getLogger("vagus.store")
 
 SCHEMA_VERSION: Final = 1
 MAX_LIMIT: Final = 1000
-# Maximum rows per transaction, so that saving state never waits for more than a few tens of milliseconds.
+# Maximum rows per transaction. A value from `save_state` must wait for the current transaction, and this limit keeps
+# that wait to a few tens of milliseconds.
 _BATCH: Final = 1000
 # Seconds to wait for more rows before a commit. Fewer commits reduce the wear on an SD card.
 _COMMIT_DELAY_S: Final = 0.1
-# The number of free database pages to release per vacuum step, which is about 4 MB.
+# The number of free database pages to release per vacuum step. 1000 pages are about 4 MB.
 _VACUUM_PAGES: Final = 1000
 _STOP_WAIT_S: Final = 5.0
 _PRUNE_INTERVAL_S: Final = 600.0
@@ -45,8 +48,8 @@ _RETRY_S: Final = 2.0
 class _RowShift(NamedTuple):
     """A clock correction for a range of rows.
 
-    `first` and `end` give the range of IDs, with one value per table. Within it, rows with a time later than
-    `later_than` are shifted by `by_s` seconds, except for the incidents in `skip_incidents`.
+    The range starts at the ID `first` and ends before the ID `end`. Both fields have one value per table. A row in the
+    range moves by `by_s` seconds if its time is after `later_than`. The incidents in `skip_incidents` stay unchanged.
     """
 
     first: tuple[int, ...]
@@ -94,20 +97,21 @@ class HistoryStore:
 
     @property
     def note(self) -> str:
-        """A note on where history is stored after a downgrade, when the usual database is too new; otherwise ""."""
+        """A note that names the fallback database, if a newer release wrote the usual database. Otherwise ""."""
         return self._database.rollback_note("events, decisions and incidents are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the writer thread, which opens the database. This does not wait indefinitely for a hung disk."""
+        """Start the writer thread, which opens the database. Wait at most `START_TIMEOUT_S` for the database."""
         self._writer = self._database.start_writer("vagus-store", self._try_open, self._run_writer)
 
     def _try_open(self) -> None:
         try:
             self._open()
         except Exception as error:
-            # Catch every error here. The writer thread tries again, and only then distinguishes bugs from disk errors.
+            # No error may end the thread here. The writer loop opens the database again, and logs a traceback if the
+            # cause is a bug.
             self._on_failure(error)
 
     def stop(self) -> None:
@@ -203,7 +207,8 @@ class HistoryStore:
     def record_incident(self, incident: IncidentView) -> None:
         """Record an incident, replacing any earlier version of it."""
         with self._lock:
-            # Reinsert the incident as the newest, so that it is not the first to be dropped when the buffer is full.
+            # A full buffer drops its oldest entry first. Remove the incident and add it again, so that it becomes the
+            # newest entry.
             self._incidents.waiting.pop(incident.id, None)
             self._incidents.add(incident)
             self._wake.notify()
@@ -214,9 +219,10 @@ class HistoryStore:
             return tuple(journal.next_id for journal in self._journals)
 
     def shift_times(self, first: tuple[int, ...], by_s: float, skip_incidents: Collection[int]) -> None:
-        """Shift the times of the rows from the IDs `first` onwards by `by_s` seconds, after a clock correction.
+        """Move the times of rows by `by_s` seconds, after the wall clock was corrected.
 
-        `skip_incidents` lists the incidents to skip, because the caller records them again.
+        `first` holds the ID of the first affected row in each table. The incidents in `skip_incidents` are left
+        unchanged, because the caller records them again.
         """
         end = self.next_ids()
         with self._lock:
@@ -224,9 +230,10 @@ class HistoryStore:
             self._wake.notify()
 
     def correct_later_than(self, at: float) -> None:
-        """Repair the rows that are dated after `at`, by shifting them back to the time of the last correct row.
+        """Repair rows whose time is after `at`.
 
-        An earlier release may have written such rows while the clock was ahead.
+        An earlier release may have written such rows while the clock was ahead. All these rows move back by the same
+        amount, so that the first wrong row gets the time of the correct row before it.
         """
         for journal in self._journals:
             columns = journal.table.c
@@ -252,9 +259,9 @@ class HistoryStore:
         return newest[0].at if newest else 0.0
 
     def save_state(self, key: str, value: bytes) -> None:
-        """Store `value` under `key`: in memory at once, and synced to disk soon after.
+        """Store `value` under `key`. The value is in memory at once, and the writer thread syncs it to disk soon after.
 
-        This does not wait for the disk, because an SD card may take seconds and would delay a failover.
+        This method does not wait for the disk. A write to an SD card can take seconds, which would delay a failover.
         """
         with self._lock:
             self._unsaved[key] = value
@@ -272,7 +279,7 @@ class HistoryStore:
                 self.update_outcome(row["id"], outcome)
 
     def wait_for_state(self, key: str, within_s: float) -> bool:
-        """Wait until the latest value for `key` is on disk, and return whether it is.
+        """Wait up to `within_s` for the latest value of `key` to reach the disk. Return True if the value is on disk.
 
         This call blocks, so do not use it in the event loop.
         """
@@ -304,7 +311,8 @@ class HistoryStore:
 
     def _list(self, journal: Journal[E], wanted: HistoryQuery) -> list[E]:
         wanted = wanted._replace(limit=max(1, min(wanted.limit, MAX_LIMIT)))
-        # Read memory before the disk, so that a row that is written in between is seen twice instead of missed.
+        # Read memory first and the disk second. The writer may move a row to the disk between the two reads. In this
+        # order, the row is found twice. In the opposite order, it would be missed.
         with self._lock:
             waiting = journal.select_waiting(wanted)
             outcomes = dict(journal.outcomes)
@@ -363,7 +371,10 @@ class HistoryStore:
         self._on_recovery()
 
     def _write_state(self) -> None:
-        """Write the values queued by `save_state`. Slow operations call this between steps, so as not to delay them."""
+        """Write the values that `save_state` has queued.
+
+        Slow operations call this method between their steps, so that the values do not have to wait.
+        """
         with self._database.track_wait():
             self._write_unsaved()
 
@@ -447,7 +458,10 @@ class HistoryStore:
             del self._shifts[0]
 
     def _insert(self, table: sa.Table) -> sa.Insert:
-        """Return an insert that is safe to repeat, because a commit that reported failure may have succeeded."""
+        """Return an INSERT statement that is safe to repeat.
+
+        A commit can succeed and still report an error. The writer then inserts the same rows again.
+        """
         insert = self._database.insert(table)
         if table is not journals.incidents:
             return insert.on_conflict_do_nothing()
@@ -483,7 +497,7 @@ class HistoryStore:
             self._write_state()
 
     def _vacuum(self) -> None:
-        """Release free pages to the file system and truncate the WAL, which never shrinks by itself."""
+        """Return free pages to the file system, and truncate the write-ahead log, which never shrinks by itself."""
         assert self._engine is not None
         with self._engine.connect() as connection:
             cursor = connection.connection.cursor()

@@ -1,1 +1,4 @@
-"""Adds nodes with a join line (a one-time command that is run on the new machine), and provisions their secrets."""
+"""Adds nodes to the fleet and creates their secrets.
+
+A machine joins by running a join line: a one-time shell command that the controller creates.
+"""

@@ -1,6 +1,7 @@
 """Chooses and validates the public endpoint of a joining node.
 
-A node with an endpoint is assumed to be reachable from every site, and acts as a relay.
+The endpoint is the host and port at which other nodes reach this node's WireGuard tunnel. vagus assumes that every site
+can reach a node that has an endpoint, and uses such a node as a relay.
 """
 
 from __future__ import annotations
@@ -47,11 +48,13 @@ def endpoint_error(endpoint: str, join: JoinConfig) -> str:
 
 
 def guess(join: JoinConfig, client: str, addresses: Iterable[str], *, is_local: bool, port: int = TUNNEL_PORT) -> str:
-    """Guess the endpoint of a machine that has `addresses` and connects from `client`.
+    """Guess the endpoint of a joining machine. Return "" unless the machine looks reachable from everywhere.
 
-    Return "" unless the machine looks reachable from everywhere. Every node can reach the controller's own machine
-    (`is_local`). Any other machine needs a public IPv4 address: a private address works only on its LAN, and home
-    routers block incoming IPv6. The agents discover those two kinds of address on their own.
+    `addresses` are the machine's own addresses, and `client` is the source address of its request.
+
+    Every node can reach the controller's own machine (`is_local`). Any other machine needs a public IPv4 address. A
+    private address works only inside its LAN, and home routers block incoming IPv6. The agents discover private and
+    IPv6 addresses by themselves.
     """
     if is_local:
         hosts = [f"[{join.address}]" if ":" in join.address else join.address]

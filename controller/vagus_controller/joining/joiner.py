@@ -1,6 +1,8 @@
-"""Adds and removes nodes while the controller runs, serving both the API and the machines that join.
+"""Adds and removes nodes while the controller runs.
 
-A machine joins by running a join line: a one-time shell command that contains a secret.
+An operator first requests a join line through the API. A join line is a one-time shell command that contains a secret.
+The new machine runs the command and uses the secret to fetch its software, keys and settings. This module handles the
+requests of both the operator and the machine.
 """
 
 from __future__ import annotations
@@ -28,8 +30,8 @@ from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
-# Write the registry file again this many seconds after each change. systemd watches that file to create the nodes'
-# broker users, but misses a write that happens while it is still handling the previous one.
+# After each change, write the registry file again after each of these delays, in seconds. systemd watches the file and
+# then creates the nodes' broker users. systemd misses a write that happens while the previous write is being handled.
 _REWRITE_DELAYS_S: Final = (5.0, 30.0)
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
@@ -44,7 +46,10 @@ vagus_join "$@"
 
 
 class Claim(Struct, frozen=True, kw_only=True):
-    """What a machine reports about itself when it uses its join line. `claimant` is the SHA-256 of its own key."""
+    """What a machine reports about itself when it uses its join line.
+
+    `claimant` identifies the machine: it is the SHA-256 of the machine's own key.
+    """
 
     claimant: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
     tailscale: bool = False
@@ -60,9 +65,9 @@ class Claim(Struct, frozen=True, kw_only=True):
 class JoinProgress(NamedTuple):
     """The progress of a joining node.
 
-    `heard` is true once the node reports and is a member of the fleet. `others` counts the other members, and `peers`
-    those with which the node already shares a path. `paths` counts the node's paths to these peers, and `proven` the
-    paths that are known to carry traffic.
+    `heard` is true once the node sends reports and is a member of the fleet. `others` is the number of other members.
+    `peers` is the number of members that already share a path with the node. `paths` is the number of paths to these
+    peers. `proven` is the number of paths that are known to carry traffic.
     """
 
     heard: bool = False
@@ -81,9 +86,9 @@ class FleetHooks(NamedTuple):
 
 
 class Joiner:
-    """Creates and redeems join lines, and keeps the registry of joined nodes.
+    """Creates join lines, answers the machines that run them, and keeps the registry of joined nodes.
 
-    `audit(who, action, node, reason)` writes to the ledger (the audit log). Without [join] in the settings, every
+    `audit(who, action, node, reason)` writes to the ledger (the audit log). If the settings have no [join] table, every
     request is refused.
     """
 
@@ -115,7 +120,7 @@ class Joiner:
         self.is_loaded = loaded is not None
         self._registry = loaded or registry.Registry()
         if (join := config.join) is not None:
-            # Drop unusable endpoints, which release 0.2 stored without validation.
+            # Release 0.2 stored endpoints without validating them. Drop any endpoint that is unusable.
             nodes = self._registry.nodes
             usable = (
                 replace(node, endpoint="") if endpoints.endpoint_error(node.endpoint, join) else node for node in nodes
@@ -140,7 +145,7 @@ class Joiner:
                 endpoint=entry.endpoint,
             )
             for entry in self._registry.nodes
-            # Skip the nodes in the settings file, which can only be changed there.
+            # Skip the nodes that the settings file lists, because the API cannot change them.
             if entry.name not in self._config.nodes
         )
         return JoiningView(possible=self._config.join is not None, nodes=nodes)
@@ -185,7 +190,10 @@ class Joiner:
         return self._registry.removed
 
     def tick(self, now: float) -> None:
-        """Expire old join commands and their broker users, and rewrite the registry file if due. `now` is monotonic."""
+        """Remove expired join lines, and write the registry file again if a write is due. `now` is monotonic time.
+
+        If a node never used its join line, the node is removed too, and so loses its broker user.
+        """
         if (remaining := registry.expire(self._registry, self._clock())) is not self._registry:
             self._registry, self._rewrite_at = remaining, [now + wait for wait in (0.0, *_REWRITE_DELAYS_S)]
         elif self._changed:
@@ -241,9 +249,10 @@ class Joiner:
         return releases.release_file(Path(self._settings.release), name)
 
     def claim(self, secret: str, claim: Claim, client: str, *, is_local: bool) -> bytes:
-        """Redeem a join line and return the machine's /etc/vagus files as a tar archive.
+        """Let a machine join with the secret of its join line. Return its /etc/vagus files as a tar archive.
 
-        `client` is the address that the request came from. `is_local` is true if that is the controller's own machine.
+        `client` is the source address of the request. `is_local` is true if the request came from the controller's own
+        machine.
         """
         join, key = self._settings, self._fleet_key
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
@@ -257,8 +266,8 @@ class Joiner:
             endpoint=endpoints.guess(join, client, claim.addresses, is_local=is_local, port=port),
             current_addresses=claim.addresses,
             ipv6=claim.ipv6,
-            # Nodes expect the first broker at the first address of the backup network. A node on the controller's
-            # machine therefore gets that address only if this controller runs the first broker.
+            # `is_local` gives the node the first address of the backup network. Other nodes expect the first broker in
+            # `join.brokers` at that address. So set `is_local` only if this controller runs that broker.
             is_local=is_local and join.brokers[:1] in ((), (join.address,)),
             keep_addresses=claim.tailscale_addresses if join.keep_addresses else None,
         )

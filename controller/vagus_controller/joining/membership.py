@@ -1,4 +1,4 @@
-"""Adds and removes nodes while the controller runs, keeping the joiner's registry and the engine in step."""
+"""Adds and removes nodes while the controller runs. Each change goes to both the node registry and the engine."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ class FleetMembership:
 
     def _remove_and_restart(self, name: str) -> None:
         self._engine.remove(name)
-        # A node's state is spread over many components, so restart to clear it. A restart moves no traffic.
+        # Many components hold state about the node. Restart the controller to clear all of that state. The restart does
+        # not move any traffic.
         self._restart()
 
     def absent_nodes(self) -> dict[str, tuple[str, ...]]:

@@ -1,12 +1,15 @@
 """Implements `vagus-controller provision`, which generates the secrets of a manually installed fleet.
 
-    DIR/broker          mosquitto's settings, users, ACL, certificate and key, and the CA that signed it
-    DIR/nodes/NODE.tar  a node's keys, password and CA certificate; `tar -x -C /` unpacks them to /etc/vagus
+The command writes these files:
 
-The controller's own files (fleet key, password, CA certificate) are written to the paths in its settings.
+  - `DIR/broker` holds mosquitto's settings, users, ACL, certificate and key. It also holds the certificate authority
+    (CA) that signed the certificate.
+  - `DIR/nodes/NODE.tar` holds one node's keys, broker password and CA certificate. On the node, `tar -x -C /` unpacks
+    these files to /etc/vagus.
+  - The controller's fleet key, broker password and CA certificate go to the paths in the controller's settings.
 
-Passwords and node keys are derived from the fleet key, so the same key reproduces the same files and a new key changes
-them all. Only the CA is random, and it is kept between runs.
+Passwords and node keys are derived from the fleet key. The same fleet key therefore produces the same secrets, and a
+new fleet key changes all of them. The CA is random instead, so later runs reuse the existing CA.
 """
 
 from __future__ import annotations
@@ -37,10 +40,11 @@ _LOCAL_HOSTS: Final = ("127.0.0.1", "::1", "localhost")
 
 
 def provision(config: Config, directory: Path, addresses: Sequence[str], echo: Printer) -> None:
-    """Create the missing secrets and regenerate the files derived from them.
+    """Create the missing secrets, and regenerate the files that are derived from the secrets.
 
-    `addresses` lists where nodes reach the broker. If it is empty, the addresses in the broker's current certificate
-    and `join.address` are used. If a precondition is not met, `InstallError` is raised before anything is written.
+    `addresses` lists the addresses at which nodes reach the broker. An empty list stands for the addresses in the
+    broker's current certificate, plus `join.address`. If a precondition is not met, raise `InstallError` before writing
+    anything.
     """
     broker, nodes = directory / "broker", directory / "nodes"
     join = config.join
@@ -59,7 +63,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     _write(plans.broker_plan(BrokerSpec(), str(broker)).files, owners)
     if not (broker / "ca.key").exists():
         new_ca = authority.create_ca()
-        # Write the CA's key last. If the key exists, the rest of the CA therefore exists too.
+        # Write ca.key last, because the check above takes that file as proof that the CA is complete.
         _write(
             [
                 PlannedFile(f"{broker}/ca.pem", new_ca["certificate"]),
@@ -72,7 +76,8 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     pair = {}
     if addresses:
         hosts = list(dict.fromkeys((*_LOCAL_HOSTS, *addresses)))
-        # Reuse the key, so that key and certificate still match if we are interrupted between the two writes.
+        # The key and the certificate are written separately. Reuse the existing key, so that the two files still match
+        # after an interruption between the writes.
         pair = authority.issue_server_certificate(ca, hosts, _read_text(broker / "key.pem"))
         echo(f"{broker / 'certificate.pem'}: for {', '.join(hosts)}")
     guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
@@ -112,8 +117,8 @@ def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
     join, certificate = config.join, _read_text(broker / "certificate.pem")
     if join is None or not _needs_certificate(certificate, join.address, broker):
         return ()
-    # Include the first address of each backup network. The controller's machine gets that address when it becomes a
-    # node, and other nodes then reach the broker there.
+    # Include the first address of each backup network. When the controller's machine joins as a node, it gets this
+    # address. Other nodes then use this address to reach the broker.
     return (
         *authority.certificate_hosts(certificate),
         join.address,
@@ -122,9 +127,9 @@ def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
 
 
 def _needs_certificate(certificate: str, host: str, broker: Path) -> bool:
-    """Return whether the certificate is missing, or was issued by our CA for another host.
+    """Return True if the certificate is missing, or if vagus's CA issued it and it does not cover `host`.
 
-    Return False for a certificate that the user supplied, so that it is not replaced automatically.
+    For a certificate that the user supplied, return False. vagus must not replace such a certificate automatically.
     """
     if not certificate:
         return True
@@ -178,7 +183,8 @@ def _check_preconditions(config: Config, directory: Path, addresses: Sequence[st
 def is_managed_by_ansible(directory: Path) -> bool:
     """Return whether Ansible manages the broker.
 
-    The playbooks of releases 0.1 and 0.2 kept no install record, but left a header in the ACL file.
+    The install record normally lists the services that Ansible manages. The playbooks of releases 0.1 and 0.2 wrote no
+    such record, so also look for their header in the ACL file.
     """
     acl = _read_text(directory / "broker/acl")
     return bool(acl) and (BROKER in record.read(directory).ansible or acl.startswith("# Written by Ansible"))
@@ -210,7 +216,10 @@ def _read_text(file: Path) -> str:
 
 
 def _write(files: Iterable[PlannedFile], owners: Owners) -> None:
-    """Write files to any path that the settings name, with or without root. Existing directories are not changed."""
+    """Write the planned files and create missing directories. Existing directories keep their owner and mode.
+
+    This works with or without root, and for any path that the settings specify.
+    """
     for file in files:
         path, group = Path(file.path), owners.get(file.group, (0, 0))[1]
         folder = path if file.content is None else path.parent
@@ -224,9 +233,10 @@ def _write(files: Iterable[PlannedFile], owners: Owners) -> None:
 
 
 def build_archive(node_files: Mapping[str, str], ca: str, mtime: int, settings: str = "") -> bytes:
-    """Return a tar archive of a node's files. Owners are stored by name, and tar resolves them when unpacking.
+    """Return a tar archive of a node's files.
 
-    `mtime` is the modification time of all files. `settings` is the agent.toml for a node that has none yet.
+    Owners are stored by name, and tar looks up their IDs on the node. `mtime` is the modification time of all files.
+    `settings` is the text of agent.toml, or "" to leave that file out.
     """
     members = [("etc/vagus", 0o755, "root", None), ("etc/vagus/ca.pem", 0o644, "root", ca)]
     members += [("etc/vagus/agent.toml", 0o644, "root", settings)] if settings else []

@@ -1,13 +1,14 @@
-"""The registry of nodes that were added with a join line instead of the settings file.
+"""The registry of nodes that were added with a join line, and are not listed in the settings file.
 
-A join line is the shell command that a user pastes on a new machine. This module is pure: every change returns a new
-registry, or raises `Refused` with the reason.
+A join line is the shell command that a user pastes on a new machine. Creating a join line invites the node. If the
+machine runs the line within an hour, the node has joined. Otherwise the line expires. A line also stops working when a
+newer line is created for the same node.
 
-    invited ─► joined          the line was run within an hour
-       └─► gone                the line expired, or a newer line for the same node replaced it
+Only one machine can use a line. That machine may run the line again within the hour, and gets the same answer. This is
+needed because the first answer can get lost, or the machine or the controller can crash.
 
-Only one machine can use a line. That machine may run it again within the hour and gets the same answer, because the
-first answer may have been lost, or the machine or the controller may have crashed.
+The functions in this module have no side effects. Each change returns a new registry, or raises `Refused` with the
+reason.
 """
 
 from __future__ import annotations
@@ -39,10 +40,12 @@ LineEndReason = Literal["expired", "replaced", "removed"]
 class JoinLine(Struct, frozen=True, kw_only=True):
     """A join line: the one-time command that adds a machine to the fleet.
 
-    `secret` is the SHA-256 of the line's secret. `claimant` is the SHA-256 of the key of the machine that used the
-    line, or "" while it is unused. `ends_at` is when the line expires, as a Unix timestamp. `asked` names the options
-    ("site", "endpoint") that the operator gave when inviting an existing node again; they replace the values in that
-    node's agent.toml.
+    `secret` is the SHA-256 of the line's secret. `ends_at` is the Unix time at which the line expires. `claimant`
+    identifies the machine that used the line, by the SHA-256 of the machine's key. `claimant` is "" while the line is
+    unused.
+
+    An operator can invite an existing node again, with a new site or endpoint. `asked` names the options that were
+    given ("site", "endpoint"). These options replace the values in the node's agent.toml.
     """
 
     secret: str
@@ -54,9 +57,10 @@ class JoinLine(Struct, frozen=True, kw_only=True):
 class RegistryEntry(Struct, frozen=True, kw_only=True):
     """A node that was invited with a join line, or has joined with one.
 
-    `endpoint` is the host:port at which other nodes reach its WireGuard, or "" if unknown. `addresses` are its service
-    addresses (the ones that applications use, whichever path carries the traffic), and `inner` its addresses in the
-    backup network. Both are assigned when the node joins.
+    `endpoint` is the host:port at which other nodes reach this node's WireGuard tunnel, or "" if unknown.
+
+    `addresses` are the node's service addresses. Applications use these addresses, whichever path carries the traffic.
+    `inner` holds the node's addresses in the backup network. Both fields are filled when the node joins.
     """
 
     name: str
@@ -76,9 +80,10 @@ class RegistryEntry(Struct, frozen=True, kw_only=True):
 class Registry(Struct, frozen=True, kw_only=True):
     """All nodes that were added with join lines.
 
-    `over` maps the hashed secret of each line that no longer works to the reason why. `removed` names the removed
-    nodes, so that messages that they still send are ignored. `retired` lists the addresses of removed nodes, which
-    their machines may still advertise.
+    `over` describes the lines that no longer work. It maps each line's hashed secret to the reason why the line ended.
+
+    `removed` holds the names of removed nodes, so that the controller can ignore further messages from them. `retired`
+    holds the addresses of removed nodes, because their machines may still advertise these addresses.
     """
 
     v: int = VERSION
@@ -98,10 +103,12 @@ def digest(secret: str) -> str:
 
 
 def invite(registry: Registry, entry: RegistryEntry, other_names: Collection[str], *, again: bool) -> Registry:
-    """Return the registry with an invitation for `entry`, which carries the new join line.
+    """Return the registry with an invitation for the node `entry`. `entry.line` is the new join line.
 
-    `other_names` are the names that the settings file or other nodes already use. `again` allows inviting a node that
-    has already joined, after its machine or disk was replaced; the node keeps its addresses.
+    `other_names` are the names that the settings file or other nodes already use.
+
+    If `again` is true, the node may have joined before. This is for a node whose machine or disk was replaced. Such a
+    node keeps its addresses.
     """
     existing = registry.find(entry.name)
     if existing is None and entry.name in other_names:
@@ -169,12 +176,15 @@ def claim(
     current_addresses: Collection[str] = (),
     ipv6: bool = True,
 ) -> tuple[Registry, RegistryEntry]:
-    """Let a machine join with a line's secret, and return the new registry and the node's entry.
+    """Let a machine join with a line's secret. Return the new registry and the node's entry.
 
-    `claimant` is the SHA-256 of the machine's own key. `networks` holds the service networks and the backup networks,
-    and `in_use` the addresses already used in them. `endpoint` is the guessed WireGuard endpoint, used if the operator
-    gave none. `keep_addresses` lists the machine's own addresses in a fleet whose nodes keep them. `current_addresses`
-    lists all addresses that the machine has now, and `ipv6` is whether it supports IPv6.
+    - `claimant` is the SHA-256 of the machine's own key.
+    - `networks` holds two lists: the service networks and the backup networks.
+    - `in_use` holds the addresses that are already taken in these networks.
+    - `endpoint` is the guessed WireGuard endpoint. It applies only if the operator gave no endpoint.
+    - `keep_addresses` holds the machine's Tailscale addresses if this fleet's nodes keep those. Otherwise it is None.
+    - `current_addresses` holds all addresses that the machine has now.
+    - `ipv6` is whether the machine supports IPv6.
     """
     entry = find_by_secret(registry, secret, now)
     assert entry.line is not None
@@ -201,7 +211,7 @@ def claim(
         )
         entry = replace(entry, addresses=addresses, inner=inner)
     if keep_addresses is not None:
-        # If the machine's disk was replaced, Tailscale has given it new addresses, so pick them again.
+        # Pick the addresses on every join, because a machine with a replaced disk has new Tailscale addresses.
         addresses = _pick_own_addresses(keep_addresses, networks[0], used - set(entry.addresses))
         entry = replace(
             entry,
@@ -209,8 +219,9 @@ def claim(
             inner=entry.inner or _allocate_addresses(networks[1], used, 1 if is_local else 2),
         )
     elif not entry.addresses:
-        # The first address of each network is reserved for the controller's machine. The addresses of removed nodes are
-        # avoided, unless this machine is the one that still has them.
+        # The first address of each network is reserved for the controller's machine. Avoid the addresses of removed
+        # nodes, because their machines may still use them. An address that the joining machine itself still has is safe
+        # to reuse.
         retired = () if is_local else [item for item in registry.retired if item not in current_addresses]
         addresses = _allocate_addresses((*networks[0], *networks[1]), used, 1 if is_local else 2, retired)
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
@@ -221,7 +232,7 @@ def claim(
 
 
 def _pick_own_addresses(texts: Sequence[str], networks: Sequence[str], in_use: Collection[str]) -> tuple[str, ...]:
-    """Pick the machine's own address in `networks` for each address family, IPv4 first."""
+    """Pick one IPv4 and one IPv6 address, in that order, from the machine's addresses that lie in `networks`."""
     by_version: dict[int, str] = {}
     for text in texts:
         with suppress(ValueError):
@@ -242,8 +253,8 @@ def _allocate_addresses(
 ) -> tuple[str, ...]:
     """Return a free address in each network, all with the same host number (such as 10.99.0.7 and 10.88.0.7).
 
-    Host number 1 belongs to the controller's machine, because all nodes expect the broker there. `retired` addresses,
-    those of removed nodes, are used only when no others are left.
+    The search starts at host number `first`. Host number 1 is for the controller's machine, because all nodes expect
+    the broker there. `retired` holds the addresses of removed nodes. These are used only when no other address is free.
     """
     parsed = [ip_network(network) for network in networks]
     for number in range(first, min(network.num_addresses for network in parsed) - 1):

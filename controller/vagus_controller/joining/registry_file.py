@@ -25,9 +25,10 @@ class CorruptRegistry(ConfigError):
 
 
 def read(directory: Path) -> Registry:
-    """Read the registry, or return an empty one if the file is missing.
+    """Read the registry, or return an empty registry if the file is missing.
 
-    Raise `ConfigError` if the file is invalid or comes from a newer release. Ignoring such a file would lock nodes out.
+    Raise `ConfigError` if the file is invalid or comes from a newer release. Treating such a file as empty would lock
+    the joined nodes out of the fleet.
     """
     path = directory / FILE_NAME
     try:

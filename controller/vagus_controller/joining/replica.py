@@ -1,8 +1,11 @@
-"""Replicates the node list among controllers, so that each can add and remove nodes while another is offline.
+"""Keeps the list of nodes the same on all controllers.
 
-Each controller publishes its whole list as a signed, retained message, and merges the other lists node by node: the
-later change wins. Trusting the leader's list would be wrong, because a controller that returns to its own empty broker
-may lead with an outdated list.
+Any controller can add and remove nodes, even while another controller is offline. Each controller publishes its whole
+list as a signed, retained MQTT message. Each controller also merges the lists of the others into its own list. For
+every node, the most recent change wins.
+
+Simply copying the leader's list would be wrong. A controller that returns from an outage may connect to its own, empty
+broker. That controller then sees no other leader, and may become the leader with an outdated list.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ def has_standby(config: Config) -> bool:
 
 
 def with_standbys(config: Config) -> MqttConfig:
-    """Return the MQTT settings with the other controllers' brokers added, in the order that the nodes use."""
+    """Return the MQTT settings with the other controllers' brokers added, in the order in which nodes try them."""
     join = config.join
     if join is None or not join.brokers:
         return config.mqtt
@@ -40,9 +43,9 @@ def with_standbys(config: Config) -> MqttConfig:
 
 
 def with_timestamps(before: Registry, after: Registry, now: float) -> Registry:
-    """Return the registry `after` with a new timestamp on each node that has changed.
+    """Return the registry `after`, with a new timestamp for each node that differs from `before`.
 
-    A new timestamp is always later than the one it replaces, even if the controllers' clocks disagree.
+    A node's new timestamp is always later than its old timestamp, even if the controllers' clocks disagree.
     """
     old, new = ({entry.name: entry for entry in registry.nodes} for registry in (before, after))
     names = sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
@@ -88,7 +91,7 @@ class RegistryReplica:
         self._published = None
 
     def receive(self, topic: str, payload: bytes) -> str:
-        """Store another controller's node list for merging. Return why it was rejected, or "" if it was not."""
+        """Keep another controller's node list for the next merge. Return "", or the reason for rejecting the list."""
         if not payload:
             return ""
         node_list = open_node_list(payload, self._key, self._fleet)
@@ -104,9 +107,9 @@ class RegistryReplica:
         return ""
 
     def tick(self, local: Registry, save: Callable[[Registry], None]) -> Registry:
-        """Merge the received node lists, publish the result if it changed, and return it.
+        """Merge the received node lists into `local`, and return the merged list. Publish the list if it changed.
 
-        If `save` raises `Refused`, the list stays unchanged and the next tick tries again.
+        If `save` raises `Refused`, return `local` unchanged. The next call then tries again.
         """
         if not self.subscriptions:
             return local

@@ -36,8 +36,9 @@ def agent_toml(
 ) -> str:
     """Return the text of agent.toml for the node `entry`.
 
-    `broker_node` is the node on the broker's own machine, or None if that has not joined. `port` is the WireGuard
-    listen port, used if the node has an endpoint. `used_ports` lists UDP ports that other programs use.
+    `broker_node` is the node on the broker's machine, or None if that machine has not joined as a node. `port` is the
+    WireGuard listen port, and applies only if the node has an endpoint. `used_ports` lists the UDP ports that other
+    programs occupy.
     """
     port = port if entry.endpoint else _free_port(nat_port(entry.inner[0]), used_ports)
     overlay = {"name": settings.OVERLAY, "interface": "tailscale0", "networks": TAILSCALE_NETWORKS}
@@ -72,8 +73,8 @@ def agent_toml(
 def tunnel_port(*, flannel_wireguard: bool, used_ports: Collection[int] = ()) -> int:
     """Return the WireGuard listen port for a node that is reachable at a public endpoint.
 
-    This is the default port, unless another program uses it or flannel's wireguard-native backend occupies ports 51820
-    and 51821.
+    This is normally the default port, 51820. Another program may occupy that port, and flannel's wireguard-native
+    backend needs both 51820 and 51821. In these cases, return the first free port from 51822.
     """
     return _free_port(51822, used_ports) if flannel_wireguard or TUNNEL_PORT in used_ports else TUNNEL_PORT
 
@@ -85,7 +86,7 @@ def _free_port(first: int, used_ports: Collection[int]) -> int:
 def nat_port(tunnel_address: str) -> int:
     """Return the WireGuard listen port for a node behind NAT, such as 52002 for 10.88.0.2.
 
-    Each node gets its own port, because nodes with the same port would compete for it at a shared router. The range
-    avoids 51820 and 51821, which flannel uses.
+    Each node gets a different port. Otherwise, nodes behind the same router would compete for one public port. The
+    ports start at 52000, which avoids flannel's ports 51820 and 51821.
     """
     return 52000 + int(ip_address(tunnel_address)) % 1024

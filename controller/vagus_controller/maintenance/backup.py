@@ -38,10 +38,10 @@ _MAX_ATTEMPTS: Final = 5
 
 
 def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: str = "") -> None:
-    """Write a backup of this controller to `target`.
+    """Write a backup of this controller to `target`. Raises `Refused`, `ConfigError` and `OSError`.
 
-    If `standby_settings` is given, the file is for a standby controller: it contains these settings and no
-    history. Raises `Refused`, `ConfigError` and `OSError`.
+    If `standby_settings` is given, the backup is for setting up a standby controller. The backup then contains
+    `standby_settings` in place of this controller's settings, and contains no history.
     """
     config = load(settings)
     # Fail early on a damaged fleet key or node list, so that a useless backup never replaces a good one.
@@ -100,9 +100,10 @@ def _is_gzip_or_empty(file: Path) -> bool:
 
 
 def _read_consistently(settings: Path, config: Config) -> dict[str, bytes]:
-    """Read all files to back up, as they were at a single moment.
+    """Read all files for the backup, as they were at a single moment.
 
-    Every file is replaced atomically, so it is enough to read them all until two readings in a row are identical.
+    The controller may change files in the meantime, but always replaces a file atomically. So read all files
+    repeatedly, until two rounds in a row give the same result.
     """
     previous = None
     for _ in range(_MAX_ATTEMPTS):
@@ -148,8 +149,8 @@ def _copy_databases(config: Config, work_dir: Path, echo: Printer) -> dict[str, 
                 target.execute("pragma journal_mode = off")
                 address = f"file:{quote(str(database))}?mode=ro"
                 with as_owner_of(database.parent), closing(sqlite3.connect(address, uri=True, timeout=30)) as source:
-                    # Start with a read, which fails if the database is locked. `source.backup` would wait for the lock
-                    # forever.
+                    # Run a query first, because a query times out if the database is locked. `source.backup` would wait
+                    # for the lock forever.
                     source.execute("begin")
                     source.execute("select count(*) from sqlite_master").fetchall()
                     source.backup(target)

@@ -1,4 +1,8 @@
-"""The backup format: a gzipped tar archive with a manifest, followed by the files under their original paths."""
+"""Reads and writes backup files.
+
+A backup is a gzipped tar archive. The first member is a manifest (a table of contents). The backed-up files follow,
+under their original paths.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from vagus_protocol.json_text import from_json
 VERSION: Final = 1
 _MANIFEST: Final = "vagus-backup.json"
 _MAX_MANIFEST: Final = 4 << 20
-# Maximum total size of all backed-up files except the databases, because a restore holds them in memory.
+# A restore holds all files except the databases in memory. This is the maximum total size of these files.
 MAX_BYTES: Final = 128 << 20
 _BLOCK_BYTES: Final = 1 << 20
 
@@ -55,9 +59,11 @@ class _ManifestHeader(Struct, frozen=True, kw_only=True):
 class Manifest(_ManifestHeader, frozen=True, kw_only=True):
     """The table of contents of a backup.
 
-    `settings` is the path of controller.toml. `standby` means that the backup was made for a standby controller and has
-    no history. `written` (the digests of the files that the installer wrote) and `ansible` (the services that Ansible
-    manages) are copied from the machine's install record.
+    `settings` is the path of controller.toml. `standby` is true if the backup was made for a standby controller, and
+    therefore has no history.
+
+    Two fields are copied from the machine's install record. `written` holds the digests of the files that the installer
+    wrote. `ansible` names the services that Ansible manages.
     """
 
     made_at: str
@@ -112,7 +118,8 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
                     contents.setdefault(path, b"")
             if missing or manifest.settings not in contents:
                 raise ValueError(f"{next(iter(missing), manifest.settings)} is missing")
-            # Read past tar's padding to the end, where gzip verifies its checksum, which also covers the manifest.
+            # gzip verifies its checksum only at the end of the file, so read tar's remaining padding too. This checksum
+            # also protects the manifest.
             if len(plain.read(_BLOCK_BYTES)) == _BLOCK_BYTES:
                 raise ValueError("data follows the last file")
     except (ValueError, EOFError, zlib.error, gzip.BadGzipFile, tarfile.TarError) as error:

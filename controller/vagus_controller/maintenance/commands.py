@@ -1,4 +1,7 @@
-"""The maintenance commands of `vagus-controller`. Their modules are imported lazily, as the daemon needs none."""
+"""Defines and runs the maintenance commands of `vagus-controller`.
+
+The modules that implement the commands are imported only when a command runs, because the daemon does not need them.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
 """`vagus-controller rotate-keys`: replaces the fleet key, the certificate authority and everything derived from them.
 
-Keys are sent over ssh, never through the broker, where anyone with the old keys could read them. The new keys stay in a
-separate folder until every machine has them, so that an interrupted rotation resumes with the same keys.
+The new keys are sent over ssh. They never pass through the broker, because anyone who has the old keys could read them
+there.
+
+The new keys are kept in a separate folder until every machine has received them. An interrupted rotation can therefore
+resume with the same keys.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from vagus_runtime import durable, text
 from vagus_runtime.settings import read_toml
 
 _AGENT_SETTINGS: Final = "/etc/vagus/agent.toml"
-# The paths to which a node's key archive unpacks its keys, MQTT password and CA certificate.
+# Unpacking a node's key archive writes these files: the keys, the MQTT password and the CA certificate.
 _AGENT_FILES: Final = ("/etc/vagus/agent/keys.toml", "/etc/vagus/agent/mqtt-password", "/etc/vagus/ca.pem")
 _MAX_PARALLEL: Final = 128
 
@@ -58,9 +61,10 @@ def pending_folder(settings: Path) -> Path:
 
 
 def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[str], force: bool) -> bool:
-    """Rotate all keys, and return whether every node that was not skipped is reporting again.
+    """Replace all keys. Return whether all nodes are reporting again, not counting the skipped nodes.
 
-    `user` is the ssh login; None skips all other machines. Raises `Refused`, `ConfigError` and `OSError`.
+    `user` is the ssh login name. If `user` is None, all other machines are skipped. Raises `Refused`, `ConfigError` and
+    `OSError`.
     """
     config, pending = _load_checked(settings), pending_folder(settings)
     added = registry_file.read(config.http.accounts).nodes if config.join is not None else ()
@@ -107,7 +111,7 @@ def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[
 
 
 def receive(settings: Path, data: bytes) -> None:
-    """On a standby's machine, install the keys that `rotate` sent. The standby controller is left stopped."""
+    """Install the keys that `rotate` sent to this standby controller's machine. Leave the controller stopped."""
     config = _load_checked(settings)
     try:
         keys = from_json(data, FleetKeys)
@@ -155,10 +159,10 @@ def _require_idle_fleet(config: Config) -> None:
 def _connect(
     config: Config, shells: Mapping[str, RootShell], standbys: Mapping[str, RootShell], echo: Printer
 ) -> dict[str, _RemoteNode]:
-    """Connect to every node and standby, and verify that each is the expected machine.
+    """Connect to every node and standby controller, and verify that each is the expected machine.
 
-    A host name may resolve to another machine, which must not get any key. Connections are opened one at a time,
-    because ssh may prompt the user.
+    A host name could resolve to the wrong machine, and such a machine must not receive any key. Connections are opened
+    one at a time, because ssh may prompt the user.
     """
     nodes, failed = {}, {}
     for name, shell in (*shells.items(), *standbys.items()):
@@ -201,7 +205,10 @@ def _roster_file(shell: RootShell, fleet: str, name: str) -> str:
 
 
 def _load_or_create_keys(config: Config, folder: Path) -> tuple[FleetKeys, bytes]:
-    """Return the new keys and the old fleet key, creating the new keys unless an interrupted rotation left them."""
+    """Return the new keys and the old fleet key.
+
+    If an interrupted rotation left new keys in `folder`, reuse those keys. Otherwise create new keys.
+    """
     if not (folder / "old.key").exists():
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(mode=0o700)
@@ -222,9 +229,10 @@ def _distribute_keys(
     nodes: Mapping[str, _RemoteNode],
     standbys: Mapping[str, RootShell],
 ) -> dict[str, str]:
-    """Install the new keys on all machines, and return the error message for each machine that failed.
+    """Install the new keys on all machines. Return the error message for each machine that failed.
 
-    All controllers are stopped while some agents have the old keys and others the new ones.
+    For a short time, some agents have the old keys and others have the new keys. All controllers are stopped during
+    that time.
     """
     new_key = bytes.fromhex(keys.fleet_key)
 

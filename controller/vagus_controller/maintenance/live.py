@@ -14,8 +14,8 @@ from vagus_controller.models.records import Refused
 from vagus_controller.models.views import FleetView, LineView, NodeView
 from vagus_runtime.settings import ConfigError, read_line
 
-# Seconds to wait for the controller or the nodes. This allows for a node whose broker password was refused, which tries
-# again within a minute.
+# Seconds to wait for the controller or the nodes. If the broker refuses a node's password, the node tries again within
+# a minute. The wait is long enough to include this retry.
 WAIT_S: Final = 90.0
 
 
@@ -56,7 +56,7 @@ def is_reporting(node: NodeView) -> bool:
 def wait_for_nodes(
     config: Config, names: Collection[str], echo: Printer, ready: Callable[[NodeView], bool] = is_reporting
 ) -> list[str]:
-    """Wait for the named nodes, printing each as it becomes ready. Return the names that timed out."""
+    """Wait until the named nodes are ready, and print each name. Return the nodes that were not ready in time."""
     missing, deadline = set(names), time.monotonic() + WAIT_S
     while missing and time.monotonic() < deadline:
         for node in wait_until_started(config).nodes:

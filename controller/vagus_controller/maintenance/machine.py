@@ -29,7 +29,7 @@ BROKER_DATABASE: Final = Path("/var/lib/vagus-broker/mosquitto.db")
 def maintenance_lock() -> Iterator[None]:
     """Hold the maintenance lock, so that only one maintenance command runs at a time.
 
-    For example, a backup made during a key rotation would contain keys that no node has.
+    Without the lock, for example, a backup made during a key rotation could contain keys that no node has.
     """
     if os.geteuid() != 0:
         raise Refused("this needs root: run it with sudo")
@@ -42,17 +42,21 @@ def maintenance_lock() -> Iterator[None]:
 
 
 def as_owner_of(folder: Path) -> AbstractContextManager[None]:
-    """Act as the service user who owns `folder`, so that a symlink there cannot exploit root's privileges."""
+    """Temporarily act as the service user who owns `folder`.
+
+    That user could place a symlink in the folder. Following the symlink as root could expose or overwrite any file.
+    """
     name = ""
     with suppress(KeyError, OSError):
-        # Use the outermost folder that root does not own, because any folder below it may be a symlink too.
+        # Use the owner of the outermost folder that does not belong to root. That owner could have replaced any folder
+        # below with a symlink.
         owners = (path.stat().st_uid for path in (*reversed(folder.parents), folder))
         name = pwd.getpwuid(next(filter(None, owners), 0)).pw_name
     return acting_as("" if name == "root" else name)
 
 
 def parse_settings(data: bytes, name: str) -> Config:
-    """Parse controller settings from bytes. Errors call the file `name`. Raises `ConfigError`."""
+    """Parse controller settings from bytes. Raises `ConfigError`, whose messages use `name` as the file name."""
     with tempfile.NamedTemporaryFile() as file:
         file.write(data)
         file.flush()

@@ -18,8 +18,9 @@ _SSH_FAILED: Final = 255
 class RootShell:
     """A root shell on one machine.
 
-    `hosts` are the machine's names, tried in order; an empty list means this machine. `sockets` is a folder for ssh's
-    control socket. The connection stays open, so that ssh asks about a password or host key only once.
+    `hosts` lists names or addresses of the machine, which are tried in order. An empty list means the local machine.
+    `sockets` is a folder for ssh's control socket. The connection stays open, so that ssh asks about a password or host
+    key only once.
     """
 
     def __init__(self, hosts: Sequence[str], user: str, sockets: Path) -> None:
@@ -29,7 +30,7 @@ class RootShell:
         self._ssh = ["ssh", "-T", "-l", user, *(argument for option in options for argument in ("-o", option))]
 
     def run(self, script: str, stdin: bytes = b"") -> bytes:
-        """Run `script` with `stdin` on stdin and return its output. Raises `Refused` if it fails."""
+        """Run `script` with `stdin` as its input, and return its output. Raises `Refused` if the script fails."""
         command = ["sh", "-ec", script]
         remote = shlex.join(command if self._user == "root" else ["sudo", "-n", *command])
         failures = []

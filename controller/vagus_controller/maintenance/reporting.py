@@ -24,7 +24,7 @@ def show(settings: Path, echo: Printer) -> None:
 
 
 def change(settings: Path, values: Mapping[str, object], echo: Printer) -> None:
-    """Change `[report]` settings and wait for the nodes to apply them. A value of None unsets its key."""
+    """Change `[report]` settings and wait for the nodes to apply them. A value of None removes the setting."""
     before = load(settings)
     if is_managed_by_ansible(settings.parent):
         raise Refused("Ansible writes these settings: put `report` into vagus_controller_settings, and run site.yml")

@@ -54,7 +54,8 @@ class RestorePlan(NamedTuple):
 def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bool) -> bool:
     """Restore a backup, start the controller, and return whether all nodes are reporting again.
 
-    `address` is the controller's new address, or "" to keep it. Raises `Refused`, `ConfigError` and `OSError`.
+    `address` is the controller's new address, or "" to keep the address in the backup. Raises `Refused`, `ConfigError`
+    and `OSError`.
     """
     if not file.is_file():
         raise Refused(f"{file}: no such file. Name a file that `vagus-controller backup` made")
@@ -116,9 +117,9 @@ def plan_restore(stream: IO[bytes], file: Path, address: str) -> RestorePlan:
 
 
 def check_existing_controller(plan: RestorePlan, *, force: bool) -> bool:
-    """Return whether this machine already runs a controller whose fleet, key or name differs from the backup's.
+    """Return whether this machine already has a different controller than the one in the backup.
 
-    Without `force`, such a mismatch raises `Refused`.
+    A controller is different if its fleet, fleet key or name differs. Without `force`, a difference raises `Refused`.
     """
     try:
         existing = load(plan.settings)
@@ -147,7 +148,8 @@ def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
     """
     items = {item.path: item for item in plan.manifest.items}
     for folder in (item for item in plan.manifest.items if not item.sha256 and not os.path.lexists(item.path)):
-        # Create the folder under a temporary name, so that an interruption never leaves a wrong owner or mode.
+        # Set up the folder under a temporary name and then rename it. An interruption then cannot leave the real folder
+        # with a wrong owner or mode.
         path = Path(folder.path)
         partial = path.with_name(f".{path.name}.partial")
         with machine.as_owner_of(path.parent):
@@ -179,7 +181,7 @@ def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
 
 
 def _owner(item: ManifestItem) -> tuple[int, int]:
-    """Return the user and group IDs for a restored file, or root's if this machine lacks the names."""
+    """Return the user and group IDs for a restored file. Fall back to root if the user or group does not exist here."""
     return LocalSystem().ids(item.user, item.group) or (0, 0)
 
 
@@ -249,9 +251,9 @@ def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:
 
 
 def _rejoin(plan: RestorePlan, echo: Printer) -> None:
-    """If the old controller's machine was also a node, join this machine to the fleet in that node's place.
+    """If the old controller's machine was also a node, let this machine join the fleet as that node.
 
-    That node usually relayed backup traffic for the others.
+    The other nodes usually depend on that node to relay their backup traffic.
     """
     if plan.config.join is None or (plan.settings.parent / "agent.toml").exists():
         return

@@ -53,10 +53,10 @@ address = "{address}"
 
 
 class FleetOptions(NamedTuple):
-    """Options for a new fleet whose nodes are added by running a join command on each.
+    """Options for a new fleet. Each node will be added by running a join command on the node.
 
-    `address` is where nodes reach this machine. With `keep_addresses`, nodes keep their Tailscale addresses. If
-    `backup_network` is "", the first network that is free on this machine is used.
+    `address` is the address at which nodes reach this machine. If `keep_addresses` is true, nodes keep their Tailscale
+    addresses. If `backup_network` is "", setup picks a network that this machine does not use yet.
     """
 
     name: str
@@ -73,11 +73,11 @@ def set_up(
     echo: Printer,
     confirm: consent.Confirm,
 ) -> None:
-    """Install and start the controller and the broker, reusing whatever an earlier run has created.
+    """Install and start the controller and the broker. Reuse whatever an earlier run has created.
 
-    If `fleet` is None, the fleet in the `settings` file is used. `brokers` lists the broker's addresses for nodes, if
-    they differ from `join.address`. `release` is the directory that nodes install from. Raises `InstallError`,
-    `ConfigError` and `OSError`.
+    If `fleet` is None, use the fleet that the `settings` file describes. `brokers` lists the addresses at which nodes
+    reach the broker, and may be empty if nodes use `join.address`. `release` is the directory with the software for new
+    nodes. Raises `InstallError`, `ConfigError` and `OSError`.
     """
     system = LocalSystem()
     _check_machine(system, settings)
@@ -112,7 +112,7 @@ def set_up(
     plan = plans.controller_plan(
         ControllerSpec("", joins=join is not None), shipped, HostFacts(survey.supports_backoff(system))
     )
-    # Always restart the controller, because its release or settings may be newer than the running process.
+    # Always restart the controller, because the running process may still use an older release or older settings.
     run.apply(plan, restart=[CONTROLLER])
     if firewall := survey.firewall(system):
         ports = {"the broker": port} | ({"the join line": join.port} if join is not None else {})
@@ -144,9 +144,9 @@ def new_settings(fleet: FleetOptions, used: Sequence[survey.UsedNetwork], ports:
 
 
 def _free_networks(preferred: int, used: Sequence[survey.UsedNetwork]) -> list[str]:
-    """Return an unused IPv4 network and, if there is one, an unused IPv6 network.
+    """Return an unused IPv4 network. Also return an unused IPv6 network, if there is one.
 
-    This tries 10.N.0.0/24 and fdN::/64, counting N down from `preferred`, and then 172.30.N.0/24.
+    N counts down from `preferred`. For IPv4, try 10.N.0.0/24 and then 172.30.N.0/24. For IPv6, try fdN::/64.
     """
     numbers = range(preferred, preferred - 8, -1)
     candidates = (

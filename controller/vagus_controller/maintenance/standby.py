@@ -1,7 +1,8 @@
 """`vagus-controller standby`: adds or removes a second controller with its own broker.
 
-`join.brokers` lists the controllers' addresses, in the same order on each controller. Nodes receive these addresses
-together with the list of fleet members, and all use the first broker that answers.
+The setting `join.brokers` lists the addresses of all controllers. The order is the same on each controller. Nodes
+receive these addresses together with the list of fleet members. Each node uses the first broker in the list that
+answers.
 """
 
 from __future__ import annotations

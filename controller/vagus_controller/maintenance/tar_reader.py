@@ -1,6 +1,7 @@
-"""Reads a tar stream of regular files in bounded memory.
+"""Reads a tar stream of regular files, using a limited amount of memory.
 
-`tarfile` trusts the archive: it reads extended headers of any size, and recurses through any number of them.
+Python's `tarfile` module is not safe for a damaged or untrusted archive. It reads extended headers of any size, and
+recurses once for each extended header without a limit.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _SKIP_BYTES: Final = 1 << 20
 
 
 class TarMember:
-    """A file in a tar archive. It can be read until the next file is requested."""
+    """A file in a tar archive. Its content can be read only until `members` yields the next file."""
 
     def __init__(self, stream: io.BufferedIOBase, name: str, size: int) -> None:
         self.name, self.size = name, size

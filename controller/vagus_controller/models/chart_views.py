@@ -28,7 +28,7 @@ class Column(Band, frozen=True, kw_only=True):
 
 
 class LinkBands(View, frozen=True, kw_only=True):
-    """A link's measurements as one end saw them. A series is null if it has no data in this period."""
+    """A link's measurements, as one of its two nodes took them. A series is null if it has no data in this period."""
 
     peer: str
     path: str
@@ -52,9 +52,10 @@ class NodeHistory(View, frozen=True, kw_only=True):
 
 
 class Shares(View, frozen=True, kw_only=True):
-    """The fractions of time that traffic used the primary path directly, the primary through a relay, or a backup.
+    """The fractions of time that traffic took each kind of route.
 
-    The remainder is unknown. null means no data.
+    `direct` is the primary path without a relay, and `relayed` is the primary path through a relay. `backup` is a
+    backup path. For the rest of the time, the route is unknown. null means that there is no data.
     """
 
     direct: float | None
@@ -71,7 +72,10 @@ class Ways(View, frozen=True, kw_only=True):
 
 
 class EndHistory(View, frozen=True, kw_only=True):
-    """One end of a pair over time; `shares` covers the whole period."""
+    """The history of a pair, as one of its two nodes measured it.
+
+    `ways` gives the routes that traffic took in each time slot. `shares` gives the same for the whole period.
+    """
 
     node: str
     paths: list[LinkBands]
@@ -80,7 +84,7 @@ class EndHistory(View, frozen=True, kw_only=True):
 
 
 class PairHistory(View, frozen=True, kw_only=True):
-    """A pair over time, as both ends saw it. `at` and `step_s` mean the same as in `NodeHistory`."""
+    """The history of a pair, as measured by both nodes. `at` and `step_s` mean the same as in `NodeHistory`."""
 
     pair: str
     step_s: int
@@ -89,7 +93,10 @@ class PairHistory(View, frozen=True, kw_only=True):
 
 
 class Sparklines(View, frozen=True, kw_only=True):
-    """Load per core of every node, as means over `step_s`; each series ends at `end`, a Unix timestamp."""
+    """The recent load per CPU core of every node.
+
+    Each value is the mean over `step_s` seconds. Every series ends at `end`, a Unix timestamp.
+    """
 
     step_s: int
     end: int
@@ -104,7 +111,10 @@ class ChartSource(Protocol):
     def node_history(
         self, node: str, start: int, end: int, step_s: int, *, links: bool = False, peers: Collection[str] = ()
     ) -> NodeHistory:
-        """Return a node's history. If `links` is true, include its links, limited to `peers` if any are given."""
+        """Return the chart data for one node.
+
+        If `links` is true, include the node's links. If `peers` is not empty, include only the links to those peers.
+        """
 
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory: ...
     def sparklines(self) -> Sparklines: ...

@@ -1,4 +1,4 @@
-"""Formats durations for the core's reasons, the API and vagusctl.
+"""Formats durations for the controller's messages, the API and vagusctl.
 
 The web page follows the same rules in `api/static/format.js`.
 """
@@ -12,7 +12,7 @@ _DAY_S: Final = 86_400
 
 
 def seconds(value: float) -> str:
-    """Format a number of seconds with little rounding error, such as "0.3 s", "4 min" or "3 h 12 min"."""
+    """Format a number of seconds in suitable units, such as "0.3 s", "4 min" or "3 h 12 min"."""
     if value == math.inf:
         return "an unlimited time"
     if value < 9.95:

@@ -1,7 +1,13 @@
-"""Parses the days and hours of maintenance windows and quiet hours, in the forms that users type.
+"""Parses the days and hours that users type for maintenance windows and quiet hours.
 
-Every release can read the canonical form: "sun 02:00-04:00", "mon-fri 22:00-06:00" (ends the next day), "sat,sun
-00:00-24:00", "* 03:00-03:30", or a single date such as "2026-12-24 22:00-02:00". Ambiguous text is rejected.
+Many spellings are accepted, but ambiguous text is rejected. The parser converts the text to a canonical form, which
+every release can read. These are examples of the canonical form:
+
+  - "sun 02:00-04:00"
+  - "mon-fri 22:00-06:00", which ends on the next day
+  - "sat,sun 00:00-24:00"
+  - "* 03:00-03:30", which means every day
+  - "2026-12-24 22:00-02:00", for a single date
 
 Times are in UTC unless a time zone follows, as in "sun 02:00-04:00 Europe/Berlin". Releases up to 0.2 cannot read time
 zones.
@@ -45,8 +51,8 @@ _RANGE_ERROR: Final = "hours must be 00:00 to 24:00, or 1 to 12 with am or pm"
 class TimeSpans(NamedTuple):
     """A parsed set of time spans, one per day.
 
-    Each span is (start, end) in minutes. If `weekly`, they count from Monday 00:00, and the end may fall in the next
-    week; otherwise they count from 1970. `zone` is the time zone, or "" for UTC.
+    Each span is (start, end) in minutes. If `weekly` is true, the minutes count from Monday 00:00, and a span may end
+    in the next week. Otherwise the minutes count from 1970-01-01. `zone` is the time zone, or "" for UTC.
     """
 
     weekly: bool
@@ -76,7 +82,7 @@ class _TimeOfDay(NamedTuple):
 def parse(at: str, *, needs_days: bool = False) -> TimeSpans:
     """Parse days and hours. Raises `ValueError` with the cause and a fix.
 
-    Unless `needs_days` is set, hours without days mean every day.
+    If the text gives no days, the hours apply every day. With `needs_days`, such text is an error instead.
     """
     text, zone = _split_zone(fold(at))
     match = _HOURS_PATTERN.fullmatch(re.sub(r"\ball day\b", "00:00-24:00", text))
@@ -96,7 +102,7 @@ def parse(at: str, *, needs_days: bool = False) -> TimeSpans:
 
 
 def with_zone(at: str) -> str:
-    """Return canonical hours for display, adding "UTC" if they name no time zone."""
+    """Return the canonical text `at` for display. Append "UTC" if the text has no time zone."""
     return at if "/" in at else f"{at} UTC"
 
 

@@ -1,4 +1,7 @@
-"""Normalises names that users type: sites and nodes in any case or spacing, and pairs as "a--b", "b ↔ a" or "a b"."""
+"""Normalises the names that users type.
+
+Case and spacing do not matter in the name of a site or node. A pair may be written as "a--b", "b ↔ a" or "a b".
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,8 @@ from typing import Final
 from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import Relay
 
-# Fallback relay names, for agents of releases 0.1 and 0.2, which report only the kind of relay.
+# Agents of releases 0.1 and 0.2 report only the kind of relay, not its name. These labels are shown in place of the
+# name.
 UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 
 

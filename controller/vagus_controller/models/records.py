@@ -1,8 +1,14 @@
-"""Data types for operators' requests and for what the controller records.
+"""Data types for operators' requests and for the controller's records.
 
-The records are plans (moves of many pairs), drills (rehearsed failovers), incidents and the ledger (the log of
-decisions and commands). The core, the history, the API and vagusctl share these types. Fields named `*_s` are ages or
-durations in seconds. `at` is a Unix timestamp, used only for display.
+There are four kinds of record:
+
+  - A plan moves the traffic of many pairs to another path.
+  - A drill rehearses a failover.
+  - An incident groups the problems that have the same cause.
+  - A ledger entry logs a decision or a command.
+
+The core, the history, the API and vagusctl share these types. Fields named `*_s` are ages or durations in seconds.
+Fields named `at` are Unix timestamps, used only for display.
 """
 
 from __future__ import annotations
@@ -25,7 +31,8 @@ FaultScope = Literal["pair", "node", "site", "sites", "fleet"]
 class View(Struct, frozen=True, kw_only=True, gc=False):
     """Base class for the API's JSON objects.
 
-    The garbage collector does not track them: they have no reference cycles, and a large fleet needs very many of them.
+    A large fleet needs very many of these objects, and they never form reference cycles. `gc=False` therefore saves the
+    garbage collector the work of tracking them.
     """
 
 
@@ -53,8 +60,8 @@ class LastDrill(View, frozen=True, kw_only=True):
     """The result of a pair's last drill (a rehearsed failover and failback).
 
     `at` is a Unix timestamp, or 0 if unknown. `gap_s` is the longest traffic interruption that either node measured
-    during failover or failback. It is 0 if too short to measure, and None if it was not measured or the drill failed.
-    `unfit` is true if the drill failed because the standby path did not carry traffic.
+    during failover or failback. `gap_s` is 0 if the interruption was too short to measure. It is None if nothing was
+    measured or the drill failed. `unfit` is true if the drill failed because the standby path did not carry traffic.
     """
 
     at: float
@@ -96,9 +103,9 @@ class StageView(View, frozen=True, kw_only=True):
 class PlanView(View, frozen=True, kw_only=True):
     """A plan that moves pairs in stages.
 
-    `id` is 0 for a dry run. `what` describes the plan, and `outcome` explains why it stopped, or is "". `checks` lists
-    its preconditions and their results, and `stops` the conditions that would end it early. `skipped` lists the
-    requested pairs that need no move, with the reason.
+    `id` is 0 for a dry run. `what` describes the plan. `outcome` explains why the plan stopped, or is "". `checks`
+    lists the plan's preconditions and their results. `stops` lists the conditions that would end the plan early.
+    `skipped` lists the requested pairs that need no move, with the reason.
     """
 
     id: int
@@ -116,11 +123,13 @@ class PlanView(View, frozen=True, kw_only=True):
 
 
 class PlanRequest(Struct, frozen=True, kw_only=True):
-    """A request to move pairs to `path`, or each to its primary path if `path` is "".
+    """A request to move pairs to `path`. If `path` is "", each pair moves to its primary path.
 
-    Either name the `pairs`, or set `scope` to select many: the whole fleet, or all pairs that include the node, or a
-    node of the site, named by `target`. `force` moves pairs even if tests have not proven that the path works, and
-    requires a reason. `dry_run` returns the plan without running it.
+    Either list the `pairs`, or select them with `scope`. The scope "fleet" selects all pairs. "node" selects the pairs
+    of the node `target`. "site" selects the pairs that have a node at the site `target`.
+
+    `force` moves pairs even if tests have not proven that the path works, and requires a reason. `dry_run` returns the
+    plan without running it.
     """
 
     path: str = ""
@@ -133,10 +142,10 @@ class PlanRequest(Struct, frozen=True, kw_only=True):
 
 
 class DrillRequest(Struct, frozen=True, kw_only=True):
-    """A request to run a drill.
+    """A request to run a drill (a rehearsed failover and failback).
 
-    Depending on `scope`, it covers the pair "a--b" named by `target`, all pairs with a node at the site named by
-    `target`, or the whole fleet.
+    With the scope "pair", `target` names one pair as "a--b". With "site", the drill covers all pairs that have a node
+    at the site `target`. With "fleet", it covers all pairs.
     """
 
     scope: Literal["pair", "site", "fleet"]
@@ -180,13 +189,16 @@ class DrillView(View, frozen=True, kw_only=True):
 class CauseView(View, frozen=True, kw_only=True):
     """The cause of an incident.
 
-    `kind` is controller, liveness, link, load, quorum, stuck or machine. "stuck" is a pair that must move but cannot,
-    or that failed its last drill. "machine" is a node's disk, voltage or temperature. With scope "fleet" it is the
-    controller's own disk, or the broker's and controller's certificates if the target is "certificates".
+    `kind` is controller, liveness, link, load, quorum, stuck or machine. "stuck" means that a pair must move but
+    cannot, or that the pair failed its last drill. "machine" normally means a problem with a node's disk, voltage or
+    temperature. With the scope "fleet", "machine" means the controller's own disk. If the target is "certificates",
+    "machine" means the certificates of the broker and the controller.
 
-    `target` names the pair, node or site, and is "" for the fleet. Scope "sites" means the links between two sites
-    ("x--y"), and "apart" means groups of nodes that cannot reach each other ("a--b,c"). `path` is the affected path, or
-    "" for all paths. `state` is the verdict state after which the incident is named.
+    `target` names the pair, node or site, and is "" for the fleet. The scope "sites" means the links between two sites,
+    with a target such as "x--y". The scope "apart" means groups of nodes that cannot reach each other, with a target
+    such as "a--b,c".
+
+    `path` is the affected path, or "" for all paths. `state` is the state that gives the incident its title.
     """
 
     kind: Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
@@ -197,12 +209,17 @@ class CauseView(View, frozen=True, kw_only=True):
 
 
 class TroubleView(View, frozen=True, kw_only=True):
-    """One problem within an incident: either its cause (`is_cause`) or a consequence.
+    """One problem within an incident: either the incident's cause (`is_cause`) or a consequence.
 
-    `over` is true once the problem has cleared. For a consequence, `because` says what led to it, or is "" if that is
-    unknown. The values are "silent node" (one end of the link, or its relay), "busy node" (one end of the link), "bad
-    path" (a path that the subject depends on), "etcd member" (a member or its links), "extra work" (load caused by a
-    quorum problem or a bad path) and "load" (on the same machine).
+    `over` is true once the problem has cleared. For a consequence, `because` names what led to the problem, or is "" if
+    that is unknown. The possible values are:
+
+      - "silent node": one end of the link, or the link's relay, is silent.
+      - "busy node": one end of the link is busy.
+      - "bad path": the subject depends on a path that has a problem.
+      - "etcd member": an etcd member or its links have a problem.
+      - "extra work": a quorum problem or a bad path causes the load.
+      - "load": the same machine is under load.
     """
 
     kind: str
@@ -240,7 +257,7 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     """A summary of an open incident.
 
     `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's problems that have
-    not cleared yet. `causes` counts those among them that are causes; the rest are consequences.
+    not cleared yet. `causes` counts how many of these problems are causes. The other problems are consequences.
     """
 
     id: int
@@ -301,7 +318,7 @@ class IncidentView(View, frozen=True, kw_only=True):
 
 
 class LedgerEntry(View, frozen=True, kw_only=True):
-    """A recorded decision or command, which may also be a decision not to act.
+    """An entry in the ledger, which logs decisions and commands. A decision not to act is logged too.
 
     `action` is failover, failback, switchover, adopt, revert, hold, recommend, plan, drill, pause, resume, settings,
     refuse, acknowledge, note, resolve, test, or one of the account actions in `ACCOUNT_ACTIONS`.

@@ -30,11 +30,13 @@ class RemainingView(View, frozen=True, kw_only=True):
 
 
 class ScenarioView(View, frozen=True, kw_only=True):
-    """The predicted result of one failure: of a primary path everywhere, of a host, or of a site with all its `nodes`.
+    """The predicted result of one failure.
 
-    Among the remaining nodes, `pairs` counts the pairs that stay connected, and `pods` the pairs whose pods can still
-    reach each other. `quorum` counts etcd's voters. `pods` and `quorum` are None if vagus knows of no pod network or no
-    etcd. `controlled` is whether a controller and the broker would remain.
+    `kind` is what fails: a primary path in the whole fleet, one host, or a site with all its `nodes`.
+
+    The counts cover the nodes that remain. `pairs` counts the pairs that stay connected. `pods` counts the pairs whose
+    pods can still reach each other, and is None if vagus knows of no pod network. `quorum` counts etcd's voters, and is
+    None if vagus knows of no etcd. `controlled` is true if a controller and the broker would still be running.
     """
 
     kind: Literal["path", "host", "site"]
@@ -70,7 +72,7 @@ class SurvivalView(View, frozen=True, kw_only=True):
 class KubernetesNodeView(View, frozen=True, kw_only=True):
     """A Kubernetes Node as vagus sees it.
 
-    `node` and `liveness` are the name and state of its agent, or "" if it has no agent.
+    `node` and `liveness` are the name and state of the vagus agent on that machine. Both are "" if there is no agent.
     """
 
     name: str

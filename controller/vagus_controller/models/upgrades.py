@@ -23,11 +23,12 @@ class RolloutView(View, frozen=True, kw_only=True):
 
 
 class UpgradesView(View, frozen=True, kw_only=True):
-    """The release that the controller offers for upgrades, and the nodes that can be upgraded to it.
+    """The release that the controller offers for upgrades, and the nodes that can be upgraded.
 
-    `version` is that release, or "" if there is none. `nodes` are those that allow remote upgrades and have polled the
-    controller within the last minute. After the controller starts, that list may be incomplete for another
-    `complete_in_s` seconds. `rollout` is the latest rollout since this controller started.
+    `version` is the offered release, or "" if there is none. `nodes` lists the nodes that allow remote upgrades and
+    have polled the controller within the last minute. Just after the controller starts, some nodes have not polled yet.
+    `complete_in_s` is the number of seconds until the list is complete. `rollout` is the latest rollout since this
+    controller started.
     """
 
     version: str

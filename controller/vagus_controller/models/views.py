@@ -1,7 +1,7 @@
-"""Read-only views of the fleet for the API, the web page and vagusctl, built by the daemon from its state.
+"""Read-only views of the fleet for the API, the web page and vagusctl.
 
-Fields named `*_s` are ages or durations in seconds at the time the view was built. `at` is a Unix timestamp, used for
-display.
+The controller builds these views from its internal state. Fields named `*_s` are ages or durations in seconds, as of
+the moment when the view was built. Fields named `at` are Unix timestamps, used for display.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ class RelayView(View, frozen=True, kw_only=True):
 class NodeView(View, frozen=True, kw_only=True):
     """The current state of one node.
 
-    `drawn_s` is how many seconds ago this view was built, and all other ages in it are as of that moment. `drawn_s` is
-    0 except in the first message of an event stream, which reuses cached views.
+    `drawn_s` is how many seconds ago this view was built. All other ages in the view were measured at that moment.
+    `drawn_s` is normally 0. Only the first message of an event stream contains older views, from a cache.
     """
 
     name: str
@@ -88,15 +88,15 @@ class NodeView(View, frozen=True, kw_only=True):
     # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
-    # `severity` is that of the node's worst problem, including fleet problems that are blamed on the node. `label`
-    # names that problem in a word or two. A controller before release 0.4 sends neither these nor the fields that
-    # follow.
+    # `severity` rates the node's worst problem. This includes fleet-wide problems that the node causes. `label` names
+    # the worst problem in a word or two. Controllers before release 0.4 do not send `severity` or any later field.
     severity: Severity | None = None
     label: str = ""
     # Whether the node has stopped, is down or has long been silent. If so, `report`, `load` and `machine` describe its
     # last known state and must not be shown as current.
     stale: bool = False
-    # Whether the temperature, the memory use and a disk's use are too high by this node's thresholds. False if `stale`.
+    # These flags are true if the temperature, the memory use or a disk's use exceeds this node's threshold. All three
+    # are false if the node is `stale`.
     hot: bool = False
     low_memory: bool = False
     full_disk: bool = False
@@ -127,7 +127,7 @@ class PeerSetting(View, frozen=True, kw_only=True):
 
 
 class Steering(View, frozen=True, kw_only=True):
-    """The result of the controller's latest instruction to a node about which path to use for each peer.
+    """How a node carried out the controller's latest instruction on which path to use for each peer.
 
     `state` is applied, refused or failed, and `reason` explains why. `reflex` maps peers to the paths that the agent
     chose on its own. `trials` maps each peer to the node's latest test of a newly assigned path.
@@ -142,9 +142,12 @@ class Steering(View, frozen=True, kw_only=True):
 class AgentView(View, frozen=True, kw_only=True):
     """The settings that a node's agent announced.
 
-    `automatic` is whether vagus may move the node's pairs automatically. `reflex` sets when the agent moves them on its
-    own: "always", "off", or "orphaned" (only with the controller's advance permission, or when no controller is
-    reachable). `steering` is None until the agent reports it.
+    `automatic` is whether vagus may move the node's pairs automatically.
+
+    `reflex` sets when the agent may move traffic on its own: "always", "off" or "orphaned". With "orphaned", the agent
+    moves traffic only if the controller has allowed this in advance, or if no controller is reachable.
+
+    `steering` is None until the agent has reported which paths it applied.
     """
 
     node: str
@@ -159,7 +162,7 @@ class AgentView(View, frozen=True, kw_only=True):
 
 
 class LinkEnd(View, frozen=True, kw_only=True):
-    """One end's view of one path of a pair; `link` is None if this end has not reported it."""
+    """One path of a pair, as one of the two nodes sees it. `link` is None if that node has not reported the path."""
 
     node: str
     link: Link | None
@@ -178,19 +181,20 @@ class PathView(View, frozen=True, kw_only=True):
     path: str
     verdict: VerdictView
     ends: tuple[LinkEnd, LinkEnd]
-    # Whether tests from both ends showed in the last few seconds that the path works. If not, `unproven` says why.
+    # `proven` is true if, in the last few seconds, tests from both nodes showed that the path works. Otherwise
+    # `unproven` gives the reason.
     proven: bool
     unproven: str
-    # Seconds between probes while the link is idle, at the end that probes less often. Detecting an outage can take
-    # this much longer. None if neither end has reported it.
+    # Seconds between probes while the link is idle. If the two nodes differ, this is the longer interval. On an idle
+    # link, detecting an outage can take up to this many seconds longer. None if neither node has reported an interval.
     idle_interval_s: float | None = None
     metered: bool = False
     transport: Literal["", "lan", "direct", "relayed"] = ""
     relayed_by: str = ""
     # Whether some or all of the pair's traffic would be lost on this path.
     unusable: bool = False
-    # How serious the path's state is for the pair's traffic. If the pair can do without a dead path, this is only a
-    # warning, although the `verdict` field says critical. None from a controller before release 0.4.
+    # How serious the path's state is for the pair's traffic. A dead path that the pair does not need is only a warning
+    # here, although its `verdict` is critical. Controllers before release 0.4 leave this None.
     severity: Severity | None = None
 
 
@@ -224,8 +228,8 @@ class PairView(View, frozen=True, kw_only=True):
     move_warnings: tuple[MoveWarning, ...] = ()
     # Whether the pair's traffic uses a dead path, or all of its paths are dead.
     cut_off: bool = False
-    # `status_severity` rates only which path the traffic uses and whether it can move. `severity` also covers the
-    # health of each path. Both are None from a controller before release 0.4.
+    # `status_severity` rates only two things: which path the traffic uses, and whether the traffic can move. `severity`
+    # also includes the health of each path. Controllers before release 0.4 leave both None.
     severity: Severity | None = None
     status_severity: Severity | None = None
     drawn_s: float = 0.0
@@ -252,9 +256,11 @@ class QuorumView(View, frozen=True, kw_only=True):
 class WindowView(View, frozen=True, kw_only=True):
     """A maintenance window.
 
-    `at` gives its days and hours, and `open` is whether it is active now. `id` identifies it for removal, and is None
-    for a window from the settings file. `spans` lists its start and end times in minutes: since Monday if `weekly` is
-    true, otherwise since 1970. The times are local to the time zone `zone`, where "" means UTC.
+    `at` gives the window's days and hours. `open` is true while the window is active. `id` is needed to remove the
+    window, and is None for a window from the settings file.
+
+    `spans` lists start and end times in minutes. The minutes count from Monday 00:00 if `weekly` is true, and otherwise
+    from 1970. They refer to the time zone `zone`, where "" means UTC.
     """
 
     scope: Literal["fleet", "site", "node"]
@@ -271,10 +277,12 @@ class WindowView(View, frozen=True, kw_only=True):
 class ChannelView(View, frozen=True, kw_only=True):
     """A notification channel, without its URL.
 
-    `service` is Apprise's name for the service. `state` is idle until something is sent, and `failure` explains why the
-    last attempt failed. `waiting` counts queued notifications, and `dropped` those lost to a full queue. `quiet_hours`
-    lists all quiet hours, and `quiet` is the active entry or "". `in_file` means that the channel can be changed only
-    in the settings file.
+    `service` is Apprise's name for the service. `state` is idle until something is sent. `failure` explains why the
+    last attempt failed. `waiting` counts the queued notifications. `dropped` counts the notifications that were lost
+    because the queue was full.
+
+    `quiet_hours` lists all quiet periods. `quiet` is the period that applies now, or "". `in_file` means that the
+    channel can be changed only in the settings file.
     """
 
     name: str
@@ -342,13 +350,13 @@ FaultKind = Literal[
 class FaultView(View, frozen=True, kw_only=True):
     """One current problem of the fleet: a cause together with all the symptoms that it explains.
 
-    `title` names the cause, and `text` adds vagus's response and etcd's state. `advice` is what to do, or "" if nothing
-    is needed. `targets` lists up to 200 nodes, sites or pairs, depending on `scope`. `nodes` are the nodes that the
-    fault is attributed to, and `label` is their state in a word or two.
+    `title` names the cause. `text` adds how vagus responded, and the state of etcd. `advice` is what the operator
+    should do, or "" if nothing is needed. `targets` lists up to 200 nodes, sites or pairs, depending on `scope`.
+    `nodes` lists the nodes that are responsible for the fault, and `label` describes their state in a word or two.
 
-    For a link fault, `path` is the affected path ("" means all) and `pairs` counts the affected pairs. For absent
-    nodes, `pairs` counts the pairs that they relayed. `incident` is the number of the fault's open incident, once there
-    is one.
+    For a link fault, `path` is the affected path ("" means all), and `pairs` counts the affected pairs. For absent
+    nodes, `pairs` counts the pairs that used these nodes as a relay. `incident` is the number of the fault's open
+    incident, once there is one.
     """
 
     kind: FaultKind
@@ -370,7 +378,7 @@ class AvailabilitySlot(View, frozen=True, kw_only=True):
     """The fleet's availability during a time slot that starts at `at`.
 
     `observed_s` is how long the controller had contact with the fleet. `overlay_down_s` is how long at least one pair
-    had an unusable primary path, and `traffic_down_s` how long at least one pair's traffic was on an unusable path.
+    had an unusable primary path. `traffic_down_s` is how long at least one pair's traffic was on an unusable path.
     Offline nodes count only toward `nodes_down_s`. `pairs_moved` counts automatic failovers.
     """
 
@@ -391,10 +399,11 @@ class AvailabilityView(View, frozen=True, kw_only=True):
 
 
 class FleetView(View, frozen=True, kw_only=True):
-    """The state of the whole fleet, as returned by GET /api/v1/fleet and sent first on the event stream.
+    """The state of the whole fleet. GET /api/v1/fleet returns this view, and the event stream starts with it.
 
-    On the event stream, node reports omit their links, which are in `pairs`. Each node and pair is then the copy that
-    was last published, and its `drawn_s` gives that copy's age in seconds.
+    The event stream's version differs in two ways. First, node reports omit their links, because `pairs` already
+    contains them. Second, each node and pair is the copy that was last published. `drawn_s` gives the age of each copy
+    in seconds.
     """
 
     fleet: str
@@ -416,7 +425,8 @@ class FleetView(View, frozen=True, kw_only=True):
     pauses: tuple[PauseView, ...]
     # The open incidents, most severe first, limited to 1000.
     incidents: tuple[IncidentBrief, ...] = ()
-    # Whether this controller is the leader, which makes the decisions, or a standby. `standing` explains why.
+    # `leads` is true if this controller is the leader, which makes the decisions, and false on a standby. `standing`
+    # explains why the controller has this role.
     leads: bool = True
     standing: str = ""
     # The maintenance windows that are open now. They block automatic moves for the nodes that they cover.
@@ -478,7 +488,7 @@ ACCOUNT_ACTIONS: Final = ("sign-in", "sign-out", "accounts")
 
 
 class CheckView(View, frozen=True, kw_only=True):
-    """One check of the failover policy. The result `info` means that it neither allows nor blocks a move."""
+    """One check of the failover policy. A check with the result `info` neither allows nor blocks a move."""
 
     what: str
     result: Literal["pass", "block", "info"]
@@ -486,10 +496,10 @@ class CheckView(View, frozen=True, kw_only=True):
 
 
 class WhyView(View, frozen=True, kw_only=True):
-    """Everything that explains a subject's state: current findings, and decisions and events, newest first.
+    """The explanation of a subject's state: the current verdicts, and the past decisions and events, newest first.
 
     For a pair, `checks` lists the failover policy's checks in order. `incidents` are the open incidents that involve
-    the subject. `at` is the time of this response, or 0.0 from an older controller.
+    the subject. `at` is the time of this response. Older controllers leave `at` at 0.0.
     """
 
     subject: str
@@ -505,7 +515,7 @@ class WhyView(View, frozen=True, kw_only=True):
 def concerns(subject: str, target: str) -> bool:
     """Return whether a history row about `subject` is relevant to `target`.
 
-    A node matches all its pairs, and a pair matches all its links.
+    A row about a pair is also relevant to both nodes. A row about a link is also relevant to the pair and its nodes.
     """
     pair = subject.partition("/")[0]
     return target in (subject, pair) or pair.startswith(f"{target}--") or pair.endswith(f"--{target}")
@@ -514,8 +524,7 @@ def concerns(subject: str, target: str) -> bool:
 def is_about(entry: EventEntry | LedgerEntry | IncidentView, target: str) -> bool:
     """Return whether a history entry is relevant to the subject `target`.
 
-    An incident is relevant to every subject that one of its problems is about. A fleet-wide incident is relevant to all
-    subjects.
+    An incident is relevant if any of its problems concerns `target`. A fleet-wide incident is always relevant.
     """
     if not isinstance(entry, IncidentView):
         return concerns(entry.subject, target)
@@ -608,8 +617,9 @@ class Enrolment(Protocol):
 class HistoryQuery(NamedTuple):
     """A query for history entries, newest first.
 
-    It selects at most `limit` entries with IDs below `before` that are relevant to `subject` (see `is_about`). `since`
-    (inclusive) and `until` (exclusive) are Unix timestamps. `accounts` also includes the actions in `ACCOUNT_ACTIONS`.
+    The query selects at most `limit` entries. Each entry must have an ID below `before`, and must be relevant to
+    `subject` (see `is_about`). `since` (inclusive) and `until` (exclusive) are Unix timestamps. If `accounts` is false,
+    entries with an action in `ACCOUNT_ACTIONS` are left out.
     """
 
     limit: int

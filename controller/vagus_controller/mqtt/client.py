@@ -1,10 +1,15 @@
-"""Runs the paho MQTT client inside the event loop, so that a report is acted on without a handoff between threads.
+"""Connects the controller to the MQTT broker.
 
-Connecting (DNS, TCP, TLS, CONNECT, CONNACK) blocks, so it runs on a short-lived thread. The event loop's reader and
-writer callbacks then drive the connected client. Nothing is queued while disconnected: after `on_session(True, …)` the
-caller must republish its retained messages.
+The paho MQTT client runs inside the event loop. The controller can therefore act on a report at once, without passing
+it between threads.
 
-`vagus_protocol.brokers` decides which broker to try, when to give up on it, and when to return to a preferred one.
+Only connecting runs on a separate, short-lived thread, because DNS, TCP, TLS and the MQTT login all block. After that,
+the event loop calls the client whenever the socket is readable or writable.
+
+Messages are not queued while the client is disconnected. When `on_session` reports a new connection, the caller must
+publish its retained messages again.
+
+`vagus_protocol.brokers` decides which broker to try, when to give up on it, and when to return to a preferred broker.
 """
 
 from __future__ import annotations
@@ -38,10 +43,10 @@ BATCH_SIZE: Final = 100
 
 
 class _BufferedMqttClient(MqttConnection):
-    """A connection with a receive buffer that saves paho's four system calls per message.
+    """An MQTT connection with a receive buffer. Without the buffer, paho makes four system calls per message.
 
-    Messages bypass paho's `on_message` callback. paho holds a lock during that callback, and a failing publish inside
-    it would try to acquire the same lock again.
+    This class does not use paho's `on_message` callback, because paho holds a lock during that callback. If the
+    callback published a message and the publish failed, paho would deadlock on the same lock.
     """
 
     def __init__(self, protocol: str, client_id: str, on_message: Callable[[str, bytes, bool], None]) -> None:
@@ -74,9 +79,9 @@ class _BufferedMqttClient(MqttConnection):
         return data
 
     def _handle_publish(self) -> MQTTErrorCode:
-        """Parse PUBLISH packets without properties directly, bypassing paho.
+        """Handle a PUBLISH packet. If the packet has no MQTT 5 properties, parse it here instead of in paho.
 
-        paho builds a table of all 27 property types for each message, which costs more than all other processing.
+        For each message, paho builds a table of all 27 property types. That takes longer than all other processing.
         """
         packet, flags = self._in_packet["packet"], self._in_packet["command"]
         qos = flags >> 1 & 3
@@ -104,8 +109,8 @@ class _BufferedMqttClient(MqttConnection):
     def read_one(self) -> bool:
         """Read at most one packet, and return False if the connection has ended.
 
-        paho's `loop_read` is unsuitable: it reads as many packets at once as there are unacknowledged outgoing
-        messages.
+        paho's `loop_read` cannot be limited to one packet. It reads one packet for each unacknowledged outgoing
+        message.
         """
         if self._sock is None:
             return False
@@ -114,7 +119,10 @@ class _BufferedMqttClient(MqttConnection):
 
     @property
     def buffered(self) -> bool:
-        """Return whether data that the selector cannot see is waiting in the receive buffer or the TLS layer."""
+        """Return whether data is waiting in the receive buffer or the TLS layer.
+
+        The kernel has already handed over this data, so the event loop does not report the socket as readable.
+        """
         if self._offset < len(self._buffer):
             return True
         sock = self.socket()
@@ -128,15 +136,18 @@ class _BufferedMqttClient(MqttConnection):
 class BrokerSession:
     """The controller's MQTT connection to the fleet. All methods and callbacks run in the event loop.
 
-    `subscriptions` are (filter, QoS) pairs. `will` is the (topic, payload) of the last will, which is retained at QoS
-    1. Its topic must also be subscribed at QoS 1, because `barrier` waits for an echo on it.
+    `subscriptions` are (filter, QoS) pairs. `will` is the (topic, payload) of the MQTT last will, which is retained at
+    QoS 1. `subscriptions` must include the will's topic at QoS 1, because `barrier` waits for a message on that topic.
 
-    `on_message(topic, payload, retained)` receives each message; its exceptions are logged and do not end the session.
-    `on_session(connected, reason)` reports each connect and disconnect. `on_failed(text)` is called for every failed
-    connection attempt. `on_refused(text)` is called as well if only an operator can fix the cause.
+    The callbacks are:
 
-    With `return_soon`, the session retries a preferred broker every few seconds. Set it if the brokers are separate
-    servers, because clients on different servers do not see each other's messages.
+      - `on_message(topic, payload, retained)` receives each message. Exceptions are logged and do not end the session.
+      - `on_session(connected, reason)` is called after each connect and disconnect.
+      - `on_failed(text)` is called for every failed connection attempt.
+      - `on_refused(text)` is called after `on_failed` if only an operator can fix the cause.
+
+    With `return_soon`, the session tries to return to a preferred broker every few seconds. Set this option if the
+    brokers are separate servers, because clients on different servers do not see each other's messages.
     """
 
     def __init__(
@@ -195,7 +206,8 @@ class BrokerSession:
     async def stop(self) -> None:
         """Disconnect cleanly, waiting at most `DISCONNECT_TIMEOUT_S` for pending messages.
 
-        The broker does not publish the last will, so the caller should publish a goodbye first.
+        After a clean disconnect, the broker does not publish the last will. The caller should therefore publish an
+        offline status first.
         """
         for task in (self._task, self._preferred_attempt):
             if task is not None:
@@ -214,7 +226,7 @@ class BrokerSession:
     def publish(self, topic: str, payload: bytes, *, qos: int = 1, retain: bool = False) -> bool:
         """Publish a message, and return False if there is no session.
 
-        The data has been passed to the kernel on return, unless the socket buffer is full.
+        The message is written to the socket before this method returns, unless the socket buffer is full.
         """
         if topic == self._will[0] and retain:
             self._own_presence = payload
@@ -227,9 +239,9 @@ class BrokerSession:
     async def barrier(self) -> None:
         """Wait until there is a session and its broker has delivered all retained messages.
 
-        MQTT has no signal for that. So after subscribing, the session republishes the controller's own status message
-        and waits for the broker to echo it. The retained messages were queued earlier at the same QoS, so they all
-        arrive before the echo.
+        MQTT does not mark the last retained message. So after subscribing, the session publishes the controller's
+        status message again, and waits for the broker to send that message back. The broker queued the retained
+        messages earlier and at the same QoS, so they all arrive first.
         """
         await self._settled.wait()
 
@@ -299,8 +311,8 @@ class BrokerSession:
                 target, attempt = preferred, asyncio.create_task(self._try_preferred(preferred))
                 self._preferred_attempt = attempt
             if attempt is not None and (ended or attempt.done()):
-                # If the session ends while we are trying a preferred broker, wait for that attempt. The two addresses
-                # may belong to one broker, which closes the old session when the new one logs in.
+                # If the session ends during an attempt to reach a preferred broker, wait for the attempt's result. Both
+                # addresses may belong to the same broker, which closes the old session when the new session logs in.
                 successor, attempt = await attempt, None
                 if successor is not None:
                     self._detach(client)
@@ -382,7 +394,7 @@ class BrokerSession:
             asyncio.get_running_loop().remove_writer(sock.fileno())
 
     def _check_connection(self, client: _BufferedMqttClient) -> bool:
-        """Return whether the connection is still open, and schedule writing of data that the kernel has not accepted.
+        """Return whether the connection is still open. If outgoing data is left over, schedule another write.
 
         Call this after any operation that may have written to the socket.
         """
@@ -425,13 +437,13 @@ class BrokerSession:
             )
 
     def _log_limited(self, key: str, level: int, text: str, detail: str = "") -> None:
-        """Log `text`, but at most once a minute while it stays the same. Changes in `detail` are ignored."""
+        """Log `text` and `detail`. The same `text` is logged at most once a minute, even if `detail` changes."""
         if self._log_limiter.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
 
 
 async def _run_in_thread(work: Callable[[], _BufferedMqttClient]) -> _BufferedMqttClient:
-    """Run `work` on its own daemon thread, so that a hanging DNS lookup blocks neither the event loop nor exit."""
+    """Run `work` on its own daemon thread. A hanging DNS lookup then blocks neither the event loop nor shutdown."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[_BufferedMqttClient] = loop.create_future()
 

@@ -17,19 +17,23 @@ class ReportExpander:
         self._engine = engine
         self._publish = publish
         self.subscriptions = ((topics.compressed(engine.config.fleet, "+"), 0),)
-        # The last decompressed report per topic. The leader republishes each one for other subscribers, and the broker
-        # echoes it back. Recognising the echo keeps the report from being processed twice.
+        # The last decompressed report for each topic. The leading controller publishes each decompressed report for
+        # other subscribers, and so also receives the report back from the broker. A message that equals the stored
+        # report is ignored, so that no report is processed twice.
         self._expanded: dict[str, bytes] = {}
 
     def receive(self, topic: str, payload: bytes, now: float) -> bool:
-        """Handle a compressed report or the echo of a decompressed one. Return False for any other message."""
+        """Handle a compressed report, or a decompressed report that the broker sent back.
+
+        Return False for any other message.
+        """
         if self._expanded.get(topic) == payload:
             del self._expanded[topic]
             return True
         source = topics.parse_compressed(topic)
         if source is None:
             return False
-        # An empty payload only tests whether the broker allows publishing to the topic.
+        # An empty message is not a report. A sender uses it to test whether the broker allows publishing to this topic.
         if not payload:
             return True
         engine, report = self._engine, compression.expand(payload)

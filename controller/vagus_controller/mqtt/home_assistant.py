@@ -1,7 +1,10 @@
-"""Keeps the broker's retained Home Assistant messages up to date: publishes missing ones and removes stale ones.
+"""Keeps the retained MQTT messages for Home Assistant up to date.
 
-The broker is the only store of this state. It redelivers the fleet's retained messages, including those from before a
-restart, from a previous leader, or from a time when the integration was still enabled.
+This module publishes the messages that are missing on the broker, and deletes the messages that are outdated.
+
+The controller does not save what it has published. Instead, the broker delivers all retained messages at the start of
+each session. These include messages from before a restart and from a previous leader. If the integration has been
+disabled, they also include the old messages that must now be deleted.
 """
 
 from __future__ import annotations
@@ -35,10 +38,10 @@ class HomeAssistant:
 
     @property
     def idle(self) -> bool:
-        """Return whether there is nothing to publish.
+        """Whether there is nothing to publish.
 
-        That is the case if the integration is disabled and its retained messages have been deleted, or if the broker
-        has rejected our messages in this MQTT session.
+        This is true if the integration is disabled and its retained messages have been deleted. It is also true if the
+        broker has rejected this controller's messages in the current MQTT session.
         """
         return self._refused or not (self._settings.enabled or self._retained)
 
@@ -47,9 +50,9 @@ class HomeAssistant:
         self._retained, self._published, self._refused = {}, {}, False
 
     def receive(self, topic: str, payload: bytes) -> bool:
-        """Record a message if its topic is one of the fleet's Home Assistant topics, and return whether it is.
+        """Record a message on one of the fleet's Home Assistant topics. Return False for any other topic.
 
-        The broker also echoes the messages that this controller publishes.
+        This method also receives the messages that this controller has published, because the broker sends them back.
         """
         if not home_assistant_messages.owns_topic(self._fleet, self._settings.prefix, topic):
             return False
@@ -60,7 +63,7 @@ class HomeAssistant:
         return True
 
     def sync(self, view: FleetView) -> None:
-        """Publish the differences between `view` and the broker's retained messages.
+        """Publish the changes that make the broker's retained messages match `view`.
 
         The leading controller calls this periodically, once it has received all retained messages.
         """

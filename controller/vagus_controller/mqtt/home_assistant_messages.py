@@ -1,9 +1,12 @@
-"""Builds the retained MQTT messages for Home Assistant: discovery configuration and states.
+"""Builds the retained MQTT messages for Home Assistant.
 
-Discovery topics are PREFIX/COMPONENT/vagus_FLEET/OBJECT/config (see "MQTT discovery" in Home Assistant's
-documentation). The fleet, each node and each pair have one JSON state object, published next to the fleet's other
-topics. Entities are available only while the controller that published them is online and leading, as shown by its
-presence message, which is also its last will.
+There are two kinds of message. A discovery message defines one Home Assistant entity, such as a sensor. Its topic is
+PREFIX/COMPONENT/vagus_FLEET/OBJECT/config (see "MQTT discovery" in Home Assistant's documentation). A state message is
+a JSON object with current values, published next to the fleet's other topics. The fleet, each node and each pair have
+one state message.
+
+Home Assistant shows the entities as available only while their controller is online and is the leader. It learns this
+from the controller's status message. If the controller dies, its MQTT last will sets that status to offline.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from vagus_controller.models.views import FleetView, NodeView, PairView
 from vagus_protocol import topics
 from vagus_protocol.metrics import SENSORS
 
-# Fleets with more pairs than this publish no pair entities. No home installation is that large.
+# A fleet with more pairs than this gets no Home Assistant entities for its pairs. No home installation is that large.
 MAX_PAIRS: Final = 500
 _LEADS: Final = "{{ 'online' if value_json.online and value_json.leader else 'offline' }}"
 _SEVERITIES: Final = [each.value for each in Severity]
@@ -166,8 +169,8 @@ def _node_state(node: NodeView) -> dict[str, Any]:
 def _pair_state(pair: PairView) -> dict[str, Any]:
     """Return a pair's state for Home Assistant.
 
-    `path` is the path over which both nodes actually route the traffic. While they disagree, it is the path that the
-    controller assigned.
+    `path` is the path over which both nodes actually route the traffic. If the nodes use different paths, `path` is the
+    path that the controller assigned.
     """
     path = pair.observed[0] if pair.observed[0] == pair.observed[1] and pair.observed[0] else pair.assigned
     return {"path": path, "status": pair.status, "reason": pair.reason}
@@ -178,5 +181,8 @@ def _device_id(fleet: str) -> str:
 
 
 def _escape_id(name: str) -> str:
-    """Escape a name without collisions for a Home Assistant topic, which allows only letters, digits, _ and -."""
+    """Escape a name for a Home Assistant topic, which allows only letters, digits, "_" and "-".
+
+    Different names always give different results.
+    """
     return name.replace("_", "__").replace(".", "_d")

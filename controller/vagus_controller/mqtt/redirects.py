@@ -1,6 +1,7 @@
 """Sends the broker's address over UDP to nodes that are not reporting.
 
-After the controller is restored under a new address, the nodes have no other way to learn it.
+When a controller is restored on a machine with a new address, the nodes still try the old broker. These datagrams are
+their only way to learn the new address.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ _INTERVAL_S: Final = 5.0
 
 
 def advertised_broker(join: JoinConfig, connected_broker: str) -> BrokerAddress:
-    """Return the address at which nodes can reach the broker that this controller is connected to.
+    """Return the address at which nodes can reach the controller's current broker.
 
-    `connected_broker` is that broker as HOST:PORT. A standby must not send nodes to its own broker, where there may be
-    no leader.
+    `connected_broker` is the current broker as HOST:PORT. For a standby controller, this is often another controller's
+    broker. The standby must not send nodes to its own broker instead, because the leader may not be connected there.
     """
     host = next(
         (candidate for candidate in join.brokers if connected_broker == f"{candidate}:{join.broker_port}"), join.address

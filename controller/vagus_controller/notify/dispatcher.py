@@ -1,8 +1,13 @@
-"""Delivers notifications through Apprise, with one thread per channel so that a hanging channel delays nothing else.
+"""Delivers notifications through Apprise.
 
-Failed deliveries are retried with exponential backoff. Only the newest notification of each incident is queued, so an
-incident that ended during a channel's outage is sent once, as resolved. A notification stays in the saved state until
-its channel accepts it: a controller that is killed while sending may repeat a notification, but never loses one.
+Each channel has its own thread, so a channel that hangs delays nothing else. Failed deliveries are retried with
+exponential backoff.
+
+A channel's queue holds only the newest notification of each incident. For example, an incident may begin and end while
+the channel is down. The channel later gets a single notification, which reports the incident as resolved.
+
+A notification stays in the controller's saved state until the channel has accepted it. If the controller is killed
+while sending, it may send the notification twice, but it never loses the notification.
 """
 
 from __future__ import annotations
@@ -35,8 +40,8 @@ _STOP_WAIT_S: Final = 2.0
 class Dispatcher:
     """Queues notifications and delivers them to all channels.
 
-    `persist` must block until the notifications from `unsent` are on disk. `on_sent` is called with each delivered
-    notification. Both run in the channels' threads.
+    `persist` must block until the notifications that `unsent` returns are on disk. `on_sent` is called with each
+    delivered notification. Both callbacks run in the channels' threads.
     """
 
     def __init__(
@@ -54,7 +59,7 @@ class Dispatcher:
         self._started = False
 
     def reconfigure(self, channels: Iterable[Channel]) -> None:
-        """Replace the set of channels. A channel that remains keeps its queue, and sends it to its new URL."""
+        """Replace the set of channels. An existing channel keeps its queued notifications, even if its URL changes."""
         previous, self._workers = self._workers, {}
         for channel in channels:
             worker = previous.pop(channel.name, None)
@@ -237,8 +242,8 @@ class _ChannelWorker:
 
     def _deliver(self, notification: Notification) -> None:
         if not self._failures:
-            # Save the state before sending. If the controller restarts right afterwards, it then still knows that this
-            # notification must be followed by one about the recovery.
+            # Save the state before sending. The controller could restart right after the delivery. It must then still
+            # know about this notification, in order to report the incident's recovery later.
             self._persist()
         waited = 0.0 if notification.at is None else self._clock() - notification.at
         delay_note = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""

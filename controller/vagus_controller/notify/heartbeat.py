@@ -1,7 +1,8 @@
-"""Requests a URL regularly while the controller is healthy, so that an external monitor notices when it stops.
+"""Sends heartbeats to an external monitor, so that the monitor notices when the controller stops.
 
-The controller's tick starts each request, so a stuck event loop sends none. A standby controller sends heartbeats too,
-because it can also fail.
+A heartbeat is an HTTP request to a configured URL. Heartbeats are sent regularly, but only while the controller is
+healthy. The controller's periodic tick starts each request, so the heartbeats also stop if the event loop is stuck. A
+standby controller sends heartbeats too, because a standby can also fail.
 """
 
 from __future__ import annotations
@@ -27,13 +28,14 @@ from vagus_controller.models.views import HeartbeatView
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError, read_line
 
-# Request timeout in seconds. It must be shorter than the time that vagusctl waits for a test's result.
+# Request timeout in seconds. vagusctl waits only a limited time for a heartbeat test, and this timeout must be shorter.
 TIMEOUT_S: Final = 8.0
-# Seconds for which the controller must be healthy before it sends heartbeats, so that one that crashes or loses its
-# broker every few seconds does not look alive.
+# The controller must be healthy for this many seconds before it sends heartbeats. Otherwise a controller that crashes
+# or loses its broker every few seconds would look alive.
 STEADY_S: Final = 5.0
 _RETRY_S: Final = 15.0
-# Healthchecks and Uptime Kuma can reject a heartbeat in the body of a response with status 200.
+# The monitors Healthchecks and Uptime Kuma can reject a heartbeat and still answer with status 200. This pattern finds
+# the rejection in the response body.
 _REFUSAL: Final = re.compile(rb'OK \(not found\)|\{\s*"ok"\s*:\s*false')
 
 
@@ -80,7 +82,7 @@ class HeartbeatSender:
                 self._start(self._settings, now)
 
     async def test(self) -> None:
-        """Send a heartbeat now, if they are enabled and the controller is healthy. `view` shows the result."""
+        """Send a heartbeat now, if heartbeats are enabled and the controller is healthy. `view` shows the result."""
         if self._settings is not None and self._working_since is not None:
             await asyncio.wait([self._start(self._settings, monotonic())])
 
@@ -92,8 +94,9 @@ class HeartbeatSender:
 
     async def _send(self, settings: HeartbeatConfig) -> None:
         try:
-            # Read the URL file and CA certificates before the timeout starts. A hanging disk then blocks only one
-            # thread. Inside the timeout, every attempt would leave another blocked thread behind.
+            # Read the URL file and the CA certificates outside the timeout. If the disk hangs, this attempt keeps
+            # waiting and no new attempt starts. With a timeout, each new attempt would leave one more thread blocked on
+            # the disk.
             url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _load_http_client()))
             async with asyncio.timeout(TIMEOUT_S):
                 failure = await _ping(url, tls)
@@ -120,7 +123,7 @@ def heartbeat_url(settings: HeartbeatConfig) -> str:
 
 @cache
 def _load_http_client() -> ssl.SSLContext:
-    """Import the HTTP client and load the system's CA certificates, both of which would stall the event loop."""
+    """Import the HTTP client and load the system's CA certificates. Both are slow, so call this in a thread."""
     import httpx
 
     # httpx and httpcore log request URLs, and the heartbeat URL is a secret.

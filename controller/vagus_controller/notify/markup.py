@@ -1,6 +1,9 @@
-"""Escapes a plain-text notification for each service, so that line breaks survive and nothing renders as markup.
+"""Escapes a plain-text notification for the service that receives it.
 
-Apprise's own conversion makes every space non-breaking in HTML, and escapes links and joins lines in Markdown.
+The service must keep the line breaks, and must not interpret any of the text as markup.
+
+Apprise has its own conversion, but that conversion damages the text. For HTML, it makes every space non-breaking. For
+Markdown, it escapes links and joins lines.
 """
 
 from __future__ import annotations

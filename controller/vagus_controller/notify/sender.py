@@ -16,8 +16,8 @@ from vagus_runtime.settings import ConfigError, read_line
 
 TIMEOUT_S: Final = 10.0
 _MAX_ERROR_LENGTH: Final = 200
-# When a channel's URL is redacted from an error message, parts with fewer characters than this are kept. They are
-# ordinary words rather than secrets.
+# `redact` removes the parts of a channel's URL from error messages. It keeps parts that are shorter than this, because
+# such parts are ordinary words rather than secrets.
 _MIN_SECRET_LENGTH: Final = 6
 LOCAL_FILE_ERROR: Final = "refers to a local file, which is only allowed in the settings file"
 # Matches the names of Apprise plugin arguments that refer to a local file.
@@ -27,8 +27,9 @@ _TEMPLATE_IS_ID: Final = {
     *("AWSWhatsApp", "Gupshup", "Kaleyra", "MSG91", "Notifyre"),
     *("OneSignal", "Pushplus", "SendGrid", "SendPulse", "WhatsApp"),
 }
-# Matches the files in which `settings/store.py` keeps channel URLs that were set through the API. Such URLs must not
-# open local files, even after `vagusctl settings export` has moved their channel to the settings file.
+# `settings/store.py` saves each channel URL from the API in a file, and this pattern matches the paths of those files.
+# A URL from the API must never make Apprise open a local file. The rule still applies after `vagusctl settings export`
+# has moved the channel to the settings file.
 _API_URL_FILE: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
 _NOTIFY_TYPES: Final = {
     Severity.OK: "success",
@@ -40,7 +41,7 @@ _NOTIFY_TYPES: Final = {
 
 
 class AppriseSender:
-    """Wraps the Apprise service of one channel. Only that channel's thread may send through it."""
+    """Wraps the Apprise service of one channel. Only that channel's thread may call `send`."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -53,7 +54,7 @@ class AppriseSender:
     def set_up(self, channel: Channel) -> str:
         """Create the Apprise service. Return an error message, or "" on success.
 
-        The URL was validated at startup, but its file may have changed since.
+        The URL was validated at startup, but the file that holds the URL may have changed since then.
         """
         try:
             url = channel_url(channel)
@@ -137,9 +138,9 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
 
 
 def reads_files(url: str) -> bool:
-    """Return whether the URL refers to a local file, such as a template or a key, without opening it.
+    """Return whether the URL refers to a local file, such as a template or a key. The file is not opened.
 
-    The API rejects such URLs, because an operator could use one to read the fleet key.
+    The API rejects such URLs, because an operator could use such a URL to read the fleet key.
     """
     from apprise import NotificationManager
 

@@ -15,7 +15,7 @@ from vagus_controller.history.event_log import EventLog
 from vagus_controller.models.views import ChannelView, NotificationTest
 from vagus_controller.notify.dispatcher import Dispatcher
 
-# Maximum seconds that a channel waits for the state to reach the disk before it sends anyway.
+# Before sending, a channel waits for the incident state to reach the disk. After this many seconds, it sends anyway.
 _PERSIST_TIMEOUT_S: Final = 5.0
 _TEST_TIMEOUT_S: Final = 30.0
 

@@ -1,9 +1,10 @@
-"""Settings that operators make on the web page or with vagusctl.
+"""The settings that operators change on the web page or with vagusctl.
 
-They add to the settings file. Where both define the same item, the file wins.
+These settings are called additions, because they apply in addition to the settings file. If the file and the additions
+define the same item, the file wins.
 
-Each change creates a new version of all these settings. Restoring an earlier version also creates a new one, so nothing
-is lost.
+Each change creates a new version of all additions. Restoring an earlier version also creates a new version, so a
+restore can be undone.
 """
 
 from __future__ import annotations
@@ -116,8 +117,8 @@ def add_window(window: Window, file_config: Config) -> SettingsChange:
             raise Refused(
                 f"limit of {_MAX_WINDOWS} windows reached: remove some, or use one window for a site or the fleet"
             )
-        # A new window's ID is normally the number of the new settings version. Windows copied from another controller
-        # keep their IDs, which may be higher, so skip past those.
+        # A new window's ID is normally the number of the new settings version. Windows that were copied from another
+        # controller keep their IDs, which may be higher. The new ID must be higher than all existing IDs.
         window_id = max(number, max(current.windows, default=0) + 1)
         return replace(current, windows=current.windows | {window_id: window})
 
@@ -133,9 +134,9 @@ def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
 
 
 def adopt_windows(orders: tuple[WindowOrder, ...]) -> SettingsChange:
-    """Return a change that replaces our maintenance windows with another leader's.
+    """Return a change that replaces this controller's maintenance windows with those that another leader published.
 
-    Windows whose schedule this release cannot parse are skipped.
+    A window is skipped if this release cannot parse its days and hours.
     """
     windows = {}
     for order in orders:
