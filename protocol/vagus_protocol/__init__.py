@@ -3,6 +3,6 @@
 This package does no I/O and reads no clock, so every result depends only on the arguments.
 """
 
-# The version of the whole distribution. Both the build and the programs read it here, because importing
-# `importlib.metadata` costs a megabyte of memory.
+# The version of all vagus packages. The build reads this constant. The programs read it too, instead of using
+# `importlib.metadata`, because importing that module costs a megabyte of memory.
 __version__ = "0.4.0"

@@ -1,17 +1,22 @@
-"""The MQTT broker failover policy that agents and controllers share.
+"""Decides when an MQTT client gives up on a broker, and which broker it tries next.
 
-If the current broker goes silent (packets vanish, or its process freezes), the client has a session with a working
-broker within 5 s, even if the next broker in the list is silent too. The worst case, in seconds:
+Agents and controllers both use these rules. A broker is "silent" if it stops answering without closing the connection.
+This happens when packets are lost or the broker's process freezes.
 
-    PING_AFTER_S 1.5  the last byte arrived just before the silence; send a ping
-  + PING_WAIT_S  1.7  the ping gets no reply                                → 3.2: silent
-  + SPREAD_S     0.3  random delay, so that nodes do not reconnect at once  → 3.5
-  + CONNECT_S    1.2  the next broker does not answer either                → 4.7
-  + 0.3               connect to the third broker and get its CONNACK       → 5.0
+When the current broker goes silent, the client connects to a working broker within 5 s. This holds even if the next
+broker in the list is silent too. The worst case has five steps:
 
-This bound holds for numeric addresses. If DNS is down, a host name adds 0.3 s, or `CONNECT_S` if it has never been
-resolved. A TLS broker that accepts the connection and then freezes adds up to `CONNECT_S`. If the client already knows
-that the path to the broker is down, it skips the first three steps.
+  1. The client receives nothing for 1.5 s (`PING_AFTER_S`), and sends a ping.
+  2. The client waits 1.7 s (`PING_WAIT_S`) for a reply. After 3.2 s in total, it gives up on the broker.
+  3. The client waits a random time of up to 0.3 s (`SPREAD_S`), so that the nodes do not all reconnect together.
+  4. The client tries the second broker for 1.2 s (`CONNECT_S`), and gets no answer.
+  5. The client connects to the third broker, which takes about 0.3 s.
+
+If the client already knows that the path to the broker is down, it skips the first three steps.
+
+The limit of 5 s assumes that brokers are given as IP addresses. If DNS is down, a host name adds 0.3 s. A name that has
+never been resolved adds `CONNECT_S` instead. A TLS broker that accepts the connection and then freezes adds up to
+`CONNECT_S`.
 """
 
 from __future__ import annotations
@@ -19,39 +24,42 @@ from __future__ import annotations
 from typing import Final, Literal
 
 PING_AFTER_S: Final = 1.5
-# Seconds to wait for a ping reply. This allows three TCP retransmissions (0.2 + 0.4 + 0.8 s). A shorter wait would
-# abandon healthy brokers on lossy links.
+# Seconds to wait for a ping reply. This is long enough for three TCP retransmissions (0.2 + 0.4 + 0.8 s). With a
+# shorter wait, clients on lossy links would abandon healthy brokers.
 PING_WAIT_S: Final = 1.7
 SPREAD_S: Final = 0.3
 CONNECT_S: Final = 1.2
-# The MQTT keepalive in seconds. The broker declares a client offline after 1.5 times this. That is longer than the
-# client waits for a silent broker, so that a node which stalls for a few seconds stays online. The value does not
-# affect how fast a client switches brokers.
+# The MQTT keepalive in seconds. The broker declares a client offline after 1.5 keepalive periods of silence (7.5 s). A
+# client gives up on a silent broker much sooner. The broker's timeout is longer so that a node stays online when it
+# stalls for a few seconds. This value does not affect how fast a client switches brokers.
 KEEPALIVE_S: Final = 5
 # After all brokers have failed, wait 0.5, 1, 2, 4, 5, 5 … seconds before trying them again. Each wait is shortened by a
 # random amount of up to half.
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_CAP_S: Final = 5.0
-# A refused login (wrong password or permissions) needs an operator, so retry slowly: after 15, 30, 60, 60 … seconds.
-# Each wait is shortened by a random amount of up to half.
+# When a broker refuses the login (wrong password or permissions), an operator must fix the problem. The client
+# therefore retries slowly: after 15, 30, 60, 60 … seconds. Each wait is shortened by a random amount of up to half.
 REFUSED_FIRST_S: Final = 15.0
 REFUSED_CAP_S: Final = 60.0
-# A session that lasts fewer seconds than this counts as a failure and does not reset the backoff.
+# A session must last this number of seconds to count as stable. A shorter session counts as a failed attempt, so the
+# wait between attempts keeps growing.
 STABLE_S: Final = 10.0
 # Seconds between attempts to return to a preferred broker. The wait doubles while the attempts fail.
 RETURN_S: Final = 60.0
 RETURN_CAP_S: Final = 600.0
-# Seconds between a controller's attempts to get back to its preferred broker while it uses a standby controller's
-# broker. The agents follow as soon as they find no controller on the standby's broker.
+# A controller may have fallen back to the broker of a standby controller. It then tries to return to its preferred
+# broker at this interval, in seconds. The agents follow as soon as they find no controller on the standby's broker.
 RETURN_SOON_S: Final = 3.0
 
 
 class Rotation:
-    """Chooses which of `count` brokers to try next. Lower indexes are preferred.
+    """Chooses which broker to try next. The `count` brokers are numbered from 0, and lower numbers are preferred.
 
-    A round tries every broker once, normally in index order. After a stable session ends, the round starts at the
-    following broker and wraps around, so that the broker that was just lost comes last. In all methods, `now` is in
-    monotonic seconds and `roll` is a fresh random number from 0 to 1.
+    The client tries the brokers in rounds. A round tries every broker once, normally starting with broker 0. When a
+    stable session is lost, the round starts with the next broker instead and wraps around. The lost broker is then
+    tried last.
+
+    In all methods, `now` is in monotonic seconds, and `roll` is a fresh random number from 0 to 1.
     """
 
     def __init__(self, count: int) -> None:
@@ -107,8 +115,8 @@ class Rotation:
     def on_lost(self, now: float, roll: float, *, hinted: bool = False) -> None:
         """Record that the session ended.
 
-        `hinted` means that the client left because the path to the broker is down, so it may try the next broker at
-        once.
+        `hinted` is True if the client left because the path to the broker is down. The client may then try the next
+        broker without the usual random delay.
         """
         broker, duration_s = self.current, now - self._since
         if broker is None:
@@ -127,13 +135,19 @@ class Rotation:
         self._not_before = now if hinted else now + SPREAD_S * roll
 
     def preferred_due(self, now: float) -> int | None:
-        """Return a preferred broker to try while the current session continues, or None if no attempt is due."""
+        """Return a broker that is preferred over the current broker, if it is time to try one. Otherwise return None.
+
+        The current session stays open during the attempt.
+        """
         if self.current is None or self.current == 0 or now < self._return_at:
             return None
         return self._return_to
 
     def expedite_return(self, now: float, within_s: float) -> None:
-        """Try a preferred broker within `within_s` seconds, because the rest of the fleet may be connected there."""
+        """Schedule the next attempt to return to a preferred broker at most `within_s` seconds from now.
+
+        Use this when the rest of the fleet may be connected to that broker.
+        """
         self._return_at = min(self._return_at, now + within_s)
 
     def on_return_failed(self, now: float, roll: float) -> None:
@@ -153,8 +167,9 @@ class Rotation:
 class BrokerWatchdog:
     """Detects a broker that has stopped responding.
 
-    The timeout starts when a ping is sent, not at the last byte received. A client that was itself stalled for seconds
-    therefore pings first, and gives up on the broker only if the ping gets no reply.
+    The timeout runs from the moment when the client sends a ping, not from the last byte received. This matters when
+    the client itself has stalled for several seconds. The client then sends a ping first, instead of abandoning a
+    healthy broker.
     """
 
     def __init__(self, now: float) -> None:

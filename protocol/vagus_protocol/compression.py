@@ -1,7 +1,8 @@
-"""Compresses a node's large reports. The compressed bytes are wrapped in JSON, because every payload is JSON.
+"""Compresses a node's large reports.
 
-The active controller republishes each report uncompressed, so that other programs and older controllers find every
-report on the `report` topic.
+The compressed bytes are wrapped in JSON, because every MQTT payload in vagus is JSON. Other programs and older
+controllers expect all reports uncompressed on the `report` topic. The active controller therefore decompresses each
+compressed report and publishes it there.
 """
 
 from __future__ import annotations

@@ -1,16 +1,22 @@
-"""The ping packet with which agents test WireGuard endpoints.
+"""Defines the ping packet that an agent sends to test a peer's WireGuard endpoint (an IP address and port).
 
-The ping is sent between the agents' WireGuard ports. WireGuard ignores it, because its own packets begin with a type
-from 1 to 4.
+Pings and their replies (pongs) travel between the WireGuard ports of the two nodes. WireGuard ignores them, because
+every WireGuard packet begins with a type from 1 to 4. A packet has these fields:
 
-    magic 4 | flags 1 | sender 8 | nonce 8 | n × (length 1, address 4 or 16, port 2) | tag 12
+  field    bytes     content
+  magic    4         the constant `MAGIC`
+  flags    1         whether this is a pong or a keepalive, and which entries are present
+  sender   8         a hash of the sender's name
+  nonce    8         a number that the pong repeats
+  entries  variable  each entry has an address length (1 byte), an address (4 or 16) and a port (2)
+  tag      12        a BLAKE2b hash of the other fields, keyed with the probe key
 
-The tag is a BLAKE2b hash keyed with the probe key. It also covers the receiver's name and the path, so a node that has
-the same private address (such as 192.168.1.10) on another LAN does not answer.
+The tag also covers the names of the receiver and the path. A node on another LAN may have the same private address as
+the receiver, such as 192.168.1.10. That node finds the tag invalid and does not answer.
 
-The entries are the observed endpoint, followed by either the candidates or the sender's counter, as the flags indicate.
-The counter is the sender's current nonce, which distinguishes new pings from replayed ones. It is encoded as an IPv6
-entry with port 0. Release 0.3 ignores the counter's flag and entry.
+All entries are optional. `Ping.observed` comes first. It is followed by either `Ping.candidates` or the counter. The
+counter is the sender's current nonce, and lets the peer distinguish new pings from replayed pings. The counter is
+encoded as an IPv6 address with port 0. Release 0.3 ignores the counter and its flag.
 """
 
 from __future__ import annotations
@@ -43,12 +49,12 @@ class Ping(NamedTuple):
     nonce: int
     # True if this packet is the reply to the ping with the same nonce.
     pong: bool = False
-    # True if this ping only keeps a working endpoint alive: the sender already uses the endpoint, and its previous ping
-    # there was answered.
+    # True if this ping only keeps a working endpoint alive. This means that the sender already uses the endpoint, and
+    # that the previous ping to the endpoint was answered.
     keepalive: bool = False
-    # In a pong, the source address and port of the ping.
+    # Set in a pong: the address and port that the ping came from, as the ping's receiver saw them.
     observed: Endpoint | None = None
-    # Addresses and ports at which the sender may be reachable. A ping that includes them also asks the receiver to
+    # Addresses and ports at which the sender may be reachable. If a ping includes this list, the receiver is asked to
     # reply with its own list.
     candidates: tuple[Endpoint, ...] | None = None
 

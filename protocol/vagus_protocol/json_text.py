@@ -10,10 +10,10 @@ T = TypeVar("T")
 
 
 def from_json(data: bytes | bytearray | str, kind: type[T]) -> T:
-    """Decode `data` as `kind`. Raises msgspec.DecodeError.
+    """Decode `data` as `kind`. Raises msgspec.DecodeError for all invalid input.
 
-    msgspec itself raises RecursionError for deep nesting, even inside a field that it skips, and UnicodeError for a
-    string that is not UTF-8.
+    msgspec can raise two other errors, which this function converts. Deep nesting causes a RecursionError, even inside
+    a field that msgspec skips. A string that is not UTF-8 causes a UnicodeError.
     """
     try:
         return msgspec.json.decode(data, type=kind)

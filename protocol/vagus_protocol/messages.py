@@ -1,11 +1,12 @@
 """Defines every MQTT payload as a struct.
 
-Durations are in seconds (suffix `_s`), sizes are in bytes, and shares range from 0 to 1. A missing value is None, never
-0. Messages carry durations instead of timestamps, because a node's wall clock is not trusted. Every payload has a
-version field `v`. Unknown fields are ignored, so consecutive releases are compatible.
+Durations are in seconds, and their names end in `_s`. Sizes are in bytes. A share is a fraction from 0 to 1. A missing
+value is None, never 0. Messages carry durations instead of timestamps, because a node's wall clock may be wrong. Every
+payload has a version field `v`. Receivers ignore unknown fields, so consecutive releases are compatible.
 
-A controller's messages are ordered by (epoch, generation), so that receivers can refuse old ones. The epoch rises when
-a controller becomes the leader, and the generation counts changes within an epoch.
+A controller numbers its messages with an epoch and a generation. The epoch increases when a controller becomes the
+leader. The generation counts the changes within one epoch. A receiver compares (epoch, generation) with the last
+message that it accepted, and refuses older messages.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from msgspec import Meta, Struct
 
 VERSION = 1
 
-# A name must be valid as an MQTT topic level, a file name and a systemd unit name. It must not contain "--", which
+# A name must be valid as an MQTT topic level, a file name and a systemd unit name. A name must not contain "--", which
 # separates the two names of a pair. The final lookahead is needed because `$` also matches before a trailing newline.
-# The pattern is written for speed, since a report contains a dozen names.
+# The pattern is optimized for speed, because every report contains a dozen names.
 NAME_PATTERN = r"^(?!.*--)[a-z0-9][a-z0-9._-]{0,62}(?<![._-])$(?!\n)"
 Name = Annotated[str, Meta(pattern=NAME_PATTERN)]
 Text = Annotated[str, Meta(max_length=1024)]
@@ -33,7 +34,8 @@ Share = Annotated[float, Meta(ge=0, le=1)]
 class Message(Struct, frozen=True, kw_only=True, omit_defaults=True, repr_omit_defaults=True, gc=False):
     """Base class for the parts of a payload.
 
-    The garbage collector does not track messages, because they have no cycles and a controller keeps very many.
+    Messages are excluded from garbage collection, to save time on a controller that holds very many of them. This is
+    safe because messages never form reference cycles.
     """
 
 
@@ -65,15 +67,16 @@ class PeerOffer(Message, frozen=True, kw_only=True):
     prefixes: tuple[str, ...] = ()
 
 
-# The reason in every agent's last will, which distinguishes it from a clean shutdown. Programs compare this text, so
-# never reword it.
+# The `reason` in every agent's MQTT last will. It distinguishes a lost connection from a clean shutdown. Programs
+# compare this exact text, so never change it.
 LAST_WILL: Final = "connection lost"
 
 
 class Presence(Payload, frozen=True, kw_only=True):
     """Announces that a node is online, has shut down cleanly, or has lost its connection.
 
-    The last case is the MQTT last will, with `online=False` and `reason=LAST_WILL`.
+    When the connection is lost, the broker publishes the node's last will. The last will is a `Presence` with
+    `online=False` and `reason=LAST_WILL`.
     """
 
     node: Name
@@ -92,10 +95,10 @@ class Presence(Payload, frozen=True, kw_only=True):
     reason: Text = ""
     # A hash of /etc/machine-id. If two nodes have the same hash, one's disk was copied from the other's.
     machine: Text = ""
-    # The node's addresses and public keys, as a `Card` signed with its key. It is sent only by nodes that learn their
-    # peers from the controller instead of their settings file.
+    # The node's addresses and public keys, as a `Card` signed with the node's key. A node sends a card only if it gets
+    # its peers from the controller. A node that lists its peers in its settings file sends "".
     card: Annotated[str, Meta(max_length=8192)] = ""
-    # The name of the peer on whose machine the broker runs, or "" if the node's settings do not say.
+    # The name of the peer that hosts the broker, or "" if the node's settings name no such peer.
     broker_peer: Text = ""
 
     @property
@@ -117,7 +120,8 @@ class LinkState(StrEnum):
 class Relay(StrEnum):
     """How Tailscale reaches a peer.
 
-    `idle` gives no information about the path: Tailscale reports an empty `CurAddr` for both DERP and idle peers.
+    `idle` means that the route is unknown. Tailscale reports an empty `CurAddr` both for an idle peer and for a peer
+    that it reaches through a DERP relay.
     """
 
     DIRECT = "direct"
@@ -145,28 +149,29 @@ class Link(Message, frozen=True, kw_only=True):
     reason: Text = ""
     rtt_s: Seconds | None = None
     jitter_s: Seconds | None = None
-    # The share of the regular probes that were lost; the extra probes that confirm a failure do not count. For a
-    # working link, only probes since it came up count, so a past outage does not appear as loss.
+    # The share of regular probes that were lost in the last 10 s and 60 s. The extra probes that confirm a failure are
+    # not counted. If the link works, only the probes sent since the link came up are counted. A past outage therefore
+    # does not appear as loss.
     loss_10s: Share | None = None
     loss_60s: Share | None = None
     # Seconds since the newest reply to a probe. A recent reply shows that a link works even if it carries no traffic.
     proven_s: Seconds | None = None
-    # The link's state as the peer reports it in its probes. None if no probe from the peer has arrived.
+    # The state of this link as the peer sees it, taken from the peer's probes. None if no such probe has arrived.
     peer_state: LinkState | None = None
     relay: Relay | None = None
     current: bool = False
-    # Describes a problem on this node that blocks the path, such as a missing route, and how to fix it. "" if none is
-    # known.
+    # A problem on this node that blocks the path, such as a missing route, and how to fix the problem. Empty if no
+    # problem is known.
     obstacle: Text = ""
-    # Codes for the local problems that keep the path from carrying traffic (see docs/interfaces.md), the most likely
-    # first. Agents of release 0.1 send none.
+    # Codes for the problems on this node that block the path (see docs/interfaces.md). The most likely cause comes
+    # first. Agents of release 0.1 send no codes.
     obstacles: tuple[Text, ...] = ()
-    # Probe counters since the agent started: sent to the peer, received from the peer, and received out of order.
-    # Comparing the counters of both ends shows which direction loses packets.
+    # The number of probes since the agent started: `sent` to the peer, `heard` from the peer, and `reordered` (received
+    # out of order). Comparing the counters of both nodes shows in which direction packets are lost.
     sent: Count = 0
     heard: Count = 0
     reordered: Count = 0
-    # Seconds for which full-size probes have gone unanswered while small probes pass. None if full-size probes pass.
+    # How long full-size probes have been failing while small probes pass, in seconds. None if full-size probes pass.
     large_lost_s: Seconds | None = None
     # The current probe interval in seconds. None means the interval in the path's `PathOffer`.
     every_s: Seconds | None = None
@@ -174,10 +179,12 @@ class Link(Message, frozen=True, kw_only=True):
     transport: Text = ""
     # The name of the node or Tailscale relay that relays this link.
     relayed_by: Text = ""
-    # TCP ports on the peer that are in use between the two nodes, but that new connections cannot reach over this path.
+    # The peer's TCP ports that are blocked on this path: new connections to them fail. Only ports that the two nodes
+    # actually use are listed.
     blocked_ports: Annotated[tuple[Annotated[int, Meta(ge=1, le=65535)], ...], Meta(max_length=64)] = ()
-    # Set if this is the pair's current path and its probes pass, but the kernel routes the real traffic elsewhere,
-    # where it is lost. The value is the interface that gets the traffic, or "unreachable".
+    # Set if the kernel sends the pair's real traffic to the wrong place, where the traffic is lost. This applies only
+    # to the pair's current path, while its probes still pass. The value is the interface that gets the traffic, or
+    # "unreachable".
     diverted_to: Text = ""
 
 
@@ -194,9 +201,9 @@ class Relayed(Message, frozen=True, kw_only=True):
 
 
 class Pressure(Message, frozen=True, kw_only=True):
-    """Pressure stall (PSI) averages over 10 s, as shares from 0 to 1.
+    """The kernel's pressure stall information (PSI), averaged over 10 s, as shares from 0 to 1.
 
-    A report has None instead if PSI is off in the kernel. A Raspberry Pi needs the boot option `psi=1`.
+    If PSI is off in the kernel, the report's `psi_*` fields are None. A Raspberry Pi needs the boot option `psi=1`.
     """
 
     some: Share
@@ -228,8 +235,8 @@ class NetIo(Message, frozen=True, kw_only=True):
 class Throttling(Message, frozen=True, kw_only=True):
     """The conditions that limit the CPU's clock, now and since boot.
 
-    `heat_known` and `voltage_known` indicate whether the machine can report those conditions. If it cannot, the
-    corresponding flags are meaningless.
+    `heat_known` is False if the machine cannot report throttling caused by heat. `voltage_known` is False if the
+    machine cannot report undervoltage. The flags for such a condition are then meaningless.
     """
 
     undervoltage: bool = False
@@ -266,7 +273,10 @@ class Unwritten(Message, frozen=True, kw_only=True):
 
 
 class Stalls(Message, frozen=True, kw_only=True):
-    """Counts the times in the last minute that packets to a peer were delayed on all paths at once, without loss."""
+    """The number of stalls in the last minute on the links to one peer.
+
+    In a stall, packets are delayed on all paths at once, but are not lost.
+    """
 
     peer: Name
     count: Count
@@ -283,10 +293,10 @@ class Process(Message, frozen=True, kw_only=True):
 
 
 class System(Message, frozen=True, kw_only=True):
-    """The machine's system metrics. CPU shares cover all cores together.
+    """The machine's system metrics. Each `cpu_*` field is a share of all cores together.
 
-    `active_mean` is the mean number of running or blocked tasks since the last report. `busiest` lists the top CPU
-    consumers among all processes while the machine is under load.
+    `active_mean` is the mean number of running or blocked tasks since the last report. `busiest` lists the processes
+    that use the most CPU, and is filled in only while the machine is under load.
     """
 
     cores: Annotated[int, Meta(ge=1, le=2**16)]
@@ -309,14 +319,16 @@ class System(Message, frozen=True, kw_only=True):
     memory_available_bytes: Count | None = None
     swap_bytes: Count | None = None
     swap_used_bytes: Count | None = None
-    # Processes that the kernel has killed for lack of memory since boot, including those over a container's limit.
+    # The number of processes that the kernel has killed for lack of memory since boot. This includes processes that
+    # exceeded a container's memory limit.
     oom_kills: Count | None = None
     disks: tuple[Disk, ...] = ()
     disk_io: tuple[DiskIo, ...] = ()
     net_io: tuple[NetIo, ...] = ()
     net_errors: Count | None = None
     net_drops: Count | None = None
-    # TCP segments since boot: `tcp_retransmits` counts the retransmitted ones and `tcp_segments` all that were sent.
+    # `tcp_segments` is the number of TCP segments sent since boot. `tcp_retransmits` is the number of retransmitted
+    # segments.
     tcp_retransmits: Count | None = None
     tcp_segments: Count | None = None
     temperature_c: Number | None = None
@@ -335,8 +347,8 @@ class System(Message, frozen=True, kw_only=True):
 class EtcdMember(Message, frozen=True, kw_only=True):
     """A member of the etcd cluster.
 
-    `path` is set if the member's peer address belongs to one particular path, so that etcd's traffic to it cannot fail
-    over. It is "" if vagus can move that traffic, or if the address belongs to none of the paths.
+    If the member's peer address belongs to one particular path, etcd's traffic to the member cannot fail over. `path`
+    then names that path. `path` is "" if vagus can move the traffic, or if the address belongs to no path.
     """
 
     id: Text
@@ -349,9 +361,9 @@ class EtcdMember(Message, frozen=True, kw_only=True):
 class Certificate(Message, frozen=True, kw_only=True):
     """The expiry of a TLS certificate.
 
-    `role` is "server", "ca" or "client". `where` is the server's host:port, or possibly a file for the other two roles.
-    `expires_s` is the time left by the node's own clock: negative once expired, None if unknown. `missing` is a service
-    address that the certificate does not cover.
+    `role` is "server", "ca" or "client". `where` is the server's host:port; for a CA or client certificate, it can also
+    be a file. `expires_s` is the time left according to the node's clock. The value is negative after the expiry, and
+    None if unknown. `missing` is an address of the service that the certificate does not cover.
     """
 
     where: Text
@@ -368,13 +380,15 @@ class Etcd(Message, frozen=True, kw_only=True):
 
     answering: bool
     reason: Text = ""
-    # Why the etcd member may not be answering. "gone": it has answered this agent before. "never": it has never
-    # answered at this address and may run elsewhere. "unasked": the agent has no way to query it. Release 0.1 sends "".
+    # A hint about why the etcd member does not answer. "gone" means that the member has answered this agent before.
+    # "never" means that the member has never answered at this address, and may run elsewhere. "unasked" means that the
+    # agent has no way to query the member. Release 0.1 sends "".
     absence: Text = ""
-    # How the query failed. "refused": the member refused the connection. "late": the connection or the reply timed out.
-    # "" means another failure, or an agent of release 0.1.
+    # How the query failed. "refused" means that the member refused the connection. "late" means that the connection or
+    # the reply timed out. The value is "" for other failures, and from agents of release 0.1.
     fault: Text = ""
-    # The age of this observation in seconds. If the member freezes, its last answer is kept and grows older.
+    # The age of this data in seconds. If the member freezes, the agent keeps reporting the last answer, and the age
+    # grows.
     age_s: Seconds = 0.0
     # The highest `age_s` that is still normal. It is derived from the polling interval and the query timeout.
     patience_s: Seconds = 8.0
@@ -398,7 +412,8 @@ class Etcd(Message, frozen=True, kw_only=True):
     # The member's heartbeat interval and election timeout, or None if the agent cannot find them.
     heartbeat_s: Seconds | None = None
     election_s: Seconds | None = None
-    # Seconds for which all reads have failed. None if the last read worked or the agent is older than release 0.4.
+    # How long every read has been failing, in seconds. None if the last read succeeded, or if the agent is older than
+    # release 0.4.
     reads_failing_s: Seconds | None = None
     # The limit for `db_bytes`. None if the agent found no limit, in which case etcd's default probably applies.
     quota_bytes: Count | None = None
@@ -424,8 +439,12 @@ class Service(Message, frozen=True, kw_only=True):
 class PodLink(Message, frozen=True, kw_only=True):
     """The result of pinging a peer's pod subnet from this node's pod subnet, over the route that pods use.
 
-    `state` is "up", "down" (the subnet answered earlier), "no-route" (this node has lost its route to the subnet) or
-    "unknown" (the subnet has never answered, or may ignore pings).
+    `state` is one of:
+
+      up         the subnet answers
+      down       the subnet answered earlier, but no longer does
+      no-route   this node has lost its route to the subnet
+      unknown    the subnet has never answered, or it may ignore pings
     """
 
     peer: Name
@@ -457,7 +476,8 @@ class PodNetwork(Message, frozen=True, kw_only=True):
     other_subnets: tuple[Text, ...] = ()
 
 
-# The maximum number of Kubernetes Nodes in a report, and the seconds after which an unchanged list is sent again.
+# A report lists at most `MAX_KUBERNETES_NODES` Kubernetes Nodes. An unchanged list is sent again every
+# `KUBERNETES_REPEAT_S` seconds.
 MAX_KUBERNETES_NODES: Final = 100
 KUBERNETES_REPEAT_S: Final = 30.0
 
@@ -489,24 +509,24 @@ class UnprotectedCode(StrEnum):
 
     # The host masquerades connections from `networks`, and `cluster.snat_containers` is off.
     MASQUERADED = "masqueraded"
-    # Open connections from `networks` are translated by a rule that the agent cannot evaluate.
+    # A NAT rule translates open connections from `networks`, and the agent cannot evaluate that rule.
     TRANSLATED = "translated"
     # `rule` would drop forwarded traffic of `networks` on `path`.
     FORWARDING_BLOCKED = "forwarding-blocked"
     # Peers route `networks` to this node, but IP forwarding is turned off on it.
     FORWARDING_OFF = "forwarding-off"
-    # Machines in `networks` may have no route for replies through this node. Over Tailscale they need none, because
-    # Tailscale applies NAT to forwarded traffic. The backup does not.
+    # Machines in `networks` may lack a route that sends their replies back through this node. They need no such route
+    # over Tailscale, because Tailscale applies NAT to forwarded traffic. The backup path applies no NAT.
     FORWARDING_RETURN_ROUTE = "forwarding-return-route"
-    # `peer` has not checked whether it would forward `networks` on the backup. If there is no `peer`, this node cannot
-    # read its own firewall to check that.
+    # `peer` has not checked whether it would forward traffic for `networks` on the backup path. If `peer` is empty,
+    # this node cannot make the check for itself, because it cannot read its firewall rules.
     FORWARDING_UNCHECKED = "forwarding-unchecked"
     # Tailscale SSH is enabled, either alongside another SSH server or as the only SSH server.
     TAILSCALE_SSH = "tailscale-ssh"
     TAILSCALE_SSH_ONLY = "tailscale-ssh-only"
-    # tailscaled serves `ports` itself.
+    # tailscaled itself handles the connections to `ports`.
     TAILSCALE_SERVE = "tailscale-serve"
-    # This node has open connections to `ports` of `peer`, which the peer's tailscaled serves itself.
+    # This node has open connections to `ports` on `peer`. The peer's tailscaled itself handles these connections.
     TAILSCALE_SESSION = "tailscale-session"
 
 
@@ -526,15 +546,15 @@ class FirewallRule(Message, frozen=True, kw_only=True):
         return f"{which} of chain {self.chain} in table {self.table}"
 
 
-# The maximum number of findings in one report, and of networks or ports in one finding.
+# The maximum number of `Unprotected` entries in one report, and the maximum number of networks or ports in one entry.
 MAX_UNPROTECTED, MAX_UNPROTECTED_ITEMS = 32, 8
 
 
 class Unprotected(Message, frozen=True, kw_only=True):
     """Traffic of this node that would not survive a move to another path.
 
-    `code` is an `UnprotectedCode`, whose comments explain the other fields. A finding without a `peer` applies to all
-    of the node's pairs.
+    `code` is an `UnprotectedCode`. The comment on each code explains how that code uses the other fields. An entry
+    without a `peer` applies to all of the node's pairs.
     """
 
     code: Text
@@ -551,7 +571,7 @@ class Report(Payload, frozen=True, kw_only=True):
     seq: Count
     boot_id: Text
     interval_s: Seconds
-    # The longest time by which the agent's event loop ran late since the previous report, in seconds.
+    # The longest delay of the agent's event loop since the previous report, in seconds.
     lag_s: Seconds = 0.0
     system: System | None = None
     links: tuple[Link, ...] = ()
@@ -564,8 +584,8 @@ class Report(Payload, frozen=True, kw_only=True):
     event_seq: Count = 0
     dropped_events: Count = 0
     broker: Text = ""
-    # Set if the agent cannot write its state file. If it restarted now, it would forget the controller's latest
-    # decision and could accept an older one.
+    # Set if the agent cannot write its state file. After a restart, the agent would then have forgotten the
+    # controller's latest decision, and could accept an older decision.
     unwritten: Unwritten | None = None
     stalls: tuple[Stalls, ...] = ()
     relayed: tuple[Relayed, ...] = ()
@@ -573,7 +593,8 @@ class Report(Payload, frozen=True, kw_only=True):
     certificates: tuple[Certificate, ...] = ()
     # The node's pod networks. Empty on a node without flannel.
     pods: tuple[PodNetwork, ...] = ()
-    # The Kubernetes Node list is included only when it has changed, and every `KUBERNETES_REPEAT_S` seconds.
+    # The Kubernetes Nodes. The agent includes the list when it changes, and repeats it every `KUBERNETES_REPEAT_S`
+    # seconds. Other reports have None.
     kubernetes: Kubernetes | None = None
     # Traffic that would not survive a move. None if the agent has not checked, as in releases before 0.4.
     unprotected: Annotated[tuple[Unprotected, ...], Meta(max_length=MAX_UNPROTECTED)] | None = None
@@ -626,11 +647,15 @@ Origin = Literal["default", "auto", "operator", "reflex"]
 class Assignment(Message, frozen=True, kw_only=True):
     """The path that the controller assigns for traffic to one peer.
 
-    With `trial`, the move is provisional: the agent applies and verifies the path, and reverts to the last confirmed
-    path unless the same path arrives without `trial` within `Desired.confirm_within_s`. `drill` marks a trial as a
-    rehearsal, in which the agent measures the interruption of traffic. `origin` records what caused the assignment, for
-    a controller that takes over. With `permit`, the agent may move by itself from a dead path to one that is known to
-    work, without waiting for the next `Desired` message.
+    If `trial` is True, the move is provisional. The agent switches to the path and verifies it. To confirm the move,
+    the controller must send the same path without `trial` within `Desired.confirm_within_s`. Otherwise the agent
+    returns to the last confirmed path. If `drill` is also True, the move is a rehearsal, and the agent measures how
+    long traffic is interrupted.
+
+    If `permit` is True, the agent may leave a dead path without waiting for the controller. The agent may move only to
+    a path that is known to work.
+
+    `origin` records what caused the assignment. A standby controller needs this information when it takes over.
     """
 
     path: Name
@@ -642,7 +667,10 @@ class Assignment(Message, frozen=True, kw_only=True):
 
 
 class ReportSettings(Message, frozen=True, kw_only=True):
-    """Fleet-wide report settings. A key in a node's own file takes precedence, and None means the agent's default."""
+    """Report settings for the whole fleet.
+
+    A value in a node's own settings file overrides the value given here. None selects the agent's default.
+    """
 
     interval_s: Annotated[float, Meta(ge=0.5, le=3600)] | None = None
     processes: Annotated[tuple[Text, ...], Meta(max_length=32)] | None = None
@@ -650,11 +678,13 @@ class ReportSettings(Message, frozen=True, kw_only=True):
 
 
 class Desired(Payload, frozen=True, kw_only=True):
-    """The controller's path assignments for one node. This is the body that gets signed.
+    """The controller's path assignments for one node. The controller signs this message.
 
-    `assignments` is keyed by peer; a peer that is not listed uses its primary path. `session` identifies the current
-    run of the controller. `orders` is the generation of the newest `Orders` message at the time of sending. With it, a
-    controller that takes over can tell whether the `Orders` that it found on the broker are out of date.
+    `assignments` is keyed by the peer's name. A peer that is not listed uses its primary path. `session` is an ID that
+    changes when the controller restarts.
+
+    `orders` is the generation of the newest `Orders` message when this message was sent. A standby controller that
+    takes over compares this number with the `Orders` on the broker, to see whether they are out of date.
     """
 
     fleet: Name
@@ -676,15 +706,16 @@ class ObservedState(StrEnum):
 
 
 class Verification(Message, frozen=True, kw_only=True):
-    """The result of a trial (a provisional move), which `epoch` and `generation` identify.
+    """The result of a trial (a provisional move). `epoch` and `generation` identify the message that started the trial.
 
-    `verified` means that packets sent over the kernel's own route were answered on `path`. `reverted` means that the
-    trial was not confirmed in time, so the peer is back on the last confirmed path. `failed_checks` lists the service
-    checks with this peer that passed before the move and fail over the new path.
+    The state "verified" means that packets sent over the kernel's own route were answered on `path`. The state
+    "reverted" means that the controller did not confirm the trial in time. The traffic is then back on the last
+    confirmed path. `failed_checks` lists the checks of this peer's services that passed before the move but fail on the
+    new path.
 
-    `gap_s` is how long traffic was interrupted during a drill. The agent sends a packet over the kernel's route every
-    20 ms, and takes the longest wait for an answer beyond the usual round trip. 0 means less than 20 ms, and None means
-    not known yet.
+    `gap_s` is how long traffic was interrupted during a drill. To measure this, the agent sends a packet over the
+    kernel's route every 20 ms. `gap_s` is the longest wait for an answer, minus the usual round-trip time. 0 means less
+    than 20 ms, and None means that the result is not known yet.
     """
 
     path: Name
@@ -704,15 +735,17 @@ class Observed(Payload, frozen=True, kw_only=True):
     epoch: Count
     generation: Count
     state: ObservedState
-    # Maps each peer to the path that a kernel route lookup returns, or to "" if the route is not one of vagus's paths.
+    # Maps each peer to the path that the kernel's route to the peer uses. The value is "" if the route uses none of
+    # vagus's paths.
     paths: dict[Name, str] = {}
-    # The peers whose traffic the agent has moved without waiting for the controller, with the path that it chose.
+    # The moves that the agent made by itself, without waiting for the controller. Maps each peer to the chosen path.
     reflex: dict[Name, str] = {}
-    # Maps each peer to the result of the last provisional move (trial), until a newer decision replaces that move.
+    # Maps each peer to the result of its last provisional move (trial). An entry is removed when a newer decision
+    # replaces the move.
     verifications: dict[Name, Verification] = {}
     reason: Text = ""
     drift: tuple[Text, ...] = ()
-    # The sequence numbers of the controller's message that the agent refused, if `state` is "refused".
+    # If `state` is "refused": the epoch and generation of the controller's message that the agent refused.
     refused_epoch: Count = 0
     refused_generation: Count = 0
 
@@ -725,8 +758,8 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     epoch: Count = 0
     version: Text = ""
     mode: Text = ""
-    # True if the controller understands `Link.every_s` (a link's current probe interval), so that agents may probe idle
-    # links less often. An older controller would take the rarer replies as a sign that the link is unusable.
+    # True if the controller understands `Link.every_s`, a link's current probe interval. Agents may then probe idle
+    # links less often. An older controller would see the longer time between replies and consider the link unusable.
     paced: bool = False
     # True if the controller accepts `Compressed` reports.
     expands: bool = False
@@ -752,8 +785,8 @@ class Tunnel(Message, frozen=True, kw_only=True):
 class Member(Message, frozen=True, kw_only=True):
     """The data that other nodes need to add this node as a peer.
 
-    `paths` maps each of the node's paths to its addresses on that path, which may be empty. `tunnels` has an entry for
-    each WireGuard path.
+    `paths` maps each of the node's paths to the node's addresses on that path. A list of addresses may be empty.
+    `tunnels` has an entry for each WireGuard path.
     """
 
     name: Name
@@ -763,10 +796,12 @@ class Member(Message, frozen=True, kw_only=True):
 
 
 class Card(Payload, frozen=True, kw_only=True):
-    """A node's addresses and public keys, signed with its own key so that nobody else can reroute those addresses.
+    """A node's addresses and public keys.
 
-    `epoch` is the epoch of the newest `Roster` that the node has accepted. It tells a controller that has no stored
-    epoch which value it must exceed.
+    The node signs the card with its own key, so that nobody else can redirect the traffic for these addresses.
+
+    `epoch` is the epoch of the newest `Roster` that the node has accepted. A controller that has no stored epoch must
+    choose a higher value, or the node would refuse its rosters.
     """
 
     fleet: Name
@@ -782,10 +817,10 @@ class BrokerAddress(Message, frozen=True, kw_only=True):
 
 
 class Roster(Payload, frozen=True, kw_only=True):
-    """The list of the fleet's members, including the receiving `node`.
+    """The list of the fleet's members. `node` is the receiver, and is in the list too.
 
-    A roster is signed with the key of `node`. Rosters are ordered by (epoch, generation), where the generation is
-    counted separately from that of `Desired` messages.
+    A roster is signed with the receiver's key. Rosters are ordered by (epoch, generation). They have their own
+    generation counter, which is independent of `Desired` messages.
     """
 
     fleet: Name
@@ -793,17 +828,18 @@ class Roster(Payload, frozen=True, kw_only=True):
     epoch: Count
     generation: Count
     members: tuple[Member, ...]
-    # Further brokers, which the node tries in this order after those in its own settings file. `former_brokers` lists
-    # hosts that no longer run a broker.
+    # Additional brokers. The node tries them in this order, after the brokers in its own settings file.
+    # `former_brokers` lists hosts that no longer run a broker.
     brokers: tuple[BrokerAddress, ...] = ()
     former_brokers: tuple[Text, ...] = ()
 
 
 class Redirect(Payload, frozen=True, kw_only=True):
-    """Suggests a broker to a node that cannot reach any. It is sent as a signed datagram to the node's probe port.
+    """Suggests a broker to a node that cannot reach any broker.
 
-    A redirect has no epoch or generation, because replaying one is harmless: TLS authenticates the broker, and the node
-    forgets the redirect when its next `Roster` arrives.
+    The message is sent as a signed datagram to the node's probe port. It has no epoch or generation, because a replayed
+    redirect is harmless. TLS authenticates the broker, and the node forgets the redirect when the next `Roster`
+    arrives.
     """
 
     fleet: Name
@@ -843,7 +879,10 @@ class WindowOrder(Message, frozen=True, kw_only=True):
 
 
 class StepOrder(Struct, frozen=True, array_like=True, gc=False):
-    """A pair and its target path. It is encoded as an array to save space, since a plan may have thousands of steps."""
+    """One step of a plan: a pair, and the path that the pair must move to.
+
+    A step is encoded as an array to save space, because a plan may have thousands of steps.
+    """
 
     a: Name
     b: Name
@@ -854,8 +893,9 @@ class StepOrder(Struct, frozen=True, array_like=True, gc=False):
 class PlanOrder(Message, frozen=True, kw_only=True):
     """A running plan that moves many pairs.
 
-    `steps` lists the pairs that have yet to move or whose move is still being verified. It is empty if there were too
-    many to publish. `done` of `count` pairs have moved. `what` is a human-readable description of the plan.
+    `steps` lists the moves that have not started or are still being verified. The list is empty if it would be too long
+    to publish. `count` is the number of pairs in the plan, and `done` is the number that have moved. `what` describes
+    the plan for operators.
     """
 
     who: Text
@@ -869,7 +909,10 @@ class PlanOrder(Message, frozen=True, kw_only=True):
 
 
 class DrillOrder(Message, frozen=True, kw_only=True):
-    """A running drill. `pair` is the pair being drilled, or "" between two pairs."""
+    """A running drill (a failover rehearsal).
+
+    `pair` is the pair that is being tested. It is "" when one pair has finished and the next has not started.
+    """
 
     who: Text
     what: Text
@@ -880,10 +923,11 @@ class DrillOrder(Message, frozen=True, kw_only=True):
 
 
 class Orders(Payload, frozen=True, kw_only=True):
-    """The state that a standby controller needs to take over: pauses, running plan and drill, members and windows.
+    """The state that a standby controller needs in order to take over.
 
-    The leader signs this message and publishes it retained. `Orders` messages are ordered by (epoch, generation), where
-    the generation is counted separately from that of `Desired` messages.
+    This state is the pauses, the running plan, the running drill, the fleet's members and the maintenance windows. The
+    leader signs the message and publishes it as a retained MQTT message. `Orders` messages are ordered by (epoch,
+    generation). They have their own generation counter, which is independent of `Desired` messages.
     """
 
     fleet: Name

@@ -1,7 +1,9 @@
-"""The metric registry: every value that vagus charts or compares with a threshold, declared once.
+"""Declares every metric that vagus shows in a chart or compares with a threshold.
 
-To add a hardware sensor, add an entry to `SENSORS`. The agent reads it, and history, charts, Prometheus, Home
-Assistant, thresholds, the page and vagusctl show it. Names and scales are stored in history: never change them.
+To add a hardware sensor, add one entry to `SENSORS`. The agent then reads the sensor. The sensor also appears in the
+history, charts, Prometheus, Home Assistant, thresholds, the web page and vagusctl.
+
+Never change a metric's name or its unit's `scale`, because the data in the history database depends on both.
 """
 
 from __future__ import annotations
@@ -14,11 +16,12 @@ from vagus_protocol.messages import Report, System
 
 
 class Unit(NamedTuple):
-    """The unit of a metric. History stores each value multiplied by `scale`, as an integer.
+    """The unit of a metric. The history database multiplies each value by `scale`, and stores the result as an integer.
 
-    The remaining fields are for sensors. `suffix` is appended to the threshold's settings key ("c"), and `long` to the
-    Prometheus metric name ("celsius"). `step` is the smallest change that is shown. `highest` is the largest threshold
-    that can be set. `device_class` is the device class in Home Assistant.
+    Only sensors use the fields after `scale`. `suffix`, such as "c", is appended to the settings key of the sensor's
+    threshold. `long`, such as "celsius", is appended to the name of the Prometheus metric. `step` is the smallest
+    change that is shown. `highest` is the largest threshold that can be set. `device_class` is the device class in Home
+    Assistant.
     """
 
     symbol: str
@@ -41,9 +44,10 @@ RPM: Final = Unit("rpm", 1, "rpm", "rpm", step=100)
 
 
 class Hwmon(NamedTuple):
-    """Locates a sensor: the files that match the glob `file` in each /sys/class/hwmon chip named `chip`.
+    """Describes where to read a sensor under /sys/class/hwmon.
 
-    The reading is the highest value found, divided by `per`.
+    The agent looks at every chip named `chip`, and reads the files that match the glob `file`. The sensor's value is
+    the highest number in these files, divided by `per`.
     """
 
     chip: str
@@ -54,8 +58,8 @@ class Hwmon(NamedTuple):
 class Sensor(NamedTuple):
     """A hardware sensor.
 
-    A value above the threshold for a minute raises a warning that suggests `remedy`. `threshold` is the default
-    threshold, or None if there is no default.
+    If the value stays above the threshold for a minute, vagus raises a warning and suggests `remedy`. `threshold` is
+    the default threshold, or None if there is no default.
     """
 
     name: str
@@ -92,15 +96,16 @@ SENSORS: Final[tuple[Sensor, ...]] = (
 
 # --- metrics for history and Prometheus ------------------------------------------------------------------------------
 
-# A single value, or one value per mount, device, interface or process. None if the machine lacks the metric.
+# A metric's value: one number, or one number per mount, device, interface or process. None if the machine does not have
+# the metric.
 Value = float | Mapping[str, float] | None
 
 
 class Metric(NamedTuple):
-    """A metric that history stores.
+    """A metric that is stored in the history database.
 
-    `source` extracts the value from a report, and is None for link metrics. `gauge` is the name in Prometheus, and
-    `help` replaces `title` there if it is set.
+    `source` is a function that extracts the value from a report; it is None for link metrics. `gauge` is the metric's
+    name in Prometheus. The help text in Prometheus is `help`, or `title` if `help` is empty.
     """
 
     title: str
@@ -251,10 +256,11 @@ METRICS: Final = {
 
 
 class Limit(NamedTuple):
-    """A key of the `[[thresholds]]` settings, with values from `lowest` to `highest`.
+    """Describes one key of the `[[thresholds]]` settings. The key accepts values from `lowest` to `highest`.
 
-    `name` is used for the vagusctl option and for table columns. Users type and see the value multiplied by `factor`,
-    in the unit `symbol`. `units` lists other accepted unit suffixes, as multiples of `symbol`.
+    `name` is used for the vagusctl option and for table columns. Users enter and see values in the unit `symbol`. The
+    value that users see is the stored value multiplied by `factor`. `units` maps each other unit that users may enter
+    to its size, as a multiple of `symbol`.
     """
 
     key: str

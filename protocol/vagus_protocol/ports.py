@@ -1,7 +1,7 @@
-"""Queries with which an agent asks a peer about the peer's listening ports and firewall.
+"""Defines the messages that an agent uses to ask a peer about the peer's listening ports and firewall.
 
-Each message is JSON and travels inside a full-size probe packet, in place of the padding. The probe's authentication
-tag covers it; see `probe.py`. Release 0.2 ignores the message.
+Each message is JSON, and travels inside a full-size probe packet in place of the padding. The packet's authentication
+tag also covers the message; see `probe.py`. Agents of release 0.2 ignore these messages.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ class Firewall(Struct, frozen=True, kw_only=True):
     # "ufw", "firewalld", "nftables" or "iptables". Any other value means that the firewall is unknown.
     kind: _ShellSafeText = ""
     interface: _ShellSafeText
-    # True if the interface is a tunnel. Only the fleet's nodes can send through it, so it is safe to open all ports.
+    # True if the interface is a tunnel. Only the fleet's nodes can send through a tunnel, so it is safe to open all
+    # ports on the interface.
     tunnel: bool = True
     # The family, table and chain, if the firewall is nftables.
     chain: _ShellSafeText = ""
@@ -39,7 +40,8 @@ class Query(Struct, frozen=True, kw_only=True, tag="query"):
     id: int
     address: str
     port: Port
-    # All of the receiver's ports that the sender finds blocked on this path. None leaves the previous list in effect.
+    # All of the receiver's ports that the sender has found blocked on this path. If this is None, the receiver keeps
+    # the list from the previous query.
     blocked: Annotated[tuple[Port, ...], Meta(max_length=64)] | None = None
 
 
@@ -55,12 +57,18 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
 
 
 class TrafficQuery(Struct, frozen=True, kw_only=True, tag="traffic-query"):
-    """Asks the receiver to check that it forwards `prefixes`, which the sender routes to it."""
+    """Asks the receiver to check whether it forwards traffic for `prefixes`.
+
+    The sender routes these networks through the receiver.
+    """
 
     prefixes: Annotated[tuple[str, ...], Meta(max_length=MAX_PREFIXES)] = ()
 
 
 class TrafficAnswer(Struct, frozen=True, kw_only=True, tag="traffic-answer"):
-    """Acknowledges a `TrafficQuery`, and lists the TCP ports that the answering node's tailscaled serves itself."""
+    """Acknowledges a `TrafficQuery`.
+
+    `tailscale_ports` are the answering node's TCP ports on which tailscaled itself handles the connections.
+    """
 
     tailscale_ports: Annotated[tuple[Port, ...], Meta(max_length=MAX_PORTS)] = ()

@@ -1,25 +1,37 @@
-"""The UDP probe and echo packets between agents: fixed layout, big-endian, authenticated by keyed BLAKE2b.
+"""Encodes and decodes the UDP packets that agents exchange to test their links.
 
-    magic 4 | kind 1 | sender 8 | receiver 8 | boot 8 | seq 4 | sent_us 8 | hold_us 4 | lag_ms 2 | interval_ms 2
-    | n 1 | n × (path 4, state 1) | tag 16
+An agent sends a probe to a peer, and the peer replies with an echo. All kinds of packet have the same fields, in
+big-endian byte order. Names are sent as hashes, so that each field has a fixed size.
 
-`sender`, `receiver` and `path` are hashes of names, which keeps the layout fixed. A packet for another node is dropped.
-`views` holds the sender's current state of each of its links to the receiver, so the end that detects a failure first
-informs the other end over a working path.
+  field        bytes   content
+  magic        4       the constant `MAGIC`
+  kind         1       probe, echo, wide probe or beat (see `Kind`)
+  sender       8       a hash of the sender's name
+  receiver     8       a hash of the receiver's name; other nodes drop the packet
+  boot         8       a number that changes when the sender's agent restarts
+  seq          4       the probe's sequence number
+  sent_us      8       when the probe was sent, in microseconds on the clock of the probe's sender
+  hold_us      4       depends on the kind of packet; see below
+  lag_ms       2       extra time to allow for the sender, because its event loop has been running late
+  interval_ms  2       in a probe, the time until the next probe; in an echo, the interval that the peer requests
+  count        1       the number of views
+  views        5 each  a hash of a path's name (4 bytes), and the state of the link on that path (1 byte)
+  tag          16      a keyed BLAKE2b hash that authenticates the packet
 
-An echo repeats the probe's `seq` and `sent_us`. Its `hold_us` is how long the responder held the probe. The prober
-subtracts this, so that a busy responder is not mistaken for a slow path. An echo has at most as many views as its
-probe, so a reply is never larger than the request.
+The views list the state of each link between the two nodes, as the sender sees it. When one node detects a failed link,
+the other node learns of the failure from the views that arrive over a working path.
 
-In a probe, `interval_ms` is the time until the next probe. In an echo, it is the interval that the responder requests.
+An echo repeats the probe's `seq` and `sent_us`. In an echo, `hold_us` is the time that the peer took to reply. The
+agent subtracts this time from the round trip, so that a busy peer is not mistaken for a slow path. An echo never has
+more views than its probe, so a reply is never larger than the request.
 
-A wide probe is padded before its tag and gets an ordinary echo. It tests whether full-size packets pass in one
-direction. A node that answers wide probes sets `ANSWERS_WIDE` in the `hold_us` of its own probes. A wide probe without
-views may enclose a message instead of padding (see `ports.py`).
+A wide probe tests whether full-size packets pass in one direction. It has padding before the tag, and gets an echo of
+normal size. An agent shows that it answers wide probes by setting `hold_us` to at least `ANSWERS_WIDE` in its own
+probes. A wide probe without views may carry a message in place of the padding (see `ports.py`).
 
-A beat is a probe that gets no echo; the receiver detects a missing beat instead. To allow that, the preceding probe or
-beat announces in `hold_us` how soon the next one will be sent. Beats and these announcements are sent only to nodes
-whose `boot` value shows that they support beats.
+A beat is a probe that gets no echo. Instead, the receiver notices when an expected beat does not arrive. The previous
+probe or beat announces, in `hold_us`, how soon the next packet will be sent. An agent sends beats and these
+announcements only if the peer's `boot` field shows that the peer supports beats.
 """
 
 from __future__ import annotations
@@ -43,8 +55,8 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 # The largest UDP payload that fits into an Ethernet frame, in bytes.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
-# A node shows that it supports beats (probes that get no reply) by starting the otherwise random `boot` field of its
-# packets with these 24 bits. Before release 0.3, the whole field was random.
+# A node that supports beats (probes that get no reply) puts this 24-bit marker at the start of the `boot` field. The
+# other 40 bits are random. Before release 0.3, all 64 bits were random.
 _BEATS_MARKER, _RANDOM_BITS = 0xBEA703, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
@@ -57,7 +69,7 @@ class Kind(IntEnum):
     BEAT = 4
 
 
-# A dict lookup is used because calling the enum costs as much as parsing the rest of the header.
+# Maps the `kind` byte to the enum member. Calling `Kind(byte)` would take as long as parsing the rest of the header.
 _KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE, 4: Kind.BEAT}
 
 
@@ -99,8 +111,8 @@ def supports_beats(boot: int | None) -> bool:
 def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
     """Encode and sign `packet`.
 
-    All fields must fit their width, so the caller must clamp durations. `size` is the length to which a wide probe is
-    padded, at most `MAX_WIDE`.
+    Each value must fit into its field, so the caller must limit long durations first. A wide probe is padded to `size`
+    bytes, which must not exceed `MAX_WIDE`.
     """
     count, views = _pack_views(packet[-1])
     body = _HEAD.pack(MAGIC, *packet[:-1], count) + views
@@ -110,9 +122,9 @@ def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
 
 
 def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
-    """Return a full-size probe that carries `message` instead of padding.
+    """Return a wide probe that carries `message` in place of the padding.
 
-    The peer replies as to any probe. The sender is not waiting for that reply, so it affects no measurement.
+    The peer replies with an ordinary echo. The sender does not wait for this echo, so no measurement is affected.
     """
     body = _HEAD.pack(MAGIC, Kind.WIDE, sender, receiver, 0, 0, 0, 0, 0, 0, 0) + message
     return body + _tag(body, key)

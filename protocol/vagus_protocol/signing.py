@@ -1,10 +1,18 @@
-"""Derives keys, and signs and verifies the `Desired`, `Roster`, `Card` and `Orders` messages of `messages.py`.
+"""Derives keys, and signs and verifies messages such as `Desired`, `Roster`, `Card` and `Orders`.
 
-Only controllers hold the fleet key (32 bytes). Each agent gets its own node key and the probe key, both derived from
-the fleet key, so a stolen node cannot sign for another node. The key for `Orders` stays with the controllers.
-Derivation is HMAC-SHA256(fleet key, label), which is a one-block HKDF-Expand (RFC 5869) over an already uniform key.
+The fleet key has 32 bytes, and only controllers hold it. This module derives three kinds of key from the fleet key:
 
-A signature covers the body's bytes exactly as they were sent, so no canonical encoding is needed.
+- A node key signs the controller's messages to one node, and that node's `Card`. Each agent has only its own node key,
+  so a stolen node cannot sign for another node.
+
+- The probe key authenticates the packets that test links. All agents share this key.
+
+- The orders key signs `Orders` and `NodeList`, which controllers send to each other. Agents do not have this key.
+
+A derived key is HMAC-SHA256(fleet key, label). This is HKDF-Expand (RFC 5869) with one block. HKDF's extract step is
+not needed, because the fleet key is already uniformly random.
+
+A signature covers the exact bytes of the message body that was sent. The JSON therefore needs no canonical encoding.
 """
 
 from __future__ import annotations
@@ -19,7 +27,8 @@ from vagus_protocol.codec import MAX_ORDERS, MAX_PAYLOAD, Rejected, decode, enco
 from vagus_protocol.messages import Card, Desired, NodeList, Orders, Payload, Redirect, Roster
 
 KEY_BYTES: Final = 32
-# The signed data is prefixed with its purpose, so that a signature is valid for only one message type.
+# Each message type has its own prefix, which is signed together with the message. A signature for one type is therefore
+# not valid for another type.
 _DESIRED: Final = b"vagus/1/desired\0"
 _ORDERS: Final = b"vagus/1/orders\0"
 _CARD: Final = b"vagus/1/card\0"
@@ -94,7 +103,7 @@ def open_orders(payload: bytes, key: bytes, fleet: str) -> Orders | Rejected:
 
 
 def seal_card(card: Card, key: bytes) -> str:
-    """Sign a node's card (its addresses and public keys) with its own `key`, as text for `Presence.card`."""
+    """Sign a node's card (its addresses and public keys) with the node's `key`. Return the text for `Presence.card`."""
     return _seal(card, key, _CARD).decode()
 
 

@@ -1,8 +1,14 @@
 """Builds and parses all MQTT topics.
 
-A node's topics are `vagus/1/<fleet>/nodes/<node>/<leaf>`, `…/roster` and `…/compressed`. A controller's topics are
-`vagus/1/<fleet>/controllers/<id>`, `…/orders` and `…/nodes`. vagus publishes `vagus/1/<fleet>/assistant/…` for Home
-Assistant and never reads it.
+Every topic starts with `vagus/1/<fleet>/`. The rest of the topic is one of these:
+
+  nodes/<node>/<leaf>        one kind of message from or to a node; `NODE_LEAVES` lists the kinds
+  nodes/<node>/roster        the list of fleet members, sent to the node
+  nodes/<node>/compressed    the node's compressed reports
+  controllers/<id>           whether the controller is online, and whether it is the leader
+  controllers/<id>/orders    the state that a standby controller needs to take over
+  controllers/<id>/nodes     a copy of the controller's `nodes.json`
+  assistant/<leaf>           data for Home Assistant, which vagus publishes but never reads
 """
 
 from __future__ import annotations
@@ -55,7 +61,10 @@ def compressed(fleet: str, name: str) -> str:
 
 
 def parse_compressed(topic: str) -> NodeTopic | None:
-    """Given a node's topic for compressed reports, return its topic for plain reports. Otherwise return None."""
+    """If `topic` is a node's topic for compressed reports, return the parts of the same node's `report` topic.
+
+    Return None for every other topic.
+    """
     parsed = parse(topic.removesuffix("compressed") + "report") if topic.endswith("/compressed") else None
     return parsed if isinstance(parsed, NodeTopic) else None
 

@@ -1,10 +1,12 @@
-"""The upgrade messages between a node and its controller, sent by HTTPS to the port where nodes join.
+"""Defines the messages that a node and its controller exchange about upgrades.
+
+The node sends HTTPS requests to the same port that new nodes use to join the fleet:
 
   POST /upgrade/NODE              sends the node's Status and returns the controller's UpgradeAnswer
   GET  /upgrade/NODE/TOKEN/FILE   downloads a file of the release
 
-Both messages are signed with the node's key. An `UpgradeAnswer` repeats the nonce of its `Status`. The node generates a
-new nonce for each request, so an `UpgradeAnswer` cannot be replayed.
+`Status` and `UpgradeAnswer` are both signed with the node's key. The node puts a new nonce into each `Status`, and the
+answer must repeat that nonce. An old answer therefore cannot be replayed.
 """
 
 from __future__ import annotations
@@ -26,13 +28,13 @@ MAX_TEXT: Final = 1000
 
 Token = Annotated[str, Meta(max_length=64, pattern=r"^[0-9A-Za-z.+!]*\Z")]
 Text = Annotated[str, Meta(max_length=MAX_TEXT)]
-# "upgrade" installs the controller's release provisionally, "keep" confirms it, and "rollback" returns to the previous
-# release.
+# The action of an upgrade order. "upgrade" installs the controller's release provisionally. "keep" confirms the
+# installed release. "rollback" returns to the previous release.
 Action = Literal["upgrade", "keep", "rollback"]
 
 
 class Order(Struct, frozen=True, kw_only=True):
-    """An upgrade order from the controller. A node carries out each `id` only once."""
+    """An upgrade order from the controller. A node ignores an order whose `id` it has already carried out."""
 
     id: Token
     action: Action

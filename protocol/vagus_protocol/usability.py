@@ -1,4 +1,7 @@
-"""Rates how much of a pair's real traffic a link carries. Agents and controllers compare paths on this scale."""
+"""Rates how well a link can carry a pair's real traffic.
+
+Agents and controllers use the same ratings when they compare paths.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,10 @@ from vagus_protocol.messages import LinkState
 # The link states in which a node receives replies to its probes.
 ALIVE: Final = (LinkState.UP, LinkState.DEGRADED)
 
-# Lost large probes suggest an MTU black hole, but on a lossy link a few in a row may be lost by chance. So they count
-# only while overall packet loss is at most `_SOME_LOSS`. Once no large probe has passed for `_LONG_S` seconds, chance
-# is unlikely, and they count up to an overall loss of `_HEAVY_LOSS`.
+# An MTU black hole is a link that drops large packets but passes small packets. Lost large probes suggest a black hole,
+# but a lossy link can also lose a few in a row by chance. A link therefore counts as a black hole only if its overall
+# packet loss is at most `_SOME_LOSS`. After `_LONG_S` seconds without a successful large probe, chance is unlikely, and
+# the limit rises to `_HEAVY_LOSS`.
 _SOME_LOSS, _HEAVY_LOSS = 0.1, 0.5
 _LONG_S: Final = 60.0
 
@@ -21,7 +25,8 @@ _LONG_S: Final = 60.0
 class Usability(IntEnum):
     """How usable a link is, from worst to best.
 
-    When a path is unusable, traffic moves to the best path that still answers probes, provided that it rates higher.
+    When the current path is unusable, vagus looks for the best path that still answers probes. Traffic moves only if
+    that path has a higher rating than the current path.
     """
 
     DEAD = 0

@@ -1,8 +1,8 @@
-"""Writes a bug report: the settings, the output of commands and the journal, in one text file without secrets.
+"""Writes a bug report: one text file with the settings, the output of diagnostic commands and the journal.
 
-The settings are filtered by the allow-list in `redaction.py`. Logs and command output are free text, so secrets are
-removed from them by value: every hidden setting, the content of every secret file, and anything that looks like a key,
-a password or a URL.
+The report must contain no secrets. For the settings, `redaction.py` decides which values may be printed. Logs and
+command output are free text, so this module searches them for secrets. It removes every value that was hidden in the
+settings, and the content of every secret file. It also removes anything that looks like a key, a password or a URL.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ _MAX_OUTPUT: Final = 1 << 20
 _JOURNAL_LINES: Final = 2000
 # The minimum length of a secret that is redacted. Shorter values would match ordinary words.
 _MIN_SECRET_LENGTH: Final = 4
-# Error messages quote only this many characters of a value, so the same beginning of each secret must be redacted too.
+# An error message quotes at most this number of characters from the start of a value. A log may therefore contain only
+# the start of a secret, which must be redacted too.
 _QUOTED_LENGTH: Final = 60
 _PRIVATE_KEY: Final = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)")
 _PATTERNS: Final = (
@@ -52,8 +53,8 @@ def write(
 ) -> None:
     """Write the report to `target`. Raises OSError.
 
-    `schema` is the struct that describes the settings file. The contents of `secret_files` are redacted, as are those
-    of the secret files that the settings name.
+    `schema` is the struct that describes the settings file. The content of each file in `secret_files` is removed from
+    the report. The same applies to the secret files that the settings name.
     """
     secrets = {secret for file in secret_files for secret in _secrets_in(file)}
     printable = _printable_settings(settings, schema, secrets)
@@ -62,8 +63,8 @@ def write(
     list_units = ["systemctl", "list-units", "--all", "--no-pager", "vagus*"]
     all_commands = [*machine, *commands, list_units, *([*journal, unit] for unit in units)]
     try:
-        # Create a throwaway file first, so that an unwritable directory fails before the slow commands run. `target`
-        # itself appears only when the report is complete.
+        # Create a temporary file first. If the directory is not writable, the error then occurs before the slow
+        # commands run. `target` itself is created only when the report is complete.
         with tempfile.TemporaryFile(dir=target.parent):
             sections = [f"### {settings}\n{printable}\n"]
         for number, command in enumerate(all_commands, 1):
@@ -90,8 +91,8 @@ def write(
 
 def redact(text: str, secrets: Iterable[str]) -> str:
     text = _PRIVATE_KEY.sub(REMOVED, text)
-    # Remove the known secrets before applying the regular expressions. Those stop at a space, so they would remove only
-    # part of a secret that contains one.
+    # Remove the known secrets before applying the regular expressions. The expressions stop matching at a space, so
+    # they would remove only the first part of a secret that contains a space.
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= _MIN_SECRET_LENGTH:
             text = text.replace(secret, REMOVED)
@@ -114,8 +115,9 @@ def _printable_settings(file: Path, schema: type, secrets: set[str]) -> str:
     for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
         secrets.update(_secrets_in(Path(path)))
     for _, value in hidden:
-        # Do not redact a value that also appears in the printed settings. For example, the node's name under a misspelt
-        # key is treated as a possible secret, but removing it everywhere would make the logs useless.
+        # Do not redact a value that is printed elsewhere in the settings. For example, a misspelt key may hold the
+        # node's name. The value of an unknown key counts as a possible secret, but logs without the node's name would
+        # be useless.
         if f'"{value}"' not in printable:
             forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
             secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))
@@ -123,7 +125,7 @@ def _printable_settings(file: Path, schema: type, secrets: set[str]) -> str:
 
 
 def _possible_secrets(content: str, schema: type) -> Iterator[tuple[str, str]]:
-    """Yield the keys and values that may be secrets in a file that is not valid TOML."""
+    """Yield the keys and values that may be secrets, from a settings file that could not be parsed as TOML."""
     kinds = dict(redaction.leaves(schema))
     for key, *values in re.findall(r"""(?<![\w-])([\w-]+)\s*=\s*(?:"([^"\n]*)|'([^'\n]*)|([^\s\[{,]+))""", content):
         value = "".join(values)
@@ -132,10 +134,10 @@ def _possible_secrets(content: str, schema: type) -> Iterator[tuple[str, str]]:
 
 
 def _without_quoted_settings(journal: str) -> str:
-    """Remove the values that are quoted in the journal's error messages about settings.
+    """Remove the quoted values from the journal's error messages about settings.
 
-    Releases before 0.4 logged such values, which may be secrets. They are found by the form of the message, because the
-    settings file may no longer contain them.
+    Releases before 0.4 logged invalid values, which may be secrets. The settings file may have changed since then, so
+    this function recognizes the values by the format of the message.
     """
 
     def redact_file(match: re.Match[str]) -> str:

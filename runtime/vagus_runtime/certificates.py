@@ -1,8 +1,10 @@
 """Finds out when the server, CA and client certificates of a TLS connection expire.
 
-Certificates are not verified, because expired ones must be readable too, and nothing is sent after the handshake.
-Python decodes only certificates that it trusts, so this module reads the few fields it needs from the DER encoding (RFC
-5280, section 4.1).
+This module does not verify certificates, because it must be able to read expired certificates too. Skipping
+verification is safe, because no data is sent after the handshake.
+
+Python decodes only the certificates that it trusts. This module therefore parses the few fields that it needs from the
+DER encoding (RFC 5280, section 4.1).
 """
 
 from __future__ import annotations
@@ -20,11 +22,11 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from vagus_runtime import names, threads, tls
 from vagus_runtime.text import UnusableFile
 
-# A certificate expires "soon" within this many seconds. The controller warns 14 days before expiry; the extra day
-# ensures that it hears of the certificate in time.
+# A certificate expires "soon" if it has less time left than this. The controller warns 14 days before the expiry. The
+# extra day ensures that the controller learns of the certificate in time.
 EXPIRES_SOON_S: Final = 15 * 86_400.0
 CHECK_INTERVAL_S: Final = 3600.0
-# The minimum number of seconds between two checks, however often sessions start and end.
+# The minimum time between two checks, in seconds. This limits the checks when a client keeps reconnecting.
 _MIN_INTERVAL_S: Final = 10.0
 _TIMEOUT_S: Final = 5.0
 _PEM: Final = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
@@ -66,7 +68,7 @@ class _CertificateFields(NamedTuple):
 
 
 def server_expiries(host: str, port: int, files: TlsFiles, timeout_s: float) -> list[Expiry]:
-    """Return the expiry of the server's certificate and of the CA in its chain that expires first.
+    """Return the expiry of the server's certificate, and the earliest expiry among the CAs in its chain.
 
     The list is empty if the server presents no certificate. This call blocks.
     """
@@ -91,10 +93,10 @@ def client_expiries(files: TlsFiles) -> list[Expiry]:
 
 
 class CertificateMonitor:
-    """Checks when the client's certificates and those of its servers expire.
+    """Checks when a TLS client's own certificates and its servers' certificates expire.
 
-    It checks every hour, or every `recheck_s` while a certificate is about to expire. It opens its own connections,
-    because a long-lived session keeps showing the certificate that it started with.
+    The check runs every hour, or every `recheck_s` while a certificate is about to expire. The monitor opens a new
+    connection for each check. An existing connection would still show the old certificate after a renewal.
     """
 
     def __init__(self, servers: Iterable[tuple[str, int]], files: TlsFiles, recheck_s: float) -> None:
@@ -110,7 +112,7 @@ class CertificateMonitor:
         return [expiry for expiry in self._expiries if expiry.left_s < EXPIRES_SOON_S]
 
     def check_soon(self) -> None:
-        """Request a check. Call this when a session starts or ends, since the server's certificate may have changed."""
+        """Request a check. Call this on each connect and disconnect, because the server may have a new certificate."""
         self._due.set()
 
     async def run(self) -> None:
@@ -127,8 +129,8 @@ class CertificateMonitor:
         served = [
             expiry for host, port in self._servers for expiry in server_expiries(host, port, self._files, _TIMEOUT_S)
         ]
-        # If any server address answered, drop all earlier results. Several addresses may lead to the same server, so an
-        # old result for one of them could show a certificate that has since been renewed.
+        # If any server address answered, drop all earlier results, even for the addresses that did not answer. Several
+        # addresses may lead to the same server, so an old result could show a certificate that has since been renewed.
         self._server_expiries = served or self._server_expiries
         return list(dict.fromkeys((*self._server_expiries, *client_expiries(self._files))))
 
@@ -175,7 +177,10 @@ def _issuers(served: list[_CertificateFields], trusted: list[_CertificateFields]
 
 
 def _read(file: str) -> list[_CertificateFields]:
-    """Return the certificates in `file`. An unusable file gives an empty list; the code that connects reports it."""
+    """Return the certificates in `file`, or an empty list if the file is unusable.
+
+    No error is reported here, because the code that opens the real connection reports it.
+    """
     if file:
         with suppress(OSError, UnusableFile), tls.pem(file) as clean:
             return _decode(Path(clean).read_text(errors="replace"))

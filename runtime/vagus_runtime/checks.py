@@ -50,8 +50,8 @@ def check_absolute(path: str, key: str, report_error: ErrorSink) -> None:
 def is_absolute(path: str) -> bool:
     """Return whether `check_absolute` accepts `path`.
 
-    Never open a path that fails this check. It may be a secret pasted in place of a file name, and the error message
-    would quote it.
+    Never open a path that fails this check. The value may be a secret that a user pasted in place of a file name. The
+    error message from opening the file would then reveal the secret.
     """
     return path.startswith("/") and "://" not in path
 

@@ -43,9 +43,9 @@ def replacing(path: Path, mode: int = 0o600, owner: tuple[int, int] | None = Non
 
 
 def _owner(path: Path) -> tuple[int, int]:
-    """Return the owner of `path`, or of its directory if the file is new.
+    """Return the owner of `path`, or the owner of its directory if the file does not exist yet.
 
-    The daemon runs as that user, and must be able to read the files that root writes.
+    The daemon runs as this user. When root writes the file, the daemon must still be able to read it.
     """
     info = path.lstat() if os.path.lexists(path) else path.parent.stat()
     return info.st_uid, info.st_gid

@@ -1,4 +1,4 @@
-"""Builds the command that installs a missing optional component, to suit the way vagus was installed."""
+"""Builds the command that installs a missing optional component. The command depends on how vagus was installed."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ _PARTS: Final = frozenset({"etcd", "controller", "oidc"})
 def remedy(extra: str) -> str:
     """Return instructions for installing `extra`, worded as the end of a sentence."""
     if not Path(sys.prefix, _RELEASE_MARKER).exists():
-        # This command does not fetch a package named vagus from an index. pip finds vagus installed and downloads only
-        # the extra's dependencies.
+        # This command does not download a package named vagus from an index. pip sees that vagus is already installed,
+        # and downloads only the extra's dependencies.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
         return f"to install it, run as root in the release directory: ./install-release --release . --parts {extra}"

@@ -1,6 +1,7 @@
-"""Defers the loading of modules that libraries import but vagus never uses, with `importlib.util.LazyLoader`.
+"""Avoids loading modules that a library imports but vagus never uses.
 
-The libraries are not modified. Each module is importable as usual, and loads on its first attribute access.
+With `importlib.util.LazyLoader`, importing such a module succeeds as usual, but the module's code does not run yet. The
+code runs when one of the module's attributes is first accessed. The libraries need no changes.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ class _LazyFinder:
 
 
 def postpone(*prefixes: str) -> None:
-    """Load modules whose names start with one of `prefixes` on first use instead of on import.
+    """Delay the loading of every module whose name starts with one of `prefixes` until the module is first used.
 
-    Use this only for modules that at most one thread uses. Before Python 3.12, two concurrent first uses load a module
-    twice.
+    Do not apply this to a module that several threads use. Before Python 3.12, a module is loaded twice if two threads
+    first use it at the same time.
     """
     sys.meta_path.insert(0, _LazyFinder(prefixes))

@@ -63,8 +63,8 @@ class JournalHandler(logging.Handler):
 def is_journal(environ: Mapping[str, str], fileno: int) -> bool:
     """Return whether `fileno` is connected to the journal.
 
-    The presence of JOURNAL_STREAM is not enough, because children with a redirected stderr inherit it too; see
-    systemd.exec(5).
+    It is not enough to check that the variable JOURNAL_STREAM is set. A child process inherits the variable even if its
+    stderr is redirected; see systemd.exec(5).
     """
     try:
         stat = os.fstat(fileno)

@@ -13,20 +13,21 @@ _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 _MMAP_THRESHOLD_BYTES: Final = 64 * 1024
 # Garbage collector thresholds, as in `gc.set_threshold`. With these values, a full collection runs after about 1,000
-# new objects. It takes only a millisecond, because `gc.freeze` exempts the objects created at startup. Python's
-# defaults (700, 10, 10) would let garbage pile up and the process grow.
+# new objects. The collection takes only a millisecond, because `gc.freeze` excludes the objects created at startup.
+# With Python's defaults (700, 10, 10), garbage would accumulate and the process would grow.
 _THRESHOLDS: Final = (250, 3, 1)
 
 
 def use_single_heap() -> bool:
-    """Make all threads share one heap, and allocate large blocks outside it. Call this before starting any thread.
+    """Make all threads share one heap, and allocate large blocks outside the heap.
 
-    Return False if the C library does not support these options.
+    Call this before starting any thread. Return False if the C library does not support these options.
 
-    By default glibc gives each thread its own heap, whose free space other threads cannot use. That wastes memory,
-    since vagus's threads mostly wait. Also, once a large block has been freed, glibc allocates blocks of that size from
-    the heap. A 256 KiB buffer that is allocated several times per second then leaves holes that are never returned to
-    the system.
+    This changes two glibc defaults that waste memory. First, glibc gives each thread its own heap, and threads cannot
+    use each other's free space. Separate heaps bring no benefit, because vagus's threads mostly wait.
+
+    Second, after a large block has been freed, glibc puts later blocks of that size on the heap. A 256 KiB buffer that
+    is allocated several times per second then leaves holes in the heap. That memory is never returned to the system.
     """
     try:
         set_option = ctypes.CDLL(None).mallopt
@@ -50,10 +51,11 @@ def importing() -> Iterator[None]:
 
 
 def freeze_objects() -> None:
-    """Exempt all existing objects from garbage collection, and collect newer ones often. Call this after startup.
+    """Exclude all existing objects from garbage collection, and collect new objects often. Call this after startup.
 
-    Python runs a full collection only after the number of old objects has grown by a quarter. With 100,000 objects from
-    imported modules in that count, this would mean megabytes of garbage and a long pause on a small machine.
+    Python runs a full collection only after the number of long-lived objects has grown by a quarter. Imported modules
+    alone create 100,000 such objects. If Python counted them, megabytes of garbage would accumulate between
+    collections. Each collection would also cause a long pause on a small machine.
     """
     gc.collect()
     gc.freeze()

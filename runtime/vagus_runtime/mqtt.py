@@ -1,8 +1,8 @@
-"""Opens an MQTT connection: TCP, TLS and login, with error messages that name the setting to check.
+"""Opens an MQTT connection: TCP, TLS and login. Error messages name the setting that the user should check.
 
-Each program subclasses `MqttConnection` and runs its own session loop. The agent runs it in a separate thread, so that
-a blocking broker cannot delay probes. The controller runs it in the event loop, so that no handoff between threads
-delays a failover.
+The agent and the controller each subclass `MqttConnection` and run their own loop to send and receive messages. The
+agent's loop runs in a separate thread, so that a slow broker cannot delay probes. The controller's loop runs in the
+asyncio event loop, because passing messages between threads would delay a failover.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from vagus_runtime.text import UnusableFile
 # The kernel closes the connection if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT), instead of
 # retransmitting for minutes on a dead path.
 _USER_TIMEOUT_MS: Final = 3000
-# paho's names for the CONNACK codes that reject the user rather than the connection.
+# paho's names for the CONNACK codes with which a broker refuses a user's credentials or permissions.
 _NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
 
@@ -66,11 +66,11 @@ class MqttConnection(mqtt.Client, ABC):
         """Wait up to `timeout_s` for data from the broker, and process it. `log_in` calls this until CONNACK."""
 
     def log_in(self, settings: MqttSettings, broker: BrokerSettings) -> None:
-        """Connect to `broker` and log in.
+        """Connect to `broker` and log in. This call blocks.
 
-        This call blocks. The name lookup, the TCP connection to each of the broker's addresses, and the TLS handshake
-        may each take up to `connect_timeout`. Raises `BrokerUnreachable`, with an `OSError` as its cause if DNS, TCP or
-        TLS failed.
+        `connect_timeout` applies separately to each step: the name lookup, the TCP connection to each of the broker's
+        addresses, and the TLS handshake. Raises `BrokerUnreachable`. If DNS, TCP or TLS failed, the exception's cause
+        is an `OSError`.
         """
         label = f"broker {broker.host}:{broker.port}"
         if settings.username:

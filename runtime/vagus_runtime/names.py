@@ -1,7 +1,7 @@
 """Resolves host names with a timeout.
 
-The system's resolver has no deadline, and takes 10 s or more if no DNS server answers. This module waits only briefly,
-and uses a name's last known addresses until a newer answer arrives.
+The system's resolver accepts no timeout, and takes 10 s or more if no DNS server answers. This module therefore
+remembers the last addresses of each name. If DNS does not answer quickly, the remembered addresses are used.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from typing import Final
 
 # Seconds to wait for DNS before using a name's cached addresses. If the answer comes later, it updates the cache.
 _CACHED_TIMEOUT_S: Final = 0.3
-# The maximum number of concurrent lookups. Each needs a thread, and systemd limits a service's threads.
+# The maximum number of concurrent lookups. Each lookup needs a thread, and systemd limits the number of threads in a
+# service.
 _MAX_THREADS: Final = 8
 
 Addresses = Sequence[str]
@@ -88,9 +89,9 @@ async def resolve(host: str, timeout_s: float) -> Addresses:
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Connect like `socket.create_connection`, allowing up to `timeout_s` more for the name lookup.
+    """Connect like `socket.create_connection`. This call blocks. Raises OSError.
 
-    This call blocks. Raises OSError.
+    The name lookup may take up to `timeout_s`, in addition to the time for connecting.
     """
     addresses: Addresses = [host]
     if not _is_address(host):

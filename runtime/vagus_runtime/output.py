@@ -14,14 +14,17 @@ _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC)
 
 
 def is_output_error(error: OSError) -> bool:
-    """Return whether `error` is a failed write to standard output. Errors on other files carry a file name."""
+    """Return whether `error` is a failed write to standard output.
+
+    Such an error has no file name, unlike an error on any other file.
+    """
     return error.filename is None and error.errno in _OUTPUT_ERRNOS
 
 
 def handle_output_errors(program: str) -> Callable[[Main], Main]:
     """Decorate a command's main function to exit with status 1 if its output cannot be written.
 
-    The error is reported in one line, except for a broken pipe, as with `| head`.
+    The error is reported in one line. A broken pipe is not reported, because it is normal with commands like `| head`.
     """
 
     def wrap(main: Main) -> Main:

@@ -11,7 +11,10 @@ _MAX_PER_SUBJECT: Final = 10
 
 
 class RateLimiter:
-    """Limits warnings about untrusted input, where a sender can produce endless variations of the text."""
+    """Limits the warnings that are logged about untrusted input.
+
+    Suppressing duplicates is not enough, because a sender can make every warning's text different.
+    """
 
     def __init__(self, notice: str = "(suppressing similar messages for a minute) ") -> None:
         self._notice = notice
@@ -19,10 +22,10 @@ class RateLimiter:
         self._logged: dict[str, dict[str, float]] = {}
 
     def admit(self, subject: str, text: str, now: float) -> str | None:
-        """Return None if the warning should be suppressed. Otherwise return text to append to it.
+        """Return None if the warning must not be logged. Otherwise return extra text to add to the warning.
 
-        That text is normally "". If this is the last warning allowed about `subject` for now, it is `notice`, which
-        tells the reader that further warnings are suppressed.
+        The extra text is normally "". When the warning reaches the limit for `subject`, the extra text is the `notice`
+        that further warnings are suppressed.
         """
         recent = {message: at for message, at in self._logged.get(subject, {}).items() if now - at < _WINDOW_S}
         if text in recent or len(recent) >= _MAX_PER_SUBJECT:
@@ -36,7 +39,10 @@ class RateLimiter:
 
 
 class LogRateLimiter:
-    """Limits repeated log lines: a line is logged at once if its text has changed, and otherwise every `every_s`."""
+    """Limits repeated log lines.
+
+    A line is logged at once if its text has changed. An unchanged line is logged at most once every `every_s` seconds.
+    """
 
     def __init__(self, every_s: float = 60.0) -> None:
         self._every_s = every_s

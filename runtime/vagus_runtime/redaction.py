@@ -1,8 +1,10 @@
-"""Decides which values of a settings file may be printed, in error messages, logs and bug reports.
+"""Decides which values of a settings file may be printed in error messages, logs and bug reports.
 
-People paste secrets into the wrong place, so this is an allow-list. A value is printed only if the schema knows its key
-and the value has the type that the schema expects. Text also needs a key in HARMLESS_TEXT, or must be the path of a
-file. A new text setting is therefore hidden until somebody adds it here.
+People sometimes paste a secret into the wrong setting. Every value is therefore hidden unless a rule allows it. In
+general, the schema must know the value's key, and the value must have the expected type. A text value must also be a
+file path, or its key must be listed in `HARMLESS_TEXT`.
+
+When you add a text setting, its value stays hidden until you add its key to `HARMLESS_TEXT`.
 """
 
 from __future__ import annotations
@@ -25,8 +27,8 @@ HARMLESS_TEXT: Final = frozenset(
         *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers"),
     }
 )
-# URL schemes that have a host name after the slashes, which is safe to print. Other schemes, such as those of
-# notification services, may have a secret token there.
+# In URLs with these schemes, the part after the slashes is a host name, which is safe to print. Other schemes, such as
+# the schemes of notification services, may have a secret token in that position.
 _HOST_SCHEMES: Final = frozenset({"http", "https", "mqtt", "mqtts", "tcp", "udp", "ssl", "ws", "wss", "ftp"})
 # Matches text that looks like a typo rather than a secret: a short word, a number with a unit, or a mistyped IP
 # address.
@@ -51,8 +53,8 @@ def is_path(value: str) -> bool:
         return False
     if not value.startswith("/"):
         return bool(_FILE_NAME.fullmatch(value))
-    # A base64 key can also start with a slash. Tell the two apart by whether the first component is a top-level
-    # directory.
+    # A base64 key can also start with a slash. A value is treated as a path if its first component exists in the root
+    # directory, or if the value looks like an ordinary path.
     top = value.split("/")[1]
     return bool(top and os.path.lexists(f"/{top}")) or bool(_PLAIN_PATH.fullmatch(value) or _FILE_NAME.fullmatch(value))
 
@@ -84,15 +86,15 @@ def without_credentials(text: str) -> str:
 
 
 def is_near_miss(value: str) -> bool:
-    """Return whether an invalid value looks like a typo rather than a secret, so that a message may quote it.
+    """Return whether an invalid value looks like a typo rather than a secret. An error message may quote a typo.
 
-    This is for text that was given in place of a number, boolean, choice or address.
+    Use this when a setting expects a number, boolean, choice or address, but contains other text.
     """
     return bool(_NEAR_MISS.fullmatch(value))
 
 
 def is_harmless(kind: Any, key: str, value: object) -> bool:
-    """Return whether the scalar `value` may be printed, given its known `key` and the key's type `kind`."""
+    """Return whether the scalar `value` may be printed. `kind` is the type that the schema expects for `key`."""
     kind = unwrap_optional(kind)
     if kind is str:
         if not isinstance(value, str):

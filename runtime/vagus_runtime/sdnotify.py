@@ -11,11 +11,15 @@ from collections.abc import Mapping
 
 
 class Notifier:
-    """Reports the service's state to systemd. No call raises or blocks, and without NOTIFY_SOCKET all do nothing."""
+    """Reports the service's state to systemd.
+
+    The methods never raise or block. They do nothing if the variable NOTIFY_SOCKET is not set.
+    """
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         address = environ.get("NOTIFY_SOCKET", "")
-        # The address is a path, or starts with "@" for the abstract namespace, where the kernel expects a leading NUL.
+        # The address is either a path, or a name in the abstract socket namespace. systemd marks an abstract name with
+        # a leading "@", but the kernel expects a leading NUL.
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self.watchdog_interval_s = _watchdog_interval_s(environ)
         """Seconds between calls of `watchdog()`, which is half of systemd's timeout. None if the watchdog is off."""

@@ -1,4 +1,7 @@
-"""Checks file access as the service's own user. Root can read everything and would miss permission problems."""
+"""Checks file access with the permissions of the service's user.
+
+Root can read every file, so a check that runs as root would miss permission problems.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ def permission_hint(path: str) -> str:
     parts = os.path.abspath(path).split("/")
     folders = ("/".join(parts[:count]) for count in range(2, len(parts)))
     blocked = next((folder for folder in folders if not os.access(folder, os.X_OK, effective_ids=True)), None)
-    # Several services may share a directory such as /etc/vagus, so let everyone traverse it. Its files keep their own
-    # permissions.
+    # If a parent directory blocks access, suggest `o+x` instead of changing its group. Several services may share a
+    # directory such as /etc/vagus. The files in the directory are still protected by their own permissions.
     remedy = f"chgrp {group} {path} && chmod 0640 {path}" if blocked is None else f"chmod o+x {blocked}"
     return f"is not readable by user {user.pw_name}: {remedy}"

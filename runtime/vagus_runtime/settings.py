@@ -1,8 +1,10 @@
 """Loads a TOML file into msgspec structs, and reports every error with its file, key and allowed values.
 
-`msgspec.convert` stops at the first error, so this module builds the structs table by table and uses msgspec only for
-scalars. Error messages number list items from 1 and add an item's name if it has one. A message quotes a value only if
-`redaction.py` allows it.
+`msgspec.convert` stops at the first error. To find all errors, this module builds the structs one table at a time, and
+uses msgspec only for scalar values.
+
+An error message identifies a list item by its position, counted from 1, and by its name if it has one. A message quotes
+a value only if `redaction.py` considers the value safe to print.
 """
 
 from __future__ import annotations
@@ -32,8 +34,8 @@ _INVALID: Final = object()
 _fields: Final = cache(msgspec.structs.fields)
 # The placeholder that error messages show instead of a value that may be a secret.
 _WITHHELD: Final = "the given text"
-# Matches a dotted key with very many parts (a.b.c.…). Such keys are rejected before parsing, because tomllib needs
-# quadratic time and memory for them. No real setting has more than five parts.
+# Matches a dotted key with very many parts (a.b.c.…). Such keys are rejected before parsing, because tomllib's time and
+# memory grow quadratically with the number of parts. No real setting has more than five parts.
 _DEEP_KEY: Final = r"""(?m)(?:^|[\[{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){32}"""
 
 
@@ -170,7 +172,10 @@ def read_line(file: Path, *, secret: bool = False) -> str:
 
 
 def typography_hint(file: Path) -> str:
-    """Return a hint if the password in `file` has typographic characters, or "". The hint does not reveal it."""
+    """Return a hint if the password in `file` has typographic characters such as curly quotes, or "" otherwise.
+
+    The hint does not reveal the password.
+    """
     try:
         line = read_line(file)
     except ConfigError:
@@ -209,7 +214,8 @@ def format_value(value: object) -> str:
 
 def _format_if_harmless(kind: Any, name: str, value: object) -> str:
     """Show the value of the key `name`, or a placeholder if it may be a secret."""
-    # Tables, lists and URLs are safe to pass to `format_value`, which omits their contents and credentials.
+    # Tables, lists and URLs are safe to pass to `format_value`. That function omits the contents of tables and lists,
+    # and the credentials in URLs.
     if isinstance(value, Mapping | list) or redaction.is_harmless(kind, name, value):
         return format_value(value)
     if isinstance(value, str):
@@ -252,8 +258,8 @@ class _StructBuilder:
                 self._errors.add(_join(key, name), f"is missing: {_describe_allowed(field.type)}")
         if not complete:
             return _INVALID
-        # Invalid values have been reported already. Their defaults stand in, so that the rest of the table can still be
-        # checked.
+        # Invalid values have already been reported. Their keys get the default values, so that the rest of the table
+        # can still be checked.
         table = kind(**values)
         check = self._checks.get(kind)
         if check is not None:

@@ -23,8 +23,9 @@ from vagus_runtime.service_user import permission_hint
 MAX_BYTES: Final = 1 << 20
 # The size limit for certificate files. A complete system CA bundle is about 250 KB.
 MAX_BUNDLE_BYTES: Final = 8 << 20
-# When a file is a pipe, wait this many seconds for a program to open it for writing. The next constant limits how long
-# that program may then take, and is long because it may first prompt the user for a secret.
+# Timeouts in seconds for reading from a pipe. Another program must open the pipe for writing within
+# `_WRITER_TIMEOUT_S`, and finish writing within `_PIPE_TIMEOUT_S`. The second timeout is long, because the program may
+# first prompt the user for a secret.
 _WRITER_TIMEOUT_S: Final = 1.0
 _PIPE_TIMEOUT_S: Final = 20.0
 
@@ -87,9 +88,10 @@ def read(file: str | Path, max_bytes: int = MAX_BYTES) -> tuple[bytes, int]:
 
 
 def _reject_foreign_symlink(file: str | Path, descriptor: int) -> None:
-    """When running as root, refuse to follow a symlink in a vagus service's directory to another user's file.
+    """Raise UnusableFile if root has followed a symlink that a vagus service could have created.
 
-    The service could otherwise trick root into reading any file.
+    A service can create symlinks in its own directory, and could use one to trick root into reading any file. A symlink
+    in such a directory is therefore refused if its target belongs to another user.
     """
     owner = os.stat(os.path.dirname(file) or ".").st_uid if os.geteuid() == 0 else 0
     if owner in (0, os.fstat(descriptor).st_uid):

@@ -12,9 +12,10 @@ T = TypeVar("T")
 
 
 async def run(name: str, call: Callable[[], T]) -> T:
-    """Run `call` in a new daemon thread and return its result. Cancellation or process exit abandons the thread.
+    """Run `call` in a new daemon thread and return its result.
 
-    `asyncio.to_thread` is unsuitable: it keeps its threads forever, and waits for them at exit however long they block.
+    If the caller is cancelled or the process exits, nothing waits for the thread. `asyncio.to_thread` is unsuitable for
+    two reasons. Its threads never end, and the process cannot exit while one of them is blocked.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()

@@ -1,7 +1,7 @@
 """Cleans up the PEM files that users provide, so that OpenSSL reads them completely.
 
-OpenSSL silently skips a certificate whose first line starts with a byte-order mark or whitespace. In a bundle, this
-drops the first CA.
+OpenSSL silently skips a certificate whose first line starts with a byte-order mark or whitespace. A CA bundle that
+starts with a byte-order mark would therefore lose its first certificate.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Reads the versioned files (mode 0600) that the controller keeps outside its database: accounts, sessions, settings.
+"""Reads the files in which the controller stores accounts, sessions and settings, outside its database.
 
-After a rollback, a file may have a newer format than this release understands. That file is left untouched, and this
-release uses a separate file in the same directory.
+Each file has mode 0600 and contains a format version. After a rollback, a file may have a newer format than this
+release understands. This release then leaves that file untouched, and uses a separate file in the same directory.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from vagus_protocol.json_text import from_json
 from vagus_runtime.settings import ConfigError, read_secret
 from vagus_runtime.text import UnusableFile, decode
 
-# The file size limit. It is far more than the largest allowed number of users, tokens, sessions or saved settings
-# needs.
+# The maximum file size. A file stays far below this size even with the maximum number of users, tokens, sessions or
+# saved settings.
 _MAX_BYTES: Final = 64 << 20
 
 
@@ -38,7 +38,10 @@ class _VersionHeader(msgspec.Struct):
 
 
 def compatible_path(path: Path, version: int) -> Path:
-    """Return `path`, or the path of this release's own copy if the file's format is newer than `version`."""
+    """Return the path of the file that this release should use. `version` is the newest format that it understands.
+
+    The result is normally `path`. If that file has a newer format, the result names a separate file next to it.
+    """
     try:
         newer = from_json(decode(read_secret(path, _MAX_BYTES)), _VersionHeader).v > version
     except (ConfigError, msgspec.MsgspecError, UnusableFile):

@@ -62,24 +62,25 @@ __all__ = [
     "validation_errors",
 ]
 
-# Supported databases. The schema and the deletion of excess rows are tested only on these.
+# The supported databases. The schema and the code that deletes excess rows are tested only on these databases.
 _SUPPORTED_BACKENDS = ("sqlite", "postgresql")
 _POSTGRESQL_DRIVERS = ("postgresql", "postgresql+psycopg")
 # OIDC issuers that are allowed without TLS, so that tests can run a local provider.
 _LOCAL_ISSUERS = (("http", "127.0.0.1"), ("http", "localhost"))
 _MAX_PREFIX_LENGTH = 200
-# Maximum number and length of the entries in `[report]` lists. They must stay small, because every message that assigns
-# paths to a node repeats them.
+# The maximum number of entries in each list of the `[report]` settings, and the maximum length of an entry. The lists
+# must stay small, because the controller includes them in every message that assigns paths to a node.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
-# Minimum number of heartbeat intervals per election timeout; etcd refuses to start with fewer.
+# etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.
 _MIN_HEARTBEATS = 5
 
 
 def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
     """Load and validate the configuration in `path`. Raises `ConfigError`.
 
-    With `files`, also check that the files it refers to can be opened, as the user `reader` if one is given.
+    If `files` is True, also check that every file named in the configuration can be opened. If `reader` names a user,
+    the files are opened as that user.
     """
     errors = ErrorCollector(path)
     config = settings.build(Config, settings.read_toml(path), errors, _CHECKS)
@@ -96,9 +97,10 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
 
 
 def canonical_window(window: Window) -> Window:
-    """Return a valid maintenance window with its hours rewritten in canonical form.
+    """Return `window` with its hours rewritten in the canonical format. The hours must already be valid.
 
-    Older releases can read only that form, and one may run on a standby controller or after a rollback.
+    Older releases can read only the canonical format. An older release may run on a standby controller, or on this
+    controller after a rollback.
     """
     return replace(window, at=parse_hours(window.at).canonical)
 
@@ -293,16 +295,17 @@ def _has_driver() -> bool:
 
 
 def _check_history(history: HistoryConfig, report_error: ErrorSink) -> None:
-    # Hourly values are computed from per-minute values, and those from raw samples. The lower bounds keep each
-    # resolution for long enough to compute the next coarser one from it.
+    # Per-minute values are computed from raw samples, and hourly values are computed from per-minute values. The lower
+    # bounds ensure that no data is deleted before the coarser values have been computed.
     within({"raw_hours": (0.5, 168), "minute_days": (0.25, 366), "hour_days": (1, 36_500), "max_mb": (10, 1e6)})(
         history, report_error
     )
 
 
 def _check_liveness(liveness: LivenessConfig, report_error: ErrorSink) -> None:
-    # If `late_intervals` or `silent_intervals` were 1 or less, a punctual node would count as late. `blind_share` is
-    # the share of silent nodes at which the controller suspects its own connection. At 0, it would never act.
+    # `late_intervals` and `silent_intervals` must be above 1, or a node that reports on time would count as late or
+    # silent. When the share of silent nodes reaches `blind_share`, the controller suspects its own connection and stops
+    # acting. `blind_share` must therefore be above 0.
     within({"late_intervals": (1.1, 1000), "silent_intervals": (1.1, 1000), "blind_share": (0.01, 1)})(
         liveness, report_error
     )
@@ -364,8 +367,9 @@ def _check_damping(damping: DampingConfig, report_error: ErrorSink) -> None:
 
 
 def _check_quality(quality: QualityConfig, report_error: ErrorSink) -> None:
-    # `for_s` is how long a path must be poor before it counts; below 5 s, a brief disturbance would be enough. `margin`
-    # is how much faster the other path must be; at 0, pairs would move back and forth between equal paths.
+    # A path counts as poor only after `for_s` seconds of bad measurements. The minimum of 5 s ensures that a brief
+    # disturbance does not move traffic. `margin` is how much faster the other path must be. With a margin of 0, pairs
+    # would move back and forth between equal paths.
     within(
         {
             "for_s": (5, 3600),

@@ -9,16 +9,16 @@ from msgspec.structs import replace
 from vagus_controller.config import Config
 from vagus_runtime.reload import ReloadPlan, changed_keys
 
-# Settings that a reload applies at once. All others need a restart, because sessions, sockets and databases were opened
-# with them. `failover.quality` is an exception within `failover`: it needs a restart too, because the measurements of
-# the last minutes were collected under its old values.
+# The settings that a reload applies at once. All other settings need a restart, because they were used to open
+# sessions, sockets and databases. `failover.quality` also needs a restart, although the rest of `failover` does not:
+# the recent measurements of path quality were collected with the old settings.
 _RELOADABLE: Final = frozenset(
     {"liveness", "load", "thresholds", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
 )
 
 
 def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
-    """Compare the `running` configuration with `loaded`, the validated new file, and decide what applies now."""
+    """Decide which changes apply now and which need a restart. `loaded` is the validated content of the new file."""
     quality = running.failover.quality
     live = {key: getattr(loaded, key) for key in _RELOADABLE} | {"failover": replace(loaded.failover, quality=quality)}
     effective = replace(running, **live)

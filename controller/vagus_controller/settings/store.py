@@ -1,7 +1,11 @@
-"""Stores the settings made on the web page or with vagusctl in `settings.json`, next to the accounts.
+"""Stores the settings that operators make on the web page or with vagusctl.
 
-A change is written to disk before it takes effect. Channel and heartbeat URLs are secrets, so each is stored in its own
-file in the `channels` directory. At startup, URL files that no version refers to are deleted.
+These "stored settings" are kept in `settings.json`, in the same directory as the user accounts. They are combined with
+the "settings file", which is the controller's TOML file. Each change is written to disk as a new version before it
+takes effect.
+
+The URLs of notification channels and of the heartbeat are secrets. Each URL is therefore kept in its own file in the
+`channels` directory. At startup, the URL files that are no longer used are deleted.
 """
 
 from __future__ import annotations
@@ -50,8 +54,8 @@ log = logging.getLogger("vagus")
 
 SETTINGS_FILE: Final = "settings.json"
 URLS_DIRECTORY: Final = "channels"
-# Format version of settings.json. Increase it when a `config.py` table that is stored there gains a field, because
-# older releases would not know that field.
+# The format version of settings.json. The file stores some of the tables that `config.py` defines. Increase the version
+# when you add a field to one of these tables, because older releases do not know the new field.
 VERSION: Final = 1
 
 WithUrl = TypeVar("WithUrl", Channel, HeartbeatConfig)
@@ -64,10 +68,11 @@ class SettingsAudit(Protocol):
 
 
 class SettingsStore:
-    """Applies, versions and stores the settings made on the web page or with vagusctl.
+    """Applies the settings made on the web page or with vagusctl, and stores each change as a new version.
 
-    `file_config` is the content of the settings file. `apply` is called with each new effective configuration.
-    `standby_reason` returns why this controller is not the leader, or "" if it is. Call `read` before use.
+    `file_config` is the content of the settings file. The store calls `apply` with the complete configuration after
+    each change. `standby_reason` returns why this controller is not the leader, or "" on the leader. Call `read` before
+    any other method.
     """
 
     def __init__(
@@ -111,7 +116,10 @@ class SettingsStore:
 
     @property
     def notes(self) -> list[str]:
-        """A notice that names the file in use, if `settings.json` was written by a newer release; otherwise empty."""
+        """Notices for the operator about where settings are stored. The list is normally empty.
+
+        If a newer release wrote `settings.json`, this release uses a separate file, and a notice names that file.
+        """
         if self._path.name == SETTINGS_FILE:
             return []
         newer = self._path.with_name(SETTINGS_FILE)
@@ -143,10 +151,10 @@ class SettingsStore:
         return self._versions.kept
 
     async def restore(self, number: int, *, who: str, authorize: Callable[[], object] = lambda: None) -> None:
-        """Restore an earlier settings version. Raises KeyError if that version is not stored.
+        """Restore an earlier version of the settings. Raises KeyError if that version is not stored.
 
-        If channels or the heartbeat would change, `authorize` is called first, and must raise unless `who` may change
-        them.
+        If this would change the notification channels or the heartbeat, `authorize` is called first. `authorize` must
+        raise an exception if the user `who` is not allowed to make such changes.
         """
         restored = self._versions.find(number)
 
@@ -205,9 +213,9 @@ class SettingsStore:
         await self._commit(add_channel(stored), f"notification channel {channel.name} added", channel.name, who)
 
     async def change_channel(self, channel: Channel, *, who: str) -> None:
-        """Replace the notification channel of the same name. Raises KeyError if there is none.
+        """Replace the notification channel that has the same name. Raises KeyError if there is no such channel.
 
-        Pass an edited copy of the result of `self.channel()`. Set its `url` only to change the URL.
+        Get the channel from `self.channel()` and pass an edited copy. Leave `url` empty to keep the current URL.
         """
         before = self.channel(channel.name)
         stored = await self._store_url(channel.name, channel) if channel.url else channel
@@ -235,8 +243,8 @@ class SettingsStore:
             )
 
     async def _store_url(self, name: str, table: WithUrl) -> WithUrl:
-        # Keep this file name format. notify/sender.py uses it to recognize URLs that were set through the API, and does
-        # not let those URLs open local files.
+        # Do not change the format of this file name. notify/sender.py recognizes from the name that a URL was set
+        # through the API. Such a URL is not allowed to open local files.
         file = self._urls_directory / f"{name}-{secrets.token_hex(4)}"
         try:
             self._urls_directory.mkdir(mode=0o700, exist_ok=True)
@@ -246,7 +254,7 @@ class SettingsStore:
         return replace(table, url="", url_file=str(file))
 
     def _delete_unused_urls(self) -> None:
-        """Delete the URL files that neither a stored version nor the settings file refers to."""
+        """Delete unused URL files. A file is in use if the settings file or any stored version names it."""
         referenced = {section.url_file for version in self._versions.kept for section in version.additions.channels}
         referenced |= {section.url_file for section in self.file_config.notify.channel}
         heartbeats = (self.file_config.heartbeat, *(version.additions.heartbeat for version in self._versions.kept))
@@ -290,8 +298,8 @@ class SettingsStore:
 
     async def follow(self, controller: str, orders: tuple[WindowOrder, ...]) -> None:
         """Adopt the maintenance windows of `controller`, the current or most recent leader."""
-        # These may be the windows that this controller itself published before a restart. If it has settings on disk,
-        # keep those, because they may be newer.
+        # After a restart, this controller may receive the windows that it published itself earlier. In that case, keep
+        # the settings on disk if there are any, because they may be newer.
         if orders == self.window_orders or (controller == self.file_config.name and self._versions.kept):
             return
         try:

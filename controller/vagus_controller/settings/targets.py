@@ -1,4 +1,7 @@
-"""Warns about settings that name an unknown site or node. These are not errors, as the node may join later."""
+"""Warns about settings that name an unknown site or node.
+
+An unknown name is not an error, because a matching node may join the fleet later.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,9 @@ from vagus_controller.settings.additions import scope_key
 
 
 def unmatched_warnings(config: Config, sites: Mapping[str, str]) -> list[str]:
-    """Return a warning for each unknown site or node, and for each threshold that a duplicate entry overrides.
+    """Return a warning for each unknown site or node that the settings name. `sites` maps each node to its site.
 
-    `sites` maps each node to its site.
+    Also warn if two `thresholds` entries have the same target, because only the last entry applies.
     """
     known = {"node": set(sites), "site": set(map(name_key, sites.values()))}
     last = {scope_key(threshold): threshold for threshold in config.thresholds}

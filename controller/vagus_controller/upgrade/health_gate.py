@@ -1,11 +1,11 @@
 """Decides whether a rollout may start, and whether the fleet is healthy after an upgrade.
 
-The input is an `ApiSnapshot`, a snapshot of the controller's REST API: {"fleet": GET /fleet, "plans": GET /plans,
-"drills": GET /drills}. This module does no I/O and takes the time as an argument. Problems are returned as text; [] and
-"" mean that there are none.
+The input is an `ApiSnapshot`: a dict with three responses from the controller's REST API. The keys "fleet", "plans" and
+"drills" hold the responses to GET /fleet, GET /plans and GET /drills. The checks return problems as text. An empty list
+or string means that there is no problem. This module does no I/O, and the caller passes in the time.
 
-`vagusctl upgrade` and rollout.yml share this file. Ansible copies it to hosts, so it may import only the standard
-library.
+Both `vagusctl upgrade` and the Ansible playbook rollout.yml use this file. Ansible copies the file to other hosts, so
+the file may import only the standard library.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from typing import Any
 
 ApiSnapshot = dict[str, Any]
 
-# Stands in for the fleet's state before the upgrade if that was not recorded. Only the upgraded nodes are then checked.
+# A baseline records the fleet's state before an upgrade. Use this empty baseline if no state was recorded. The health
+# check then looks only at the upgraded nodes.
 EMPTY_BASELINE: ApiSnapshot = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
-# The Ansible variable `vagus_rollout_force` must state why a rollout is forced. The values in `_NO_REASON` state no
-# reason and are rejected. Those in `_NOT_FORCED` mean that the rollout is not forced.
+# To force a rollout, the operator sets the Ansible variable `vagus_rollout_force` to a reason. The values in
+# `_NO_REASON` are rejected, because they are not reasons. The values in `_NOT_FORCED` mean that the rollout is not
+# forced.
 _NO_REASON = ("true", "yes", "y", "on", "1", "force")
 _NOT_FORCED = ("", "false", "no", "n", "off", "0", "none", "null")
 
@@ -37,9 +39,10 @@ def parse_force_reason(value: Any) -> tuple[str, str]:
 
 
 def upgrade_order(nodes: list[str], canary: str, last: list[str]) -> list[str]:
-    """Return the nodes in upgrade order: the canary (a test node) first, and the nodes in `last` at the end.
+    """Return the nodes in the order in which to upgrade them.
 
-    `last` names the hosts of a controller or broker.
+    The `canary` comes first, to try out the release. The nodes in `last` come at the end; they run a controller or a
+    broker.
     """
     return sorted(nodes, key=lambda node: (node != canary, node in last, nodes.index(node)))
 
@@ -48,7 +51,10 @@ def upgrade_order(nodes: list[str], canary: str, last: list[str]) -> list[str]:
 
 
 def observer_problem(snapshot: ApiSnapshot) -> str:
-    """Return why the controller cannot assess the fleet, or "" if it can. This blocks even a forced rollout."""
+    """Return why the controller has lost contact with the fleet, or "" if it has contact.
+
+    Without contact, the controller cannot check the fleet's health, so even a forced rollout must not start.
+    """
     observer = snapshot["fleet"]["observer"]
     if observer["state"] != "connected":
         return f"the controller lost contact with the fleet: {observer['reason']}"
@@ -81,7 +87,7 @@ def blockers(snapshot: ApiSnapshot, nodes: list[str]) -> list[str]:
 
 
 def outdated(snapshot: ApiSnapshot, nodes: list[str], version: str) -> list[str]:
-    """Return the nodes in `nodes` that the controller does not see online with `version`."""
+    """Return the `nodes` that are offline or do not run `version`, according to the controller."""
     running = {node["name"]: node["version"] for node in snapshot["fleet"]["nodes"] if node["online"]}
     return [name for name in nodes if running.get(name) != version]
 
@@ -114,11 +120,13 @@ def make_baseline(snapshot: ApiSnapshot) -> dict[str, Any]:
 def troubles(
     baseline: dict[str, Any], snapshot: ApiSnapshot, versions: dict[str, str], controller: str = ""
 ) -> list[str]:
-    """Return the problems after an upgrade: upgraded nodes that are unhealthy, and anything worse than in `baseline`.
+    """Return the problems that the fleet has after an upgrade.
 
-    `versions` maps each upgraded node to the version that it must report ("" accepts any). If that version differs from
-    the baseline's, the report must come from the restarted agent. `controller` is the version that the controller must
-    run, or "" for any.
+    A problem is an unhealthy upgraded node, or anything that is worse than before the upgrade (`baseline`).
+
+    `versions` maps each upgraded node to the version that the node must run. If the upgrade changed a node's version,
+    the node must also have sent a report since its agent restarted. `controller` is the version that the controller
+    must run. In both arguments, "" accepts any version.
     """
     problems = [observer_problem(snapshot)] if observer_problem(snapshot) else []
     fleet = snapshot["fleet"]
@@ -142,8 +150,8 @@ def troubles(
             )
     problems += _worse_pairs(baseline["pairs"], {pair["name"]: pair for pair in fleet["pairs"]})
     for incident in fleet["incidents"]:
-        # Ignore an incident whose problems have all ended. It stays open for a while only so that a recurrence sends no
-        # second notification.
+        # Ignore an incident whose problems have all ended. Such an incident stays open for a while, but only to avoid a
+        # second notification if a problem returns.
         if baseline["incidents"] is not None and incident["id"] not in baseline["incidents"] and incident["troubles"]:
             problems.append(f"incident {incident['id']} has opened: {incident['title']}")
     return problems
@@ -183,7 +191,10 @@ def _absence_reason(node: dict[str, Any]) -> str:
 
 
 def _session_id(node: dict[str, Any]) -> str:
-    """Return the ID of the agent's current process from the node's newest report, or "" if there is no report."""
+    """Return the session ID in the node's newest report, or "" if there is no report.
+
+    An agent gets a new session ID each time it starts.
+    """
     report = node["report"]
     return report["session"] if report else ""
 
@@ -193,11 +204,13 @@ def _session_id(node: dict[str, Any]) -> str:
 
 @dataclass
 class HealthWatch:
-    """Decides from successive snapshots whether the fleet is healthy after an upgrade.
+    """Decides from a series of API snapshots whether the fleet is healthy after an upgrade.
 
-    The fleet passes once it has been healthy for `steady_s`, and fails if it is unhealthy `timeout_s` after
-    `started_at`. Times are monotonic seconds. An unexpected restart of a node resets the healthy period, because a
-    crashing agent looks healthy for a moment after each start.
+    The check passes when the fleet has been healthy for `steady_s` without a break. The check fails if the fleet is
+    unhealthy when `timeout_s` or more have passed since `started_at`. Times are in monotonic seconds.
+
+    An agent that keeps crashing looks healthy for a moment after each start. An unexpected restart therefore counts as
+    a problem, and the wait for `steady_s` begins again.
     """
 
     baseline: dict[str, Any]
@@ -212,7 +225,10 @@ class HealthWatch:
     _starts: dict[str, int] = field(default_factory=dict)
 
     def evaluate(self, snapshot: ApiSnapshot | None, error: str, now: float) -> str:
-        """Evaluate a snapshot, or the `error` from fetching it, and return "wait", "healthy" or "failed"."""
+        """Check the fleet's health in `snapshot`, and return "wait", "healthy" or "failed".
+
+        If the snapshot could not be fetched, pass None, and give the reason in `error`.
+        """
         if snapshot is None:
             self.troubles = [error]
         else:
@@ -232,7 +248,10 @@ class HealthWatch:
         return self.troubles + restarts
 
     def _new_restarts(self, snapshot: ApiSnapshot) -> list[str]:
-        """Report nodes that restarted since the last check, apart from the one restart that the upgrade causes."""
+        """Return a problem for each upgraded node that restarted since the last check.
+
+        A node's first restart is not a problem, because the upgrade causes it.
+        """
         problems = []
         for node in snapshot["fleet"]["nodes"]:
             name, session = node["name"], _session_id(node)

@@ -1,7 +1,10 @@
-"""Offers the release to nodes, and passes upgrade orders to nodes that poll for them (`vagus_protocol/upgrades.py`).
+"""Offers the current release to the nodes, and passes upgrade orders on to them.
 
-An order tells one node to upgrade, to keep its new release, or to roll back. Nothing is stored on disk. An order
-expires unless `vagusctl upgrade` keeps repeating it, so an interrupted rollout leaves no order behind.
+An order is an instruction for one node: upgrade, keep the new release, or roll back. Nodes poll the controller for
+their orders; `vagus_protocol/upgrades.py` defines the messages.
+
+Orders are kept only in memory, and expire unless `vagusctl upgrade` keeps repeating them. An interrupted rollout
+therefore leaves no order behind.
 """
 
 from __future__ import annotations
@@ -50,8 +53,8 @@ class Upgrades:
         self._fleet_key = fleet_key
         self._names = names
         self._record = record
-        # When the list of upgradable nodes can be trusted to be complete. Each node polls every 10 s, so 15 s after
-        # startup is enough.
+        # The controller learns that a node accepts upgrades only when the node polls, which happens every 10 s. The
+        # list of such nodes is therefore considered complete 15 s after startup.
         self._complete_at = now + 15.0
         self._states: dict[str, tuple[State, float]] = {}
         self._orders: dict[str, tuple[Order, float]] = {}

@@ -1,4 +1,4 @@
-"""Reads the manifests of the release folder that nodes install from."""
+"""Reads the version and the file list of the release that the controller offers to nodes."""
 
 from __future__ import annotations
 

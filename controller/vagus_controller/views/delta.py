@@ -1,12 +1,18 @@
-"""Decides which changes of the fleet's state to send to subscribers, who all share one stream.
+"""Decides which changes of the fleet's state to send to subscribers, such as the web page.
 
-Each view is compared with the version that was last sent, so that small changes cannot add up unnoticed. A change of
-state, severity or path, or of whether a path is proven to work, is sent at the next poll. A change of measurements or
-wording is sent only if a user would notice it, and no sooner than `_MIN_INTERVAL_S` after the previous update.
+A view is the data that the API shows about one node, one pair or the whole fleet. All subscribers receive the same
+stream of updated views. Each poll builds fresh views, and compares each view with the version that was last sent. This
+way, many small changes cannot add up unnoticed. There are two kinds of change:
 
-Building views costs more than comparing them, so each poll builds a bounded number: those marked as changed, those that
-are unhealthy, and a rotating share that covers all the rest within `_ROUND_S`. A small fleet is checked completely on
-every poll.
+- An important change is sent at the next poll. This is a new state, severity or path, or a change in whether a path is
+  proven to work.
+
+- A change in measurements or wording is sent only if a user would notice it. At least `_MIN_INTERVAL_S` must also have
+  passed since the view was last sent.
+
+Building a view costs more than comparing it, so each poll builds a limited number of views. A poll checks the nodes and
+pairs that are marked as changed or are unhealthy. It also checks one batch of all nodes and pairs. The batches take
+turns, so that the whole fleet is checked within `_ROUND_S`. In a small fleet, every poll checks everything.
 """
 
 from __future__ import annotations
@@ -27,10 +33,10 @@ _T = TypeVar("_T")
 _MIN_INTERVAL_S: Final = 2.0
 _ROUND_S: Final = 5.0
 _MAX_PER_POLL: Final = 300
-# A fleet with at most this many nodes has them all checked on every poll. The same limit applies to pairs.
+# Every poll checks all nodes if their number does not exceed this limit. The same rule applies to pairs.
 _SMALL_FLEET: Final = 60
-# Passing this to `Snapshot.changed_since` returns the current change counter and no changes, because it is higher than
-# any real counter.
+# A cursor that is higher than any real change counter. Given this cursor, `Snapshot.changed_since` returns no changes,
+# only the current value of the counter.
 _LATEST_CURSOR: Final = 2**63
 # The smallest changes that a user would notice: in round-trip time (as a fraction and in seconds), and in packet loss.
 _RTT_SHARE: Final = 0.1
@@ -61,14 +67,15 @@ class Deltas:
     def __init__(self) -> None:
         self._nodes: dict[str, _SentNode] = {}
         self._pairs: dict[Pair, _SentPair] = {}
-        # The nodes and pairs that were unhealthy when last sent. They are checked on every poll.
+        # The nodes and pairs that were unhealthy in the view that was last sent. Every poll checks them.
         self._unhealthy_nodes: set[str] = set()
         self._unhealthy_pairs: set[Pair] = set()
         self._head: FleetView | None = None
         self._head_at = 0.0
         self._change_cursor = 0
         self._polled_at = 0.0
-        # Each poll checks a few more nodes and pairs in turn. These are the indexes at which the next poll continues.
+        # Each poll checks one batch from the list of all nodes, and one from the list of all pairs. The next batches
+        # start at these indexes.
         self._next_node = self._next_pair = 0
 
     def poll(self, snapshot: Snapshot, now: float) -> FleetChange | None:
@@ -80,29 +87,29 @@ class Deltas:
         name_batch, self._next_node = _next_batch(snapshot.names, self._next_node, share)
         pair_batch, self._next_pair = _next_batch(snapshot.pairs, self._next_pair, share)
         head = snapshot.head
-        # Also check the nodes that the fleet's current problems are blamed on. Their severity can change even if
-        # nothing about the node itself has changed.
+        # Also check every node that a current fault names. A fault can change a node's severity even if the node's own
+        # data has not changed.
         affected = (name for fault in head.faults for name in fault.nodes if name in self._nodes)
-        # Check at most `_MAX_PER_POLL` changed nodes and pairs. The rest are not lost, because every poll also checks a
-        # few others in turn.
+        # Check at most `_MAX_PER_POLL` changed or unhealthy nodes, and the same number of pairs. A change beyond this
+        # limit is found later, because the batches eventually cover every node and pair.
         nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes, *affected), _MAX_PER_POLL), *name_batch))
         links = dict.fromkeys((*islice((*pairs, *self._unhealthy_pairs), _MAX_PER_POLL), *pair_batch))
         return self._compare(snapshot, head, nodes, links, gone, now)
 
     def backfill(self, snapshot: Snapshot, now: float, limit: int) -> FleetChange | None:
-        """Return an update with the fleet-wide fields, and up to `limit` nodes and `limit` pairs that were never sent.
+        """Return an update with nodes and pairs that have never been sent, at most `limit` of each.
 
-        Once none are left, the views that were sent describe the whole fleet.
+        The update also has the fleet-wide fields. Repeated calls eventually send the whole fleet.
         """
         names = tuple(islice((name for name in snapshot.names if name not in self._nodes), limit))
         pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), limit))
         if self._head is None:
-            # Nothing has been sent yet, so backfilling will build every view. Count that as a poll, so that the next
-            # poll does not build them again.
+            # Nothing has been sent yet, so the calls to `backfill` will build every view. Mark all changes so far as
+            # seen, so that the next poll does not build the same views again.
             self._polled_at = now
             *_, self._change_cursor = snapshot.changed_since(_LATEST_CURSOR)
-        # While nodes or pairs remain to be sent, reuse the recently sent fleet-wide fields, because building those
-        # visits every node.
+        # Computing the fleet-wide fields (`snapshot.head`) is slow, because it needs a loop over all nodes. While there
+        # are still nodes or pairs to send, reuse the fields of the last update if that update is recent.
         recent_head = self._head if now - self._head_at < _MIN_INTERVAL_S and (names or pairs) else None
         head = recent_head or snapshot.head
         return self._compare(snapshot, head, names, pairs, self._prune_removed(snapshot), now)
@@ -165,14 +172,17 @@ class Deltas:
 
 
 def without_links(node: NodeView) -> NodeView:
-    """Return the node's view without the links in its report, which the pair views already contain."""
+    """Return the node's view with the links removed from its report. The pair views already contain these links."""
     if node.report is None or not node.report.links:
         return node
     return replace(node, report=replace(node.report, links=()))
 
 
 def _next_batch(items: Sequence[_T], start: int, share: float) -> tuple[list[_T], int]:
-    """Return the next batch of a rotation through `items`, and the index at which the following batch starts."""
+    """Return the batch of `items` that begins at `start`, and the index at which the next batch begins.
+
+    `share` is the fraction of the items that the batch should cover. After the last item, the next batch begins at 0.
+    """
     count = len(items)
     if count <= _SMALL_FLEET:
         return list(items), 0
@@ -185,7 +195,10 @@ def _next_batch(items: Sequence[_T], start: int, share: float) -> tuple[list[_T]
 
 
 def _can_skip_node(sent: _SentNode, view: NodeView, elapsed_s: float) -> bool:
-    """Return whether a node's update can be skipped, because it is insignificant or not yet due."""
+    """Return whether the node's view need not be sent now.
+
+    A change of state is never skipped. Other changes are skipped if they are small, or if the view was sent recently.
+    """
     return not _node_state_changed(sent.view, view) and (
         elapsed_s < _MIN_INTERVAL_S or _same_node_details(sent.view, view)
     )

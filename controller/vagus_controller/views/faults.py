@@ -1,8 +1,11 @@
-"""Lists the fleet's current problems as one fault per cause, most severe first.
+"""Lists the fleet's current problems, most severe first.
 
-A fault absorbs the symptoms that it explains: an offline node covers its links and its etcd member, and a node's dead
-overlay covers all its pairs. Incidents group problems in the same way, but only after a delay. Faults appear as soon as
-a problem is detected.
+One cause often has many symptoms. A fault is one cause together with all its symptoms. For example, when a node goes
+offline, its dead links and its missing etcd member belong to one fault. When a node's overlay dies, all the node's
+pairs belong to one fault.
+
+Incidents group problems in the same way, but an incident opens only after a delay. A fault appears as soon as the
+problem is detected.
 """
 
 from __future__ import annotations
@@ -24,7 +27,8 @@ from vagus_controller.views import faults_text as text
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 
-# An etcd election may be reported up to this many seconds before the fault that caused it is detected.
+# The controller may learn of an etcd election before it detects the fault that caused the election. An election is
+# attributed to a fault if it was seen at most this number of seconds before the fault.
 _VERDICT_LAGS_S: Final = 15.0
 _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
@@ -89,7 +93,7 @@ def headline(engine: Engine, faults: Sequence[FaultView]) -> tuple[str, Severity
 
 
 def gone_nodes(engine: Engine) -> set[str]:
-    """Return the nodes that are down or offline. Their dead links are no evidence of a network problem."""
+    """Return the nodes that are down or offline. Dead links to these nodes do not indicate a network problem."""
     return {
         name
         for name, verdict in engine.liveness.verdicts.items()
@@ -98,7 +102,7 @@ def gone_nodes(engine: Engine) -> set[str]:
 
 
 def is_silent(engine: Engine, name: str, now: float) -> bool:
-    """Return whether the node has gone without reporting for long enough to count as silent."""
+    """Return whether the node's last report is so old that the node counts as silent."""
     state = engine.fleet.nodes.get(name)
     return (
         state is not None and state.report_at is not None and now - state.report_at > engine.fleet.silent_after(state)
@@ -224,8 +228,8 @@ def _settings_faults(engine: Engine, at: float) -> Iterator[_FaultDraft]:
 class _LinkFaults:
     """Groups the problems of the fleet's links into faults.
 
-    An offline node may have been the relay for other pairs. `lost_relays` maps each offline node to the number of pairs
-    that lost a path for that reason.
+    When a relay node goes offline, the pairs that it relayed lose a path. `lost_relays` maps each offline relay node to
+    the number of these pairs.
     """
 
     def __init__(self, engine: Engine, now: float, at: float) -> None:
@@ -288,8 +292,8 @@ class _LinkFaults:
     def _failures(self) -> Iterator[_FaultDraft]:
         """Yield one fault for each group of failing links with a common cause.
 
-        Pairs that have lost every path are first grouped with each other. Such a pair that fits no group may then join
-        a group of pairs that have lost only their primary path.
+        First, the pairs that have lost every path are grouped with each other. Some of these pairs may fit no group.
+        Such a pair can then join a group of pairs that have lost only their primary path.
         """
         groups, lost = self._grouping.groups, set(self._lost)
         for group in groups(lost):
@@ -308,10 +312,11 @@ class _LinkFaults:
             yield self._link_fault(pair_by_pair(sorted(lost)), "", Condition.DOWN)
 
     def _failed_at(self, pair: Pair, paths: Sequence[str]) -> float:
-        """Return when a pair's links failed, preferring the times that the agents report.
+        """Return the time at which the pair's links on `paths` failed.
 
-        The controller's own timestamp is only a fallback. It is reset when the controller reclassifies a link from
-        "down" to "direct but dead" (down, although Tailscale reports a direct connection).
+        The times that the agents report are preferred, because the controller's own timestamp can be too late. The
+        controller resets its timestamp when it reclassifies a link from "down" to "direct but dead". That state means
+        that the link is down although Tailscale reports a direct connection.
         """
         engine = self._engine
         ends = [engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
@@ -384,7 +389,10 @@ class _LinkFaults:
 
 
 def _members(engine: Engine, scope: str, targets: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the nodes that a fault with this scope and these targets is attributed to."""
+    """Return the nodes that `targets` covers: the named nodes, or all nodes at the named sites.
+
+    The result is empty unless `scope` is "node" or "site".
+    """
     if scope == "site":
         return tuple(sorted(node for node in engine.fleet.nodes if engine.fleet.site_of(node) in targets))
     return targets if scope == "node" else ()
@@ -396,8 +404,8 @@ def _members(engine: Engine, scope: str, targets: tuple[str, ...]) -> tuple[str,
 def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_FaultDraft]:
     """Add etcd's state to the faults.
 
-    An etcd problem is merged into the fault that caused it, or becomes a fault of its own. A healthy etcd is mentioned
-    once, in the first fault that affected traffic.
+    If one of the faults caused an etcd problem, the problem is merged into that fault. Otherwise the etcd problem
+    becomes a separate fault. If etcd is healthy, only the first fault that affected traffic mentions etcd.
     """
     verdict, voters = engine.quorum_verdict, engine.quorum.findings.voters
     working = tuple(each.node or each.name for each in voters if each.etcd is not None)
@@ -453,7 +461,10 @@ def _election_would_show(engine: Engine, started_at: float, now: float) -> bool:
 def _with_incidents(
     engine: Engine, drafts: list[_FaultDraft], incidents: Sequence[IncidentBrief], now: float
 ) -> list[_FaultDraft]:
-    """Attach each open incident to its fault. Add a fault for an incident that matches none, such as a lossy link."""
+    """Attach each open incident to the fault that describes the same problem.
+
+    Some incidents, such as a lossy link, match no fault. Add a new fault for each of these incidents.
+    """
     drafts = list(drafts)
     for brief in [each for each in incidents if each.troubles][:_MAX_INCIDENTS]:
         cause = brief.cause

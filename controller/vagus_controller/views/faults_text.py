@@ -1,4 +1,4 @@
-"""Text for the fleet's headline and advice: each fault's cause, vagus's response, etcd's state and the remedy."""
+"""Builds the text that describes each fault: the cause, vagus's response, etcd's state and advice for the operator."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from vagus_controller.models.records import FaultScope, IncidentBrief
 class FaultText(NamedTuple):
     """The text that describes one fault.
 
-    `cause` and `outcome` are the first and second part of one sentence. `label` is the state of an affected node in a
-    word or two.
+    `cause` (what is wrong) and `outcome` (what happened as a result) are joined into one sentence. `label` describes
+    the state of an affected node in one or two words.
     """
 
     cause: str
@@ -27,11 +27,12 @@ class FaultText(NamedTuple):
 
 
 class TrafficSummary(NamedTuple):
-    """Counts of what happened to the pairs that a link fault affects.
+    """Summarises what happened to the pairs that a link fault affects.
 
-    `moved` counts pairs by the path that they use now. `stuck` counts those that cannot leave the failing path, and
-    `blocker` gives the reason for the first of them. `failback` says what will bring the moved pairs back to the
-    primary path: vagus, an operator, or the end of a pause.
+    `moved` maps each path to the number of pairs that have moved to that path. `stuck` is the number of pairs that
+    cannot leave the failing path. `blocker` is the reason why the first stuck pair cannot move. `failback` is how the
+    moved pairs will return to the primary path: automatically ("auto"), by an operator's command ("operator"), or when
+    a pause ends ("resume").
     """
 
     moved: Mapping[str, int]
@@ -45,8 +46,8 @@ class TrafficSummary(NamedTuple):
 class EtcdSummary(NamedTuple):
     """etcd's state during a fault.
 
-    `leader` is "kept" if the leader is unchanged since the fault began, "elected" if a new one was chosen, or "" if it
-    is too early to know.
+    `leader` is "kept" if etcd has had the same leader since the fault began, and "elected" if etcd has a new leader. It
+    is "" if this is not known yet.
     """
 
     state: str
@@ -164,7 +165,10 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
 def link(
     scope: FaultScope, targets: Sequence[str], path: str, state: str, pairs: int, traffic: TrafficSummary, check: str
 ) -> FaultText:
-    """Describe a fault of the links on `path`, or on all paths if it is "". `check` is the advice from `link_check`."""
+    """Describe a fault of the links on `path`. An empty `path` means that all paths have failed.
+
+    `check` is the advice that `link_check` returned.
+    """
     place = _place(scope, targets)
     if not path:
         outcome = "traffic is lost" if scope == "pair" else f"{pairs} pairs are cut off"
@@ -267,7 +271,8 @@ def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]
 
 
 def incident(brief: IncidentBrief) -> FaultText:
-    # These titles start with a node's name or "etcd", so they must not be capitalized.
+    # The titles of quorum incidents start with "etcd", and the titles about an absent node start with the node's name.
+    # These names must not be capitalized.
     named = brief.cause.kind == "quorum" or (brief.cause.kind, brief.cause.scope) == ("liveness", "node")
     advice = f"Open incident {brief.id} for the evidence."
     return FaultText(

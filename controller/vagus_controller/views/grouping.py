@@ -11,10 +11,11 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.scopes import MIN_SCOPE_SHARE
 from vagus_controller.models.records import FaultScope
 
-# What failing pairs can have in common. If two of these explain equally many pairs, the one listed first is chosen.
+# The kinds of cause that failing pairs can share. If two causes explain the same number of pairs, the kind that comes
+# first in this list wins.
 _NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
-# Each round of grouping finds one common cause and must recount all pairs, so the number of rounds is limited. Pairs
-# that are left over are listed individually.
+# Each round of grouping finds one common cause. A round is slow because it counts all remaining pairs again, so the
+# number of rounds is limited. The pairs that remain after the last round are listed individually.
 _MAX_ROUNDS: Final = 12
 
 _Place = tuple[FaultScope, str]
@@ -52,7 +53,10 @@ class Grouping:
         return any(self._site_of(a) != self._site_of(b) for a, b in self._all_pairs())
 
     def groups(self, pairs: Collection[Pair]) -> list[Group]:
-        """Split `pairs` into groups by probable cause. Causes of one kind, such as two failed nodes, form one group."""
+        """Split `pairs` into groups by probable cause.
+
+        Causes of the same kind are merged. For example, the pairs of two failed nodes form a single group.
+        """
         remaining = sorted(pairs)
         by_scope: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
         for _ in range(_MAX_ROUNDS):
@@ -75,10 +79,11 @@ class Grouping:
         return Counter(place for pair in pairs for place in self._places(pair))
 
     def _places(self, pair: Pair) -> list[_Place]:
-        """Return the nodes, sites and other scopes whose failure could explain why this pair fails.
+        """Return every place whose failure could explain why this pair fails.
 
-        Only pairs that span two sites count toward a site or the fleet, because a LAN may work while its uplink is
-        down.
+        A place is a node, a site, the connection between two sites, or the whole fleet. A site's LAN may keep working
+        while its uplink is down. A pair inside one site therefore does not count toward that site. Such a pair counts
+        toward the fleet only if all nodes are at the same site.
         """
         places: list[_Place] = [("node", node) for node in pair]
         x, y = sorted(map(self._site_of, pair))

@@ -1,7 +1,10 @@
-"""Assigns severities to nodes and pairs. The API sends them, so that the web page and vagusctl agree.
+"""Assigns severities to nodes and pairs.
 
-The link detector looks at one link at a time, so it rates every dead link as critical. For the operator, critical means
-that traffic is lost. This module therefore rates a dead path that carries no traffic as only a warning.
+The API includes these severities, so that the web page and vagusctl always show the same ones.
+
+The link detector looks at one link at a time, and rates every dead link as critical. For an operator, however, critical
+means that traffic is lost. This module therefore lowers a dead path to a warning if the pair's traffic uses another
+path.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
 _HOT: Final = ("high-temperature", "thermal-throttling")
-# The kinds of problems that are derived from a node's system metrics. They are out of date whenever the metrics are.
+# The kinds of problem that are detected from a node's system metrics. When the node stops reporting, these problems are
+# out of date and do not count toward its severity.
 _BASED_ON_FIGURES: Final = ("load", "machine")
 _END_SEVERITY: Final = {
     LinkState.UP: Severity.OK,
@@ -79,7 +83,7 @@ def _rate_end(end: LinkEnd, *, cut_off: bool) -> LinkEnd:
 
 
 def faults_by_node(faults: Iterable[FaultView]) -> dict[str, list[FaultView]]:
-    """Return the faults that are attributed to each node, in their original order."""
+    """Map each node's name to the faults that name the node. The faults keep their order."""
     by_node: dict[str, list[FaultView]] = {}
     for fault in faults:
         for name in fault.nodes:
@@ -90,11 +94,11 @@ def faults_by_node(faults: Iterable[FaultView]) -> dict[str, list[FaultView]]:
 def rate_node(
     node: NodeView, faults: Sequence[FaultView], problems: Collection[str], *, silent: bool, blind: bool
 ) -> NodeView:
-    """Return the node with `severity`, `label`, `stale`, `hot`, `low_memory` and `full_disk` filled in.
+    """Return a copy of `node` with `severity`, `label`, `stale`, `hot`, `low_memory` and `full_disk` filled in.
 
-    `faults` are the faults attributed to the node. `problems` lists all of the machine's problems, such as a full disk;
-    `node.machine.state` names only the first. `silent` is whether the node has stopped reporting, and `blind` whether
-    the controller has lost contact with the fleet.
+    `faults` are the faults that name this node. `problems` lists all of the machine's problems, such as a full disk.
+    The list is needed because `node.machine.state` names only the first problem. `silent` is True if the node has
+    stopped reporting. `blind` is True if the controller has lost contact with the fleet.
     """
     stale = node.report is not None and (silent or node.liveness.state in _GONE)
     current = () if stale or node.machine is None else (node.machine.state, *problems)

@@ -41,10 +41,10 @@ from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
 
 
 class EngineSnapshot:
-    """Implements `views.Snapshot` by building views on demand from the state in `engine`.
+    """Implements `views.Snapshot`. Each view is built on demand from the state in `engine`.
 
-    An instance is valid only until the engine is called again. `at` (a Unix timestamp), `broker` (the connected broker)
-    and `incidents` (the open incidents) are used only for display.
+    A snapshot becomes invalid at the next call to the engine. Three arguments are used only for display: `at` is a Unix
+    timestamp, `broker` is the connected broker, and `incidents` are the open incidents.
     """
 
     def __init__(
