@@ -11,8 +11,8 @@ from pathlib import Path
 from vagus_protocol import __version__
 from vagus_runtime import lazy
 
-# Libraries import these modules, but the agent never uses them. Loading them only on first use saves 3 MB of memory, or
-# 4 MB with etcd (measured by bench/footprint).
+# The agent's libraries import the modules below, but the agent rarely or never uses them. Each module is therefore
+# loaded only on first use. This saves 3 MB of memory, or 4 MB on a node with etcd (measured by bench/footprint).
 lazy.postpone(
     "urllib.request",  # paho imports it for proxies; it pulls in http and email
     "pyroute2.netlink.rtnl.tcmsg.sched_",  # pyroute2's traffic control modules

@@ -29,10 +29,10 @@ class TunnelConfig(Section, frozen=True, kw_only=True):
     key_file: str
     port: int = 51820
     mtu: int = 1420
-    # WireGuard's persistent keepalive, which keeps NAT mappings open while the agent is stopped. 0 disables it.
+    # WireGuard's persistent keepalive. It keeps NAT mappings open even while the agent is stopped. 0 disables it.
     keepalive_s: int = KEEPALIVE_S
-    # Whether this node relays for pairs that cannot reach each other. Relaying also requires that the path has an
-    # endpoint and is not metered.
+    # Whether this node forwards traffic between two nodes that cannot reach each other. A node relays only if the path
+    # also has an `endpoint` and is not `metered`.
     relay: bool = True
 
 
@@ -41,17 +41,18 @@ class PathConfig(Section, frozen=True, kw_only=True):
 
     name: str
     interface: str
-    # Seconds between routine probes while the link is healthy. Detecting a failure takes up to one interval, plus a few
-    # quick probes that confirm it. Halving the interval doubles the probe traffic.
+    # Seconds between probes while the link is healthy. Detecting a failure takes up to one interval, plus a few quick
+    # probes that confirm the failure. Halving the interval doubles the probe traffic.
     idle_interval_s: float = 0.25
     # Set this if data on the path costs money, as on LTE. Reports over the path are then sent less often. Probes are
     # also sent less often, unless `idle_interval_s` is set explicitly.
     metered: bool = False
-    # The networks that the path's addresses come from. If the overlay reaches a peer at an address in the backup's
-    # networks, it runs on top of the backup, and both would fail together.
+    # The IP networks that contain this path's addresses. The agent uses them to detect an overlay that runs on top of
+    # the backup: the overlay then reaches a peer at an address in the backup's networks. Both paths would fail
+    # together.
     networks: tuple[Network, ...] = ()
-    # The host:port where other nodes reach this node's WireGuard. The controller passes it on to them. Leave it empty
-    # on a node behind NAT.
+    # The host:port where other nodes reach this node's WireGuard. The controller sends this value to the other nodes.
+    # Leave it empty on a node behind NAT.
     endpoint: str = ""
     # The WireGuard interface to create, or None if another tool creates the path's interface.
     tunnel: TunnelConfig | None = None
@@ -64,7 +65,8 @@ class PeerTunnel(Section, frozen=True, kw_only=True):
     key: str
     # The host:port where the peer is reachable. Empty if the peer is behind NAT.
     endpoint: str = ""
-    # The peer's listen port. Use 0 if its agent does not manage its WireGuard peers; only `endpoint` is used then.
+    # The peer's listen port. Use 0 if the peer's agent does not manage WireGuard peers. This node then uses only
+    # `endpoint` to reach the peer.
     port: int = 51820
     # Whether the peer relays traffic between other nodes.
     relay: bool = False
@@ -79,50 +81,53 @@ class Peer(Section, frozen=True, kw_only=True):
     addresses: tuple[Address, ...]
     # Prefixes behind the peer, such as a site's LAN. They use the same path as the peer's service addresses.
     prefixes: tuple[Network, ...] = ()
-    # Maps a path to the peer's addresses in that network (at most one per family), used as `via … onlink` gateways. A
-    # path without an entry is routed by its interface alone.
+    # For each path, the peer's addresses in the path's network (at most one per IP version). Routes to the peer use
+    # them as gateways (`via … onlink`). For a path without an entry, the route names only the interface.
     via: dict[str, tuple[Address, ...]] = field(default_factory=dict)
     # The paths that lead to this peer. Empty means all paths.
     paths: tuple[str, ...] = ()
-    # Maps a path to the WireGuard peer that the agent manages on it. Without an entry, another tool manages that peer.
+    # For each path, the peer's WireGuard settings, which the agent applies. For a path without an entry, another tool
+    # must configure the WireGuard peer.
     tunnels: dict[str, PeerTunnel] = field(default_factory=dict)
 
 
 class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
     """An MQTT broker address. Addresses are tried in the order listed: backup first, then public, then overlay."""
 
-    # The peer that hosts the broker, and the path over which this address reaches it. If they are set, the agent
-    # disconnects from this address as soon as probes find that link down.
+    # The peer that hosts the broker, and the path that leads to this broker address. If both are set, the agent
+    # disconnects from this address as soon as probes find that the link is down.
     peer: str = ""
     path: str = ""
 
 
 class MqttConfig(MqttSettings, frozen=True, kw_only=True):
     brokers: tuple[BrokerConfig, ...]
-    # The number of events to keep while no broker is reachable. Beyond that, the oldest are dropped and counted.
+    # The number of events to keep while no broker is reachable. If more events occur, the oldest ones are dropped and
+    # counted.
     backlog: int = 500
 
 
 class ProbeConfig(Section, frozen=True, kw_only=True):
     port: int = 5180
-    # A probe's timeout is the smoothed round trip + max(`timeout_floor_s`, 4 × its variation), as in RFC 6298, and at
-    # most `timeout_cap_s`. The floor can be low, because one missed probe only starts a burst of further probes.
+    # A probe's timeout is computed as in RFC 6298: smoothed RTT + max(`timeout_floor_s`, 4 × RTT variation). The
+    # timeout is at most `timeout_cap_s`. The floor can be low, because one missed probe does not mark the link as down.
+    # It only starts a burst of further probes.
     timeout_floor_s: float = 0.02
     timeout_cap_s: float = 1.0
-    # The number of probes sent in quick succession after a missed probe. The link is down if all are lost, so the
-    # chance of a false alarm is about (loss rate) ** `burst` at each end.
+    # The number of probes sent in quick succession after a missed probe. The link is down if all of them are lost. At
+    # each end of the link, the chance of a false alarm is about (loss rate) ** `burst`.
     burst: int = 5
     burst_interval_s: float = 0.008
-    # The minimum wait for a reply to the last burst probe. Raising it tolerates larger jumps in RTT, and delays
-    # detection by the same amount.
+    # The minimum time to wait for a reply to the last probe of a burst. A higher value tolerates larger jumps in RTT,
+    # but delays failure detection by the same amount.
     confirm_floor_s: float = 0.08
-    # Seconds between probes to a peer with which this node exchanges no traffic. The two ends take turns, so a failure
-    # is detected in about half this time, or at once when traffic begins.
+    # Seconds between probes while this node exchanges no traffic with a peer. The two nodes take turns to probe, so
+    # they detect a failure in about half this time. When traffic begins, they detect a failure at once.
     quiet_interval_s: float = 18.0
     # The number of consecutive successful probes that bring a down link back up.
     up_after: int = 5
-    # A link becomes degraded when it has lost `degraded_enter_loss` of its probes over 60 s, and recovers at
-    # `degraded_exit_loss`.
+    # A link becomes degraded when its share of lost probes over 60 s reaches `degraded_enter_loss`. The link recovers
+    # when the share falls to `degraded_exit_loss`.
     degraded_enter_loss: float = 0.04
     degraded_exit_loss: float = 0.015
 
@@ -131,7 +136,8 @@ class SteeringConfig(Section, frozen=True, kw_only=True):
     enabled: bool = True
     table: int = 5180
     priority: int = 5180
-    # If a full-tunnel VPN puts its routing rules before vagus's rule, keep a copy of vagus's rule ahead of them.
+    # A full-tunnel VPN may put its routing rules before vagus's rule. If this setting is true, vagus then adds a copy
+    # of its own rule before the VPN's rules.
     ahead_of_vpn: bool = True
     protocol: int = 118
     # Packets with this firewall mark skip vagus's routing rule. Tailscale marks its own packets this way, and the
@@ -146,20 +152,20 @@ class SteeringConfig(Section, frozen=True, kw_only=True):
 class ClusterConfig(Section, frozen=True, kw_only=True):
     """What the agent may change outside its routing table, so that a running cluster survives a failover."""
 
-    # Add a rule to Tailscale's firewall that lets the host's own firewall decide on packets from 100.64.0.0/10 that
-    # arrive over the backup.
+    # Tailscale drops packets from 100.64.0.0/10 that arrive over the backup. Add a rule that passes these packets on to
+    # the host's own firewall instead.
     admit_backup: bool = False
-    # Bind flannel's vxlan device to lo. If it is bound to tailscale0, it is deleted whenever tailscaled stops.
+    # Bind flannel's vxlan device to lo. A device that is bound to tailscale0 is deleted whenever tailscaled stops.
     rebind_vxlan: bool = False
-    # Add an nftables table that sets the source of pods' connections to peers to this node's service address, so that
-    # they survive a change of path.
+    # Keep pods' connections to peers alive when the path changes. An nftables table sets their source to this node's
+    # service address.
     snat_pods: bool = False
-    # Add an nftables table that sets the source of all other masqueraded connections to peers, such as those from
-    # Docker containers, to this node's service address.
+    # Like `snat_pods`, but for all other masqueraded connections to peers, such as connections from Docker containers.
     snat_containers: bool = False
     # Add a routing rule that keeps Tailscale's own packets out of the pod network.
     keep_tailscale_out: bool = False
-    # Move each peer's pod subnet together with the peer, if Tailscale routes these subnets (k3s' --vpn-auth).
+    # When a peer's traffic moves to another path, move the traffic to its pod subnet too. This applies only if
+    # Tailscale routes the pod subnets (k3s' --vpn-auth).
     route_pods: bool = False
     # The directory where flannel writes subnet.env. Set it to "" to ignore pod networks.
     flannel_dir: str = "/run/flannel"
@@ -185,8 +191,8 @@ class TailscaleConfig(Section, frozen=True, kw_only=True):
 
 
 class KubernetesConfig(Section, frozen=True, kw_only=True):
-    # A kubeconfig file with one cluster and a user that may list Nodes. If empty, the agent uses the systemd credential
-    # `kubeconfig` if it exists.
+    # A kubeconfig file with one cluster and a user that may list Nodes. If this setting is empty, the agent looks for a
+    # systemd credential named `kubeconfig`.
     kubeconfig: str = ""
     interval_s: float = 10.0
 
@@ -207,7 +213,7 @@ class CheckConfig(Section, frozen=True, kw_only=True):
 
 
 class RosterConfig(Section, frozen=True, kw_only=True):
-    """Limits which nodes from the roster (the controller's list of all nodes) are added to the configured peers."""
+    """Limits which nodes the agent accepts as peers from the roster (the controller's list of all nodes)."""
 
     # A peer from the roster is accepted only if all of its service addresses lie inside these networks.
     networks: tuple[Network, ...]
@@ -234,11 +240,12 @@ class Config(Section, frozen=True, kw_only=True):
     # When the agent may move a peer's traffic on its own: only while no controller is reachable ("orphaned"), always,
     # or never.
     reflex: Literal["orphaned", "always", "off"] = "orphaned"
-    # Seconds without a broker or a leading controller after which `reflex = "orphaned"` lets the agent act alone.
+    # With `reflex = "orphaned"`, the agent may move traffic on its own after it has had no broker or no leading
+    # controller for this number of seconds.
     orphaned_after_s: float = 5.0
-    # Whether the controller may move this node's traffic automatically. If False, it still carries out operators'
-    # commands. It also still takes over a move that an agent made on its own, and later moves that traffic back to the
-    # primary path.
+    # Whether the controller may move this node's traffic automatically. Even if False, the controller carries out
+    # operators' commands. The controller also takes over any move that an agent made on its own, and later moves the
+    # traffic back to the primary path.
     automatic: bool = True
     # Whether a clean stop keeps or removes the routes that move peers off their primary path.
     on_stop: Literal["keep", "clear"] = "keep"
@@ -250,8 +257,8 @@ class Config(Section, frozen=True, kw_only=True):
     tailscale: TailscaleConfig | None = None
     kubernetes: KubernetesConfig = KubernetesConfig()
     checks: tuple[CheckConfig, ...] = ()
-    # None means that the node uses only the peers in its settings file, and that the controller does not announce it to
-    # other nodes.
+    # If None, the node uses only the peers in its settings file, and the controller does not announce the node to other
+    # nodes.
     roster: RosterConfig | None = None
     log_level: Literal["debug", "info", "warning", "error"] = "info"
 

@@ -1,11 +1,16 @@
-"""Wires the running agent together: creates its components, connects them, and starts and stops them.
+"""Creates the components of the running agent, connects them, and starts and stops them.
 
-    collectors ─► Reporter ─────► reports ─► Uplink
-    probes ─────► LinkReporter ─► events ──► Uplink
-                  LinkReporter ─┐
-    Uplink ─────► UplinkInbox ──┴► FailoverDriver and PathSelector ─► routes, events, `Observed`, saved state
+Data flows through the components in three main ways:
 
-Many components call each other. A callback that refers to a component created later is wrapped in a lambda.
+- The collectors measure the machine. `Reporter` builds reports from the results, and `Uplink` sends the reports to the
+  MQTT broker.
+- The probes test the links. `LinkReporter` turns link changes into events, which `Uplink` also sends.
+- `FailoverDriver` and `PathSelector` choose each peer's path. They get link changes from `LinkReporter`, and the
+  controller's messages from `Uplink` through `UplinkInbox`. They change the routes, publish events and the `Observed`
+  message (the paths in use), and save their state to disk.
+
+Many components call each other. If a callback refers to a component that is created later, the callback is wrapped in a
+lambda.
 """
 
 # Ruff would inline the lambdas in this file, but they refer to components that do not exist yet.
@@ -74,7 +79,7 @@ log = logging.getLogger("vagus")
 def run(file: Path, config: Config, keys: AgentKeys) -> int:
     """Run the agent until SIGTERM or SIGINT, and return the exit code.
 
-    `config` was loaded from `file`, which SIGHUP reloads.
+    `config` was loaded from `file`. On SIGHUP, the agent reads `file` again.
     """
     memory.use_single_heap()
     try:
@@ -146,8 +151,8 @@ class Agent:
         try:
             await self._failover.start()
             self._health.on_restored(restored)
-            # Freezing objects (excluding them from garbage collection) blocks for 0.1 s on a small machine. Do it
-            # before probing starts, so that it cannot delay a probe.
+            # This call excludes all existing objects from garbage collection, and blocks for 0.1 s on a small machine.
+            # It runs before probing starts, so that it cannot delay a probe.
             memory.freeze_objects()
             await self._pacer.poll()
             self._sockets.open()
@@ -232,7 +237,11 @@ class Agent:
         return loops
 
     async def _reconfigure(self, config: Config) -> None:
-        """Switch to `config`. Update the routes first, then all components without yielding to the event loop."""
+        """Switch to `config`.
+
+        The routes are updated first. All components are then updated without an `await`, so that no other task sees a
+        mix of old and new settings.
+        """
         outcome = await self._failover.install_routes(config)
         now = monotonic()
         logs.set_level(config.log_level)
@@ -252,7 +261,7 @@ class Agent:
         self._unprotected.reconfigure(config)
         self._reporter.reconfigure(config)
         self._reporter.publish_presence()
-        # Reconfigure the sockets last. They send probes at once, which can call back into any component above.
+        # Reconfigure the sockets last. They send probes at once, and sending a probe can call any component above.
         self._sockets.reconfigure(config)
         self._failover.on_outcome(outcome)
 

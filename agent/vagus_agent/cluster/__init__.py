@@ -1,6 +1,13 @@
 """Adapts Tailscale's firewall and flannel's pod networks so that a running cluster survives a failover.
 
-`pods` (the model of the pod networks), `plan` (the changes they need) and `proof` (when to ping a peer's pods) do no
-I/O. `flannel`, `firewall` and `snat` read and write kernel state, `changes` makes that state match the plan, and
-`service` runs everything in the agent.
+The main modules are:
+
+- `pods` models the pod networks.
+- `plan` decides which changes the host needs.
+- `proof` decides when to ping a peer's pod subnet.
+- `flannel`, `firewall` and `snat` read and write kernel state.
+- `changes` applies the planned changes to the kernel.
+- `service` runs all of these modules inside the agent.
+
+`pods`, `plan` and `proof` do no I/O.
 """

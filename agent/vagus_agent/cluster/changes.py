@@ -1,6 +1,9 @@
-"""Lists what vagus changes on a host outside its routing table, and applies the changes that `[cluster]` allows.
+"""Applies the host changes that the `[cluster]` settings allow.
 
-Every change can be recognized in the kernel, so undoing it needs no state file. All calls block briefly.
+This module also lists everything that vagus changes on a host, apart from vagus's own routing table.
+
+vagus can recognize each of its changes by reading the kernel's state. No state file is needed to undo a change. All
+calls block briefly.
 """
 
 from __future__ import annotations
@@ -50,10 +53,10 @@ def reconcile_admissions(config: Config, enabled: ClusterConfig, has_pods: bool)
 def protect_pods(
     config: Config, enabled: ClusterConfig, networks: Sequence[FlannelNetwork], *, adopt: bool
 ) -> dict[str, str]:
-    """Apply the pod network settings, and return the error message for each setting that failed.
+    """Apply the `[cluster]` settings for pod networks. Return an error message for each setting that failed.
 
-    Whenever the SNAT table changes, connections that are already open get new conntrack entries so that they survive a
-    move (see `snat.adopt`). Set `adopt` to do this even if the table is already correct.
+    When the SNAT table changes, open connections get new conntrack entries, so that the connections survive a move (see
+    `snat.adopt`). With `adopt=True`, the entries are renewed even if the table is already correct.
     """
     wanted = plan.wanted_changes(config, enabled, networks, ())
     rules = list(plan.snat_rules(config, enabled, networks))
@@ -171,9 +174,9 @@ def _describe_installation(config: Config) -> Iterator[HostChange]:
 
 
 def _keep_out_protocol(config: Config) -> int:
-    """Return the protocol number with which vagus tags the routing rules of `cluster.keep_tailscale_out`.
+    """Return the protocol number that marks the routing rules of `cluster.keep_tailscale_out`.
 
-    The number must differ from `steering.protocol`, because the routing code removes any rule with that number that it
-    did not add itself.
+    The number must differ from `steering.protocol`. The routing code deletes every unknown rule that is marked with
+    `steering.protocol`, so it would delete these rules too.
     """
     return config.steering.protocol ^ 1

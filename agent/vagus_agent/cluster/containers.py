@@ -1,8 +1,13 @@
-"""The nftables table that keeps masqueraded connections to peers alive across moves (`cluster.snat_containers`).
+"""Keeps containers' connections to peers alive when traffic moves to another path (`cluster.snat_containers`).
 
-Docker, Podman and Incus masquerade their containers, and the kernel forgets a masqueraded connection when it leaves by
-another interface. The table translates the same connections to this node's service address instead, on every path. It
-translates nothing that the host's own rules would leave alone. Calls block and raise OSError.
+Docker, Podman and Incus masquerade the connections of their containers. The kernel forgets a masqueraded connection
+when its packets start to leave through another interface. A move would therefore break the connection.
+
+This module adds an nftables table that uses SNAT instead. On every path, the table sets the source to this node's
+service address (the address that stays the same after a move). The table handles only connections that the host would
+otherwise masquerade.
+
+Calls block and may raise OSError.
 """
 
 from __future__ import annotations
@@ -22,19 +27,25 @@ from vagus_agent.netfilter.ruleset import Ruleset
 from vagus_agent.routing import layout
 
 TABLE: Final = "vagus-containers"
-# The maximum number of source networks, which keeps the table within one netlink message.
+# The maximum number of source networks. With this limit, the whole table fits into one netlink message.
 _MAX_SOURCES: Final = 256
 
 
 def read_rulesets(config: Config, host: HostNetworks) -> dict[int, Ruleset]:
-    """Return the nftables ruleset for each IP version that this node forwards and has a service address for."""
+    """Return the nftables ruleset of each IP version.
+
+    An IP version is included only if this node forwards its packets and has a service address of that version.
+    """
     return {version: ruleset.read(version) for version in sorted(host.forwarded) if layout.own_address(config, version)}
 
 
 def find_masquerades(
     config: Config, host: HostNetworks, rulesets: Mapping[int, Ruleset], pod_networks: Sequence[Network]
 ) -> list[Masquerade]:
-    """Return the networks that the host masquerades towards its peers, except pods (see `cluster.snat_pods`)."""
+    """Return the source networks whose connections to peers the host masquerades.
+
+    Pod networks are left out, because `cluster.snat_pods` handles them.
+    """
     masquerades = []
     for version, rules in rulesets.items():
         destinations = [
@@ -52,14 +63,15 @@ def installed_rules() -> list[str]:
 
 
 def describe_rules(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
-    """Return the comment of each rule that `masquerades` calls for, to be compared with `installed_rules`."""
+    """Return the comments of the rules that `masquerades` needs. Callers compare them with `installed_rules`."""
     return sorted(comment for _, _, comment in _rules(config, masquerades))
 
 
 def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool) -> None:
     """Update the table to match `masquerades`.
 
-    If the table changes or `adopt` is set, also make open connections survive a move; see `snat.adopt`.
+    If the table changes or `adopt` is true, open connections also get new conntrack entries. The connections then
+    survive a move; see `snat.adopt`.
     """
     differs = installed_rules() != describe_rules(config, masquerades)
     if differs and not masquerades:
@@ -87,7 +99,7 @@ def _snat_rules(config: Config, group: Masquerade) -> Iterator[SnatRule]:
 
 
 def _rules(config: Config, masquerades: Sequence[Masquerade]) -> Iterator[tuple[str, bytes, str]]:
-    """Yield the chain, the expressions and the comment of each rule. Each group of destinations has a chain."""
+    """Yield (chain, expressions, comment) for each rule. Each item of `masquerades` gets its own chain."""
     for number, group in enumerate(masquerades, 1):
         chain = f"peers-{number}"
         for source in group.sources:

@@ -1,4 +1,4 @@
-"""Builds the doctor's findings about a node's pod networks."""
+"""Builds the problems and notes that `vagus-agent doctor` prints about a node's pod networks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from vagus_agent.config import Config
 from vagus_agent.links.obstacle import Obstacle
 from vagus_protocol.messages import PodNetwork
 
-# Maps each risk code to its consequence and to the setting that prevents it.
+# For each risk code: what goes wrong, and the `[cluster]` setting that prevents the problem.
 _RISKS: Final = {
     "vxlan-bound": ("flannel's device and its routes are deleted when tailscaled stops", "rebind_vxlan"),
     "pods-masqueraded": ("every move resets connections from pods to other nodes", "snat_pods"),

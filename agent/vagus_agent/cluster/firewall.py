@@ -1,7 +1,7 @@
-"""Manages the rule in Tailscale's firewall chains that admits the backup's packets.
+"""Adds a rule to Tailscale's firewall chains, so that Tailscale does not drop packets from the backup network.
 
-Tailscale keeps its chains in the nftables table `ip filter`, both in nftables mode and in iptables mode (with
-iptables-nft). The rule is therefore written the way iptables would write it:
+Tailscale keeps its chains in the nftables table `ip filter`. It does so both in nftables mode and in iptables mode
+(with iptables-nft). To work in both modes, vagus writes the rule exactly as iptables would:
 
     -A ts-input -s 100.64.0.0/10 -i wg-vagus -m comment --comment "vagus: backup" -j RETURN
 
@@ -28,8 +28,10 @@ _HANDLE, _POSITION = 3, 6
 class TailscaleChains(NamedTuple):
     """The rules in Tailscale's chains that decide whether the backup's packets pass.
 
-    `drops` maps each chain to the handle of Tailscale's drop rule. `own_rules` maps the chain and handle of each vagus
-    rule to what it admits, or to None if the rule is a duplicate or comes after the drop.
+    `drops` maps each chain to the handle of Tailscale's drop rule.
+
+    `own_rules` holds the rules that vagus added, keyed by (chain, handle). The value names the chain and the interface
+    whose packets the rule admits. The value is None for a useless rule: a duplicate, or a rule after the drop rule.
     """
 
     drops: dict[str, bytes]
@@ -44,8 +46,8 @@ def read() -> TailscaleChains:
     chains = TailscaleChains({}, {})
     for chain in (INPUT, FORWARD):
         for rule in nft.rules(nft.IPV4, _TABLE, chain):
-            # Kubernetes' network policy controller rewrites the table with iptables-restore, which moves the rule's
-            # comment into one of its expressions. Look in both places.
+            # The comment can be in two places. Kubernetes' network policy controller rewrites the table with
+            # iptables-restore, and iptables-restore moves the comment into the rule's expressions.
             if rule.comment == _COMMENT or _COMMENT.encode() in rule.expressions:
                 names = (
                     value.rstrip(b"\0").decode(errors="replace")
@@ -65,14 +67,15 @@ def reconcile(chains: TailscaleChains, wanted: Collection[Admission]) -> None:
     for chain, interface in set(wanted) - chains.admitted:
         match = nft.meta(_META_IIFNAME) + nft.equals(interface.encode() + b"\0") + nft.address_in(CGNAT, source=True)
         rule = nft.rule(_TABLE, chain, match + nft.expression("counter") + nft.verdict(nft.RETURN), _COMMENT)
-        # Position the new rule relative to Tailscale's drop rule. If Tailscale has just emptied the chain in order to
-        # delete it, the insert then fails and leaves the chain empty.
+        # Insert the new rule directly before Tailscale's drop rule. Tailscale empties a chain before it deletes the
+        # chain. If the drop rule has just gone, the insert fails, and the chain stays empty as Tailscale expects.
         steps.append((nft.INSERT_RULE, rule + attribute(_POSITION, chains.drops[chain])))
     for (chain, handle), admission in chains.own_rules.items():
         if admission not in wanted:
             steps.append((nft.DELETE_RULE, attribute(1, _TABLE) + attribute(2, chain) + attribute(_HANDLE, handle)))
     if steps:
-        # This error means that the chain has changed since it was read. That change triggers another reconcile.
+        # FileNotFoundError means that the chain changed after it was read. The change causes another call of this
+        # function, so the error can be ignored.
         with suppress(FileNotFoundError):
             nft.commit(nft.IPV4, *steps)
 

@@ -30,8 +30,8 @@ _AF_BRIDGE: Final = 7
 _LINK_HEAD: Final = struct.Struct("=4xi8x")
 _NEIGHBOUR_HEAD: Final = struct.Struct("=B3xi4x")
 _U32: Final = struct.Struct("=I")
-# The alias prefix of a device that vagus has bound to lo. The name of the original interface follows, so undoing the
-# change needs no state file.
+# When vagus binds a device to lo, it sets the device's alias to this prefix plus the name of the original interface.
+# vagus can then undo the change without a state file.
 _REBOUND_ALIAS_PREFIX: Final = "vagus moved it from "
 _DEVICE_PREFIX: Final = "flannel"
 _MAX_FILE_BYTES: Final = 4096
@@ -101,7 +101,8 @@ def _read_vxlan(name: str) -> _Vxlan | None:
 def _vxlan_remotes(vxlan: _Vxlan, own: Network) -> Iterator[tuple[Address, Network]]:
     """Yield the address and pod subnet of each remote node on a vxlan device.
 
-    flannel maps each subnet's first address to a MAC address, and that MAC address to the node's address.
+    flannel creates two kernel entries for each remote node. A neighbour entry maps the subnet's first address to a MAC
+    address. A forwarding entry maps the same MAC address to the node's address.
     """
 
     def by_mac(family: int) -> Iterator[tuple[bytes, Address]]:
@@ -132,7 +133,8 @@ def rebind(name: str) -> None:
 def restore_binding(name: str) -> None:
     """Bind the vxlan device `name` back to its original interface.
 
-    If that interface is missing, the device stays on lo until flannel's next start replaces it.
+    If the original interface no longer exists, the device stays bound to lo. flannel replaces the device when flannel
+    next starts.
     """
     if (vxlan := _read_vxlan(name)) is not None:
         original = interfaces.read_link(vxlan.alias.removeprefix(_REBOUND_ALIAS_PREFIX))

@@ -1,14 +1,19 @@
-"""Plans the host changes for each `[cluster]` setting, and determines the risks to pods without them.
+"""Decides which host changes the `[cluster]` settings need, and which risks remain while a change is missing.
 
-admit_backup        Tailscale drops 100.64.0.0/10 on all interfaces but its own. A rule before that drop
-                    passes the backup's packets on to the host's firewall.
-rebind_vxlan        The kernel deletes flannel.1 together with the interface that it is bound to, and
-                    flannel recreates it without routes. Bound to lo, it survives and follows the routes.
-snat_pods           Masquerading depends on the outgoing interface, so a move resets connections. SNAT to
-                    this node's address gives the same result on every path.
-snat_containers     Does the same for all other masqueraded connections; see `containers.py`.
-keep_tailscale_out  Stops Tailscale from reaching peers through the pod network, which runs over the backup.
-route_pods          Adds the peers' pod subnets to the agent's own routing table; see `pods.add_pod_prefixes`.
+Each setting solves one problem:
+
+- `admit_backup`: Tailscale drops packets from 100.64.0.0/10 unless they arrive on Tailscale's own interface. vagus
+  inserts a rule before the drop rule. The new rule passes the backup's packets on to the host's firewall.
+- `rebind_vxlan`: The device flannel.1 is bound to an interface. When this interface disappears, the kernel deletes
+  flannel.1 too, and flannel recreates the device without routes. vagus binds flannel.1 to lo instead. The device then
+  survives, and its packets follow the host's routes.
+- `snat_pods`: Masquerading depends on the outgoing interface, so a move to another path resets the pods' connections.
+  vagus uses SNAT to this node's address instead, which gives the same result on every path.
+- `snat_containers`: All other masqueraded connections have the same problem and get the same fix; see `containers.py`.
+- `keep_tailscale_out`: Tailscale may reach a peer through the pod network, which itself runs over the backup. vagus
+  adds a routing rule that prevents this.
+- `route_pods`: Without a flannel tunnel, only Tailscale has routes to the peers' pod subnets. vagus adds the subnets to
+  the agent's own routing table; see `pods.add_pod_prefixes`.
 """
 
 from __future__ import annotations
@@ -36,11 +41,15 @@ class Admission(NamedTuple):
 
 
 class SnatRule(NamedTuple):
-    """One rule of the SNAT table for pods. `match` says which connections the rule applies to.
+    """One rule of the SNAT table for pods. `match` selects the connections:
 
-    A "to" rule selects connections to a peer's `network` and passes them on to the other rules. Those translate the
-    source to `own_address`: "marked" for connections that kube-proxy has marked for masquerading, "leaving" for
-    connections from the pod `network`, and "entering" for connections to it.
+    - "to": connections to `network`, which belongs to a peer. Only these connections reach the other three kinds of
+      rule.
+    - "marked": connections that kube-proxy has marked for masquerading.
+    - "leaving": connections from the pod network `network` to the outside.
+    - "entering": connections from the outside into the pod network `network`.
+
+    The last three kinds change the connection's source address to `own_address`.
     """
 
     match: Literal["to", "marked", "leaving", "entering"]
@@ -55,8 +64,10 @@ class SnatRule(NamedTuple):
 class HostChanges:
     """A set of host changes, either wanted or installed.
 
-    `rebound` holds the names of the vxlan devices that are bound to lo, and `snat` holds the SNAT table's rules as
-    text.
+    - `admitted`: the rules in Tailscale's chains that let the backup's packets pass.
+    - `rebound`: the names of the vxlan devices that are bound to lo.
+    - `snat`: the rules of the SNAT table, as text.
+    - `kept_out`: the pod networks that Tailscale must not use for its own packets.
     """
 
     admitted: frozenset[Admission] = frozenset()
@@ -73,9 +84,9 @@ def effective_settings(config: Config) -> ClusterConfig:
 def wanted_changes(
     config: Config, enabled: ClusterConfig, networks: Sequence[FlannelNetwork], dropping_chains: Collection[str]
 ) -> HostChanges:
-    """Return the changes that the settings `enabled` call for.
+    """Return the host changes that the `[cluster]` settings in `enabled` require.
 
-    `dropping_chains` names Tailscale's chains that currently have the drop rule.
+    `dropping_chains` names the Tailscale chains that currently contain Tailscale's drop rule.
     """
     interfaces = {"lo", *(path.interface for path in config.paths)}
     devices = (item.device for item in networks if item.device is not None and enabled.rebind_vxlan)
@@ -90,10 +101,10 @@ def wanted_changes(
 def admissions(
     config: Config, enabled: ClusterConfig, has_pods: bool, dropping_chains: Collection[str]
 ) -> frozenset[Admission]:
-    """Return the rules that admit the backup's packets in Tailscale's chains.
+    """Return the rules that Tailscale's chains need to let the backup's packets pass.
 
-    The chain ts-forward needs a rule only on a node with pods. There, a request to a NodePort may arrive over the
-    backup and be forwarded to a pod over the overlay.
+    The chain ts-forward needs a rule only on a node with pods. Such a node may receive a NodePort request over the
+    backup and forward the request to a pod over the overlay.
     """
     if not enabled.admit_backup or not any(
         own.version == 4 and in_tailscale_range(ip_network(own)) for own in config.addresses
@@ -109,7 +120,10 @@ def admissions(
 
 
 def snat_rules(config: Config, enabled: ClusterConfig, networks: Sequence[FlannelNetwork]) -> Iterator[SnatRule]:
-    """Yield SNAT rules for exactly the connections to peers that flannel and kube-proxy would masquerade."""
+    """Yield the SNAT rules for connections to peers.
+
+    The rules cover exactly the connections that flannel and kube-proxy would otherwise masquerade.
+    """
     for version in (4, 6) if enabled.snat_pods else ():
         own, family = layout.own_address(config, version), [n for n in networks if n.network.version == version]
         if own is None or not family:

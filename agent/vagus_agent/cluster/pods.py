@@ -20,8 +20,10 @@ Backend = Literal["vxlan", "wireguard", "tailscale", "unknown"]
 class FlannelDevice:
     """flannel's network interface.
 
-    `remotes` maps each other node's address to its subnet. For vxlan only, `local` is the source address and `lower` is
-    the interface that the device is bound to.
+    `remotes` maps the address of each other node to that node's pod subnet.
+
+    `local` and `lower` are set only for vxlan. `local` is the tunnel's source address. `lower` is the interface that
+    carries the tunnel's packets.
     """
 
     name: str
@@ -35,8 +37,8 @@ class FlannelDevice:
 class FlannelNetwork:
     """A flannel pod network.
 
-    `subnet` is this node's part of `network`. `address` is this node's address in the subnet, or None if it has none
-    yet.
+    `subnet` is this node's part of `network`. `address` is this node's address in the subnet, or None if the node has
+    no such address yet.
     """
 
     network: Network
@@ -47,7 +49,7 @@ class FlannelNetwork:
 
 
 class SubnetOwner(NamedTuple):
-    """The peer that owns a pod subnet, and the backend that routes to it."""
+    """The peer that owns a pod subnet, and the flannel backend that carries traffic to the subnet."""
 
     peer: str
     backend: Backend
@@ -79,10 +81,10 @@ def update_owners(
 ) -> dict[Network, SubnetOwner]:
     """Return the updated owner of each pod subnet.
 
-    `advertised` maps each peer to the subnets that Tailscale routes to it.
+    `advertised` maps each peer's name to the subnets that Tailscale routes to the peer.
 
-    A known subnet is kept while Tailscale or flannel's device lists no subnets, because both lose their routes exactly
-    when a failover needs them.
+    During an outage, Tailscale and flannel's device can lose their routes and list no subnets. A failover needs the
+    subnets at exactly this time. An empty list therefore does not remove the owners in `previous`.
     """
     names = {address: peer.name for peer in peers for address in peer.addresses}
     owners = {subnet: owner for subnet, owner in previous.items() if owner.peer in names.values()}
@@ -115,7 +117,7 @@ def subnets_of(pods: FlannelNetwork, owners: SubnetOwners) -> dict[Network, Subn
 
 
 def other_subnets(pods: FlannelNetwork, owners: SubnetOwners) -> list[Network]:
-    """Return up to 100 subnets that flannel routes to machines that are not peers."""
+    """Return the pod subnets of cluster machines that are not vagus peers. The list has at most 100 entries."""
     routed = pods.device.remotes.values() if pods.device is not None else ()
     return sorted({subnet for subnet in routed if subnet not in owners and subnet != pods.subnet}, key=str)[:100]
 
@@ -127,7 +129,7 @@ def backend(pods: FlannelNetwork, owners: SubnetOwners) -> Backend:
 
 
 def routed_by_tailscale(networks: Iterable[FlannelNetwork], owners: SubnetOwners) -> dict[Network, str]:
-    """Map each pod subnet to the peer that owns it, for networks that Tailscale routes without a flannel tunnel."""
+    """Return the owning peer of each pod subnet that Tailscale routes directly, without a flannel tunnel."""
     return {
         subnet: owner.peer
         for pods in networks

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, Literal
 
-# Seconds between pings. They can be rare, because link probes already detect a dead path. The pings only detect a
-# broken pod network on a working path, which a failover would not repair.
+# Seconds between pings. A long interval is enough, because the link probes already detect a dead path. The pings only
+# find a broken pod network on a working path, and a failover would not repair such a fault.
 PING_INTERVAL_S: Final = 30.0
 _RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
-# The number of consecutive unanswered pings to tolerate. At one retry per second, this outlasts a failover or a restart
-# of flannel.
+# A subnet counts as down after more than this number of unanswered pings in a row. Pings are retried once per second,
+# so a failover or a restart of flannel ends before the limit is reached.
 _MAX_MISSES: Final = 8
 
 

@@ -1,4 +1,7 @@
-"""Watches Tailscale's firewall and flannel in the running agent, applies `[cluster]`, and pings the peers' pods."""
+"""Keeps the `[cluster]` settings applied while the agent runs.
+
+The service watches Tailscale's firewall and flannel for changes. It also pings the peers' pod subnets.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +30,17 @@ from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 
-# Seconds between periodic checks. flannel changes its file and neighbour entries without a kernel notification.
+# Seconds between periodic checks. Polling is needed, because the agent gets no notification when flannel changes its
+# subnet file or its neighbour entries.
 _SURVEY_INTERVAL_S: Final = 10.0
 # A check of the pod networks starts `_SETTLE_S` seconds after a kernel notification, and at least `_PAUSE_S` seconds
 # after the previous check. Without the pause, every pod that starts or stops would cause a check.
 _SETTLE_S, _PAUSE_S = 0.2, 1.0
-# The minimum seconds between checks of Tailscale's chains. It is short because the backup is blocked as soon as a
-# starting tailscaled adds its drop rule.
+# The minimum time between checks of Tailscale's chains, in seconds. When tailscaled starts, it adds a drop rule that
+# blocks the backup until the next check. The pause must therefore be short.
 _FIREWALL_PAUSE_S: Final = 0.01
 _PING_TICK_S: Final = 1.0
-# The maximum seconds to wait for the saved pod subnets, so that a hung disk cannot block the agent's start.
+# How long the agent waits for the saved pod subnets at startup, in seconds. A hung disk must not block the start.
 _LOAD_TIMEOUT_S: Final = 10.0
 # The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
 _NFTABLES_GROUP: Final = 1 << 6
@@ -61,7 +65,10 @@ class _OwnersFile:
 
 
 def with_pods(config: Config) -> Config:
-    """Return `config` with the pod subnets that the running agent routes, for commands that run outside the daemon."""
+    """Return `config` with the peers' pod subnets added, just as the running agent adds them.
+
+    Commands such as `doctor` use this function, because they run outside the daemon.
+    """
     with suppress(OSError):
         if config.cluster.route_pods:
             networks = flannel.read_networks(config.cluster.flannel_dir)
@@ -71,7 +78,7 @@ def with_pods(config: Config) -> Config:
 
 class ClusterService:
     def __init__(self, config: Config, on_routes: Callable[[], None], warn: Callable[[str], object]) -> None:
-        """`on_routes` is called when the set of pod subnets that `add_pod_prefixes` adds has changed."""
+        """`on_routes` is called when the pod subnets change, so that the caller can call `add_pod_prefixes` again."""
         self._config, self._on_routes, self._warn = config, on_routes, warn
         self._file = _OwnersFile(config)
         self._networks: tuple[FlannelNetwork, ...] = ()
@@ -105,7 +112,7 @@ class ClusterService:
 
     @property
     def kept_out(self) -> list[Network]:
-        """Return the pod networks through which Tailscale must not send its own packets."""
+        """Return the pod networks that Tailscale must not use for its own packets."""
         return [
             network.network for network in self._networks if plan.effective_settings(self._config).keep_tailscale_out
         ]
@@ -139,7 +146,7 @@ class ClusterService:
     async def run(self, carriers: Callable[[], Mapping[str, str]]) -> None:
         """Keep the `[cluster]` settings applied and ping the peers' pods, until cancelled.
 
-        `carriers` returns the path that each peer's traffic currently uses.
+        `carriers` returns, for each peer, the name of the path that currently carries the peer's traffic.
         """
         async with asyncio.TaskGroup() as tasks:
             for loop in (self._firewall_loop(), self._listen(), self._survey_loop(), self._save_loop()):
@@ -172,7 +179,10 @@ class ClusterService:
             await _wait_for_event(self._firewall_due, _SURVEY_INTERVAL_S if enabled.admit_backup else None)
 
     async def _listen(self) -> None:
-        """Listen for nftables changes once a setting that needs nftables rules is enabled."""
+        """Listen for nftables changes, and trigger a check when a relevant rule changes.
+
+        Listening starts only when `admit_backup` or `snat_pods` is enabled.
+        """
         loop = asyncio.get_running_loop()
         while True:
             enabled = plan.effective_settings(self._config)
@@ -188,8 +198,8 @@ class ClusterService:
                                 self._firewall_due.set()
                             if snat.TABLE.encode() in notice:
                                 self._survey_due.set()
-                            # Yield to the event loop, so that kube-proxy's thousands of rule changes do not delay the
-                            # probes.
+                            # kube-proxy can change thousands of rules at once. Let other tasks run between the
+                            # notifications, so that link probes are not delayed.
                             await asyncio.sleep(0)
             except OSError as error:
                 if error.errno == errno.ENOBUFS:
@@ -200,8 +210,8 @@ class ClusterService:
     # --- pod networks ----------------------------------------------------------------------------------------------
 
     async def _survey_loop(self) -> None:
-        # True while the kernel may not match the settings. It starts as True, because the agent's previous run may have
-        # left changes behind.
+        # True if the kernel's state may differ from the settings. The first value is True, because the agent's previous
+        # run may have left changes behind.
         unfinished = True
         while True:
             self._survey_due.clear()
@@ -262,7 +272,8 @@ class ClusterService:
                 ping, path = self._pings[subnet], carriers.get(owner.peer, "")
                 if not ping.is_due(path, now):
                     continue
-                # Ping the other node's pod bridge, or its end of flannel's tunnel.
+                # Without a flannel tunnel, ping the peer's pod bridge (the subnet's second address). Otherwise, ping
+                # the peer's end of the tunnel (the first address).
                 target = subnet[1] if owner.backend == "tailscale" else subnet[0]
                 routed = self._is_routed(network, owner, target)
                 if routed and network.address is None:
@@ -276,8 +287,8 @@ class ClusterService:
     def _is_routed(self, network: FlannelNetwork, owner: SubnetOwner, target: Address) -> bool:
         """Return whether the kernel routes `target` through the interface that pod traffic should use.
 
-        The source address that the kernel selects reveals the interface. If the route to the pod subnet is lost, the
-        kernel falls back on the default route, which has a different source address.
+        The check asks the kernel which source address it would use for `target`. If the route to the pod subnet is
+        lost, the kernel uses the default route, and the source address is different.
         """
         source = source_for(target, 0)
         if source is None or owner.backend != "tailscale":

@@ -1,8 +1,10 @@
-"""Manages the nftables table that gives pods' connections to peers this node's service address.
+"""Manages the nftables table that keeps pods' connections to peers alive when traffic moves to another path.
 
-The kernel forgets a masqueraded connection as soon as it leaves by another interface. Connections that are older than
-the table are therefore "adopted": each gets a new conntrack entry with the same addresses and ports, which is not tied
-to an interface.
+The kernel forgets a masqueraded connection when its packets start to leave through another interface. The table avoids
+masquerading: it uses SNAT to set the source to this node's service address.
+
+Connections that were opened before the table existed are still masqueraded. `adopt` gives each of them a new conntrack
+entry with the same addresses and ports. The new entry is not tied to an interface.
 
 All calls block briefly and may raise OSError.
 """
@@ -30,8 +32,9 @@ TABLE: Final = "vagus-pods"
 _PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
 _META_MARK, _META_FAMILY, _META_PROTOCOL = 3, 15, 16
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-# SNAT runs before masquerading (priority 100), because the first translation wins. The guard chains, which drop stray
-# packets while `adopt` runs, come just after conntrack (priority -200).
+# Chain priorities; a lower number runs earlier. SNAT must run before masquerading (priority 100), because only the
+# first translation applies. The guard chains run just after conntrack (priority -200). They exist only during `adopt`,
+# and drop packets whose conntrack entry is being replaced.
 _SNAT_PRIORITY, _GUARD_PRIORITY = 90, -190
 _GUARDS: Final = {"adopting-in": _PREROUTING, "adopting-out": _OUTPUT}
 _KUBE_MARK: Final = struct.pack("=I", 0x4000)
@@ -44,7 +47,7 @@ def installed_rules() -> tuple[str, ...]:
 
 
 def remove() -> None:
-    """Remove the SNAT table. Open connections survive, because the kernel keeps their translations until they end."""
+    """Remove the SNAT table. Open connections survive, because conntrack keeps translating them."""
     nft.remove_table(nft.INET, TABLE)
 
 
@@ -60,7 +63,10 @@ def install(rules: Sequence[SnatRule]) -> None:
 
 
 def nat_chain(table: str) -> nft.BatchStep:
-    """Return the step that creates the chain "postrouting", which runs before the host's masquerading."""
+    """Return the nftables batch step that creates the chain "postrouting" in `table`.
+
+    The chain runs before the host's masquerading rules.
+    """
     return _base_chain(table, "postrouting", "nat", _POSTROUTING, _SNAT_PRIORITY)
 
 
@@ -100,21 +106,22 @@ _ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2,
 _ID, _NAT_DESTINATION, _ZONE, _STATUS_MASK = 12, 13, 18, 26
 _SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
 _ESTABLISHED: Final = b"\x03"
-# Conntrack's TCP flags and their mask. They permit SACK and turn off window checks, because a recreated entry has not
-# seen the handshake and so does not know the window scale.
+# Conntrack's TCP flags, followed by their mask. The flags permit SACK and turn off the checks of the TCP window. A
+# recreated entry has not seen the handshake, so it does not know the window scale that those checks need.
 _LIBERAL: Final = b"\x0a\x0a"
 
-# Read only about 2,000 conntrack entries. A busy proxy has too many to decode them all twice a minute.
+# `translated_connections` stops after this amount of data, which is about 2,000 conntrack entries. It runs twice a
+# minute, and decoding all entries of a busy proxy would take too long.
 _SAMPLE_BYTES: Final = 512 * 1024
 
 _AddressPort = tuple[bytes, bytes]
 
 
 def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
-    """Let TCP connections that were opened before the SNAT table existed survive a move, and return their number.
+    """Make TCP connections that are older than the SNAT table survive a move. Return the number of connections.
 
-    This recreates the conntrack entry of each connection to a peer whose source is translated to this node's address.
-    Unlike a masqueraded entry, the new one is not tied to an interface.
+    A connection is adopted if it goes to a peer and its source is translated to this node's address. Its conntrack
+    entry is deleted and recreated. Unlike a masqueraded entry, the new entry is not tied to an interface.
     """
     swaps = [
         swap
@@ -123,8 +130,8 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
     ]
     if not swaps:
         return 0
-    # Drop packets that arrive between the deletion of an entry and its replacement. They would get another port or a
-    # reset, whereas TCP retransmits a dropped packet.
+    # A packet may arrive after an entry is deleted and before the new entry exists. The kernel would give this packet
+    # another port, or reset the connection. Drop such packets instead, because TCP retransmits them.
     stray = nft.meta(_META_PROTOCOL) + nft.equals(bytes([socket.IPPROTO_TCP]))
     stray += nft.expression("ct", nft.u32(1, nft.REGISTER), nft.u32(2, 0)) + nft.masked(_CT_NEW) + nft.equals(_CT_NEW)
     stray += nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(_SYN) + nft.equals(b"\0")
@@ -148,7 +155,7 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
 def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
     """Yield a sample of the open TCP connections whose source is translated (SNAT).
 
-    Each comes with a flag that says whether its destination is translated too (DNAT).
+    The boolean in each pair is True if the connection's destination is translated too (DNAT).
     """
     for entry in _translated_entries(version, _SAMPLE_BYTES):
         (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
@@ -166,7 +173,10 @@ def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[i
 
 
 def _replacement_requests(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the requests that delete and recreate each connection's entry. `rules` must be of one IP version."""
+    """Yield two netlink requests for each connection: one deletes its conntrack entry, and one recreates the entry.
+
+    All `rules` must have the same IP version.
+    """
     peers = [rule.network for rule in rules if rule.match == "to"]
     if not peers:
         return

@@ -1,4 +1,7 @@
-"""Builds the agent's certificate reports: the expiry time, and whether a certificate names our service address."""
+"""Builds the agent's reports about certificates.
+
+A report shows when the certificate expires, and whether the certificate is valid for this node's service address.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +17,18 @@ from vagus_runtime.certificates import Expiry
 def to_report(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Certificate:
     """Build the report for one certificate.
 
-    A server certificate is reported as missing an address unless it is valid for the DNS name `host` or for one of the
-    addresses in `wanted`.
+    A server certificate must be valid for the DNS name `host` or for an address in `wanted`. Otherwise, the report's
+    field `missing` holds the address that should be added.
     """
     unnamed = missing_address(expiry.names, host, wanted) if expiry.role == "server" else ""
     return Certificate(role=expiry.role, where=expiry.where, expires_s=expiry.left_s, missing=unnamed)
 
 
 def missing_address(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
-    """Return the address that should be added to a certificate: the first one in `wanted`.
+    """Return the first address in `wanted` if the certificate lacks a suitable name or address.
 
-    Return "" if the certificate is already valid for `host` or for any address in `wanted`. `names` holds its subject
-    alternative names in the format of Python's `ssl` module.
+    Return "" if the certificate is valid for `host` or for any address in `wanted`. `names` holds the certificate's
+    subject alternative names, in the format of Python's `ssl` module.
     """
     addresses: set[IPv4Address | IPv6Address] = set()
     for kind, name in names:

@@ -1,4 +1,4 @@
-"""Detects that the wall clock jumped or the machine was suspended, so that an event can explain it."""
+"""Detects that the wall clock jumped or the machine was suspended. The agent reports both as events."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Estimates the load of a container that shares its kernel with others (LXC with lxcfs).
+"""Estimates the load average of a container that shares its kernel with other containers (LXC with lxcfs).
 
-In such a container, /proc/stat shows the container's CPU time but the host's task counts, and /proc/loadavg mostly
-shows the host. While the container has idle CPU time, its load is taken to be the number of busy cores. Its tasks are
-counted individually only when the CPU is saturated.
+The usual sources are wrong in such a container. /proc/loadavg mostly shows the host's load. /proc/stat shows the
+container's CPU time, but the host's task counts.
+
+While the container has idle CPU time, the load is estimated as the number of busy cores. When the CPU is saturated,
+this module counts the container's active tasks one by one.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import os
 from math import exp
 from typing import Final
 
-# If the CPU is idle for less than this share of the time, tasks may be waiting for it.
+# If the CPU is idle for less than this share of the time, it counts as saturated: tasks may be waiting to run.
 _MIN_IDLE_SHARE: Final = 0.1
 _PERIODS_S: Final = (60.0, 300.0, 900.0)
 

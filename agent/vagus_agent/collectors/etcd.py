@@ -1,13 +1,20 @@
 """Monitors this node's etcd member with the etcd3 library, in a dedicated thread.
 
-etcd3 is synchronous and depends on grpc (about 18 MB). The thread imports both, so a node without etcd never loads
-them. Every RPC has a deadline, and no caller waits for the thread: `latest` returns its last result.
+etcd3 is synchronous and depends on grpc, which takes about 18 MB of memory. Only the thread imports the two libraries,
+so a node without etcd never loads them. Every RPC has a deadline. Callers never wait for the thread: `EtcdProbe.latest`
+returns the most recent result.
 
-`answering` means that the Status RPC returned, which needs no quorum. A linearizable read does need a quorum; see
-`read_s`. IDs are hexadecimal, as etcdctl prints them, and `leader_id` is "" while there is no leader. If the member is
-answering, `reason` describes any request that failed, such as a rejected login or a member list that needs more
-privileges. A member that denies this user the status still counts as answering. `term` is then None, and the read shows
-whether there is a quorum.
+The result is an `Etcd` message. These fields need an explanation:
+
+- `answering` is True if the member replied to the Status RPC. A member can reply without a quorum.
+- `read_s` is the duration of a linearizable read. Such a read succeeds only with a quorum.
+- `member_id`, `leader_id` and `cluster_id` are hexadecimal, as etcdctl prints them. `leader_id` is "" while there is no
+  leader.
+- `reason` describes a failed request, even if the member is answering. Examples are a rejected login, or a user who may
+  not list the members.
+
+etcd may deny the Status RPC to the configured user. The member still counts as answering, but `term` is None. Only the
+read then shows whether there is a quorum.
 """
 
 from __future__ import annotations
@@ -42,8 +49,8 @@ log = logging.getLogger(__name__)
 
 # The key for test reads. It does not exist, so reading it costs etcd one ReadIndex request and no data.
 READ_KEY: Final = b"\0vagus"
-# Fields that etcd sends and etcd3 0.12's generated messages lack; protobuf keeps them as unknown fields.
-# Source: etcd's api/etcdserverpb/rpc.proto, StatusResponse and Member.
+# The numbers of protobuf fields that etcd sends but etcd3 0.12 does not know. protobuf keeps such fields as "unknown
+# fields". The numbers come from StatusResponse and Member in etcd's api/etcdserverpb/rpc.proto.
 _STATUS_APPLIED_INDEX: Final = 7
 _STATUS_ERRORS: Final = 8
 _STATUS_IS_LEARNER: Final = 10
@@ -61,20 +68,21 @@ _CHANNEL_OPTIONS: Final = (
     # grpc's default backoff grows to 2 minutes, but the next probe must notice a member that has recovered.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),
-    # Despite its name, this option is grpc's connection timeout. It is long so that the RPC's deadline expires first: a
-    # member that started without a quorum accepts connections but stays silent, and must be reported as "no answer"
-    # rather than as a probe error.
+    # Despite its name, this option is grpc's connection timeout. A member that started without a quorum accepts
+    # connections but never replies. The agent must report this as "no answer", not as a connection error. The timeout
+    # is therefore long, so that the RPC's deadline expires first.
     ("grpc.min_reconnect_backoff_ms", 600_000),
 )
 _REASON_LENGTH: Final = 300
 # Fetch the member list only once in this many probes, or immediately after an election. Each RPC wakes grpc's threads
 # about ten times, and membership changes only when an operator changes it.
 _MEMBER_LIST_EVERY: Final = 5
-# A linearizable read involves all members, and the leader's read proves the quorum for everyone. A follower in a stable
-# cluster therefore reads only once in `_READ_EVERY` probes. The cluster counts as stable after `_DOUBT_PROBES` probes
-# in a row without an election, a failed read or an unreachable member.
+# A linearizable read involves all members, and the leader's read already proves that there is a quorum. A follower in a
+# stable cluster therefore reads only once in `_READ_EVERY` probes. The cluster counts as stable after `_DOUBT_PROBES`
+# good probes in a row. A probe is good if there is no election, no failed read and no unreachable member.
 _READ_EVERY, _DOUBT_PROBES = 5, 15
-# Seconds between certificate checks while one is faulty or unreadable, because an operator may be fixing it.
+# Seconds between certificate checks while a certificate is faulty or unreadable. The interval is short, because an
+# operator may be fixing the certificate.
 _CERTIFICATE_RETRY_S: Final = 60.0
 
 
@@ -106,9 +114,12 @@ def import_error() -> str:
 class EtcdProbe:
     """Polls the local etcd member in a background thread.
 
-    `on_change` is called in that thread when `answering`, the leader or the term changes. `addresses` are the node's
-    service addresses, which the member's peer certificate must name. `only_path(host)` returns the path that traffic to
-    a host is tied to, or "" if there is none; see `diagnostics/facts.py`.
+    `on_change` is called in the background thread when `answering`, the leader or the term changes.
+
+    `addresses` are the node's service addresses. The member's peer certificate must be valid for one of them.
+
+    `only_path(host)` returns the name of a path if `host` is reachable over that path only, and "" otherwise; see
+    `diagnostics/facts.py`.
     """
 
     def __init__(
@@ -122,8 +133,8 @@ class EtcdProbe:
         self._on_change = on_change
         self._addresses = addresses
         self._only_path = only_path
-        # Maps each checked host:port to the time of its last check and the certificates found there. The key "" stands
-        # for the agent's own client certificate files.
+        # For each checked host:port, the time of the last check and the certificates that were found. The key "" holds
+        # the agent's own client certificate files.
         self._certificates: dict[str, tuple[float, list[Certificate]]] = {}
         self._certificates_due = 0.0
         # The member's TLS peer addresses from the latest member list, or None before the first list.
@@ -134,7 +145,8 @@ class EtcdProbe:
         self._latest: tuple[float, Etcd] | None = None
         self._client: Etcd3Client | None = None
         self._probes_until_member_list = 0
-        # Set by the caller: the number of other members to which this node has a working path and an active connection.
+        # The number of other etcd members that this node can reach, with both a working path and an active connection.
+        # The caller sets this value.
         self.reached = 0
         self._stable_probes = 0
         # The member's heartbeat interval and election timeout. None means that they must be read again, because the
@@ -147,8 +159,8 @@ class EtcdProbe:
         self._membership: tuple[Sequence[EtcdMember], str] = (), ""
         # The error message from the last request for the member list, or "".
         self._member_list_error = ""
-        # Whether the endpoint has ever answered. If it never has, a missing answer does not show that a member has
-        # failed.
+        # Whether the endpoint has ever answered. An endpoint that has never answered may not be a member at all, so its
+        # silence does not prove a failure.
         self._ever_answered = False
 
     def start(self) -> None:
@@ -172,7 +184,7 @@ class EtcdProbe:
     def latest(self, now: float) -> Etcd | None:
         """Return the latest observation without blocking, or None if there is none yet.
 
-        Its age is computed from `now`, a `time.monotonic` value.
+        `now` is a `time.monotonic` value. It is used to compute the observation's `age_s`.
         """
         latest = self._latest
         if latest is None:
@@ -183,8 +195,8 @@ class EtcdProbe:
     def _run(self) -> None:
         # Stop grpc from printing handshake errors to stderr. We report them in `reason`.
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-        # Use grpc's older polling engine. The newer one wakes four extra threads 17 times per RPC, while the older one
-        # wakes only the caller, 6 times.
+        # Use grpc's older polling engine, which costs less CPU. For each RPC, the newer engine causes 17 wake-ups in
+        # four extra threads. The older engine causes 6 wake-ups, all in the calling thread.
         os.environ.setdefault("GRPC_EXPERIMENTS", "-event_engine_client")
         while not self._stop.is_set():
             started = time.monotonic()
@@ -198,8 +210,8 @@ class EtcdProbe:
     def _probe(self) -> None:
         """Probe the member and publish the result in two steps.
 
-        The status is published first, because the remaining requests may run until their deadline if there is no
-        quorum.
+        The member's status is published first, and the full result later. Without a quorum, the other requests may
+        block until their deadline, and the status should not wait for them.
         """
         try:
             client = self._client = self._client or self._open()
@@ -321,7 +333,7 @@ class EtcdProbe:
         return tuple(relevant.values())
 
     def _expected_addresses(self, host: str) -> Sequence[str]:
-        """Return the service addresses that the certificate at `host` should name. Naming one of them is enough."""
+        """Return the service addresses for which the certificate at `host` should be valid. One match is enough."""
         try:
             dialled = ip_address(host)
         except ValueError:
@@ -388,10 +400,11 @@ class EtcdProbe:
             self._client = None
 
     def _authenticate(self, client: Etcd3Client) -> str:
-        """Fetch an auth token if we have none. Return an error message, or "" on success.
+        """Fetch an auth token if the client has none. Return an error message, or "" on success.
 
-        etcd answers most requests without a token. A new token needs a quorum, so logging in through etcd3's
-        constructor would make the whole client fail without one.
+        etcd3's constructor can log in too, but etcd needs a quorum to issue a token. Without a quorum, the constructor
+        would fail and leave us with no client. Logging in separately keeps the client usable, because etcd answers most
+        requests without a token.
         """
         etcd_config = self._config
         if not etcd_config.username or client.metadata is not None:
@@ -417,7 +430,7 @@ class EtcdProbe:
     def _status(self, client: Etcd3Client) -> tuple[Etcd, str]:
         """Return the member's status, and an error message if etcd denied the request.
 
-        A member that denies the request still counts as answering. Alarms identify members by ID.
+        A member that denies the request still counts as answering. The returned alarms contain member IDs, not names.
         """
         # Use the gRPC stub, because client.status() drops the member's own ID, the applied index and the learner flag.
         import grpc
@@ -444,7 +457,7 @@ class EtcdProbe:
             raft_index=status.raftIndex,
             applied_index=_unknown_integer(status, _STATUS_APPLIED_INDEX),
             db_bytes=status.dbSize,
-            # A negative quota, which turns the limit off, arrives as an unsigned number.
+            # A negative quota turns the limit off. It arrives as a huge unsigned number, so cap the value.
             quota_bytes=min(_unknown_integer(status, _STATUS_QUOTA) or 0, sys.maxsize) or None,
             learner=bool(_unknown_integer(status, _STATUS_IS_LEARNER)),
             alarms=tuple(
@@ -473,9 +486,9 @@ class EtcdProbe:
         )
 
     def _with_paths(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
-        """Return the members, with `path` set for each one whose peer URL is reachable over only one path.
+        """Return the members with `path` filled in. `path` is set if a peer URL is reachable over one path only.
 
-        While that path's interface is missing, the path cannot be determined, so the value from `before` is kept.
+        The path cannot be determined while its interface is missing. The member then keeps its `path` from `before`.
         """
         previous_paths = {(member.id, member.peer_urls): member.path for member in before}
         return tuple(
@@ -490,8 +503,8 @@ class EtcdProbe:
     def _read(self, client: Etcd3Client) -> tuple[float | None, str]:
         """Perform a linearizable read. Return (latency, "") on success, or (None, error message).
 
-        etcd contacts the quorum before it checks permissions (see Range in server/v3_server.go), so a denied read
-        counts as a success.
+        A denied read counts as a success, because it still proves that there is a quorum. etcd contacts the quorum
+        before it checks permissions (see Range in server/v3_server.go).
         """
         import grpc
 
@@ -506,7 +519,8 @@ class EtcdProbe:
                     self._reads_failing_since = started
                 return None, self._describe_error(error)
             if code is not grpc.StatusCode.PERMISSION_DENIED:
-                # The token has expired or predates a restart. Fetch a new one at the next probe.
+                # The token has expired, or etcd has restarted since it issued the token. Fetch a new token at the next
+                # probe.
                 client.metadata = None
         self._reads_failing_since = None
         return time.monotonic() - started, ""
@@ -537,11 +551,15 @@ class EtcdProbe:
 
 
 def needs_service_address(members: Sequence[EtcdMember], own_id: str, addresses: Sequence[str]) -> bool:
-    """Return whether a member that listens on another address needs a service address in its peer certificate.
+    """Return whether this member's peer certificate must be valid for one of the node's service addresses.
 
-    The certificate needs one if the member connects to other members from a service address, because etcd checks the
-    source address against the certificate. It also needs one if a member's address is tied to one path, because the
-    members must then switch to service addresses. Neither applies to members that talk over a LAN.
+    The question arises when the member listens on a different address. The answer is yes in two cases:
+
+    - This member connects to other members from a service address. etcd checks the source address against the
+      certificate.
+    - Some member's address is reachable over one path only. The members must then switch to service addresses.
+
+    Neither case applies to members that communicate over a LAN.
     """
     if len(members) > 1 and any(member.path for member in members):
         return True
@@ -550,7 +568,10 @@ def needs_service_address(members: Sequence[EtcdMember], own_id: str, addresses:
 
 
 def _source_address(host: str) -> str:
-    """Return the address from which the kernel would reach `host`; "" for a name, or if there is no route."""
+    """Return the source address that the kernel would use to reach `host`.
+
+    Return "" if `host` is a DNS name, or if there is no route.
+    """
     try:
         family = socket.AF_INET6 if ip_address(host).version == 6 else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as udp:
@@ -586,7 +607,7 @@ def _details(rpc: Any) -> str:
 
 
 def _auth_error_codes() -> tuple[Any, ...]:
-    """Return the gRPC codes with which etcd rejects a user: no permission, invalid or expired token, missing token."""
+    """Return the gRPC codes for a rejected user: no permission, an invalid or expired token, and a missing token."""
     from grpc import StatusCode
 
     return StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED, StatusCode.INVALID_ARGUMENT

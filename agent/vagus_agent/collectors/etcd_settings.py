@@ -1,7 +1,11 @@
-"""Finds the settings that this machine's etcd member was started with, because no RPC returns its timers.
+"""Finds the startup settings of this machine's etcd member, because no RPC returns etcd's timers.
 
-The agent is unprivileged, so it skips every source that it may not read. k3s embeds etcd, erases its own command line,
-and keeps etcd's generated configuration private. There the agent reads `etcd-arg` from k3s' unit and configuration.
+The settings come from etcd's command line, environment and configuration file. The agent is unprivileged, so it skips
+every source that it may not read.
+
+k3s is a special case, because etcd runs inside the k3s process. k3s erases its own command line, and the agent may not
+read the etcd configuration that k3s generates. The agent therefore looks for `etcd-arg` in the systemd unit and the
+configuration files of k3s.
 """
 
 from __future__ import annotations
@@ -38,7 +42,10 @@ _ENVIRONMENT_FILES: Final = ("default/etcd", "etcd.env")
 
 
 def find(member: str = "", proc: str = "/proc", etc: str = "/etc") -> dict[str, int]:
-    """Return the numeric settings of the member with this name, by flag. A setting that is not found is left out."""
+    """Return the numeric settings of the etcd member named `member`, keyed by flag name.
+
+    A setting that is not found is left out.
+    """
     named: list[dict[str, str]] = []
     k3s: list[dict[str, str]] = []
     unnamed: list[dict[str, str]] = []

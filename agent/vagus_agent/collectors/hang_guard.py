@@ -1,7 +1,10 @@
 """Runs system calls that may hang, such as reads from a dead network disk, a driver or a FUSE file system.
 
-Such a call blocks its thread in the kernel, possibly forever, and cannot be cancelled. The calls for one report
-therefore run in a worker thread. If one hangs, only its value is lost: that source is skipped until the call returns.
+Such a call blocks its thread in the kernel, possibly forever, and cannot be cancelled. All calls for one report
+therefore run in a worker thread.
+
+Each call has a "source", which is the file or mount that it reads. If a call hangs, the report lacks only the value
+from this source. Later reports skip the source until the hung call returns.
 """
 
 from __future__ import annotations
@@ -17,8 +20,8 @@ from vagus_runtime import threads
 
 T = TypeVar("T")
 
-# Seconds before a call counts as hung. A sleeping disk takes longer than this to spin up. In that case, one report is
-# delayed by this time and lacks that disk's values.
+# Seconds before a call counts as hung. A sleeping disk needs more time than this to spin up, so it counts as hung too.
+# One report is then delayed by this timeout and lacks the disk's values.
 _TIMEOUT_S: Final = 0.5
 
 
@@ -36,7 +39,8 @@ class HangGuard:
         self.hanging: dict[str, float] = {}
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
-        # `_generation` identifies the active worker thread, and `_current_call` is the call that it is making now.
+        # `_generation` is the number of the active worker thread. `_current_call` holds the source and the start time
+        # of the call that this thread is making.
         self._generation = 0
         self._local = threading.local()
         self._current_call: tuple[str, float] | None = None
@@ -44,8 +48,8 @@ class HangGuard:
     async def run(self, collect: Callable[[], T]) -> T:
         """Run `collect` in a worker thread and return its result.
 
-        `collect` must make its blocking calls through `call`. If one hangs, `collect` is restarted without that
-        source.
+        `collect` must make its blocking calls through `HangGuard.call`. If a call hangs, `collect` starts again in a
+        new thread and skips the hung source.
         """
         while True:
             self._generation += 1
@@ -81,9 +85,9 @@ class HangGuard:
         return collect()
 
     def _abandon_if_hung(self) -> bool:
-        """Abandon the worker thread if its current call hangs, and return whether it was abandoned.
+        """Abandon the worker thread if its current call hangs. Return whether the thread was abandoned.
 
-        A thread that is between two calls is kept, because the whole machine may just be slow.
+        A slow thread that is not inside a call is kept, because the whole machine may just be slow.
         """
         with self._lock:
             if self._current_call is None or monotonic() - self._current_call[1] < self._timeout_s:

@@ -1,4 +1,4 @@
-"""A minimal HTTP/1.1 GET over an open connection, which saves the memory of an HTTP library.
+"""Sends a minimal HTTP/1.1 GET request over an open connection. A full HTTP library would use more memory.
 
 The caller sets the timeout. Protocol errors raise `HttpError`, and OSError is passed through.
 """
@@ -11,7 +11,10 @@ from contextlib import contextmanager
 
 
 class HttpError(Exception):
-    """The server's response is unusable. The message has no subject: the caller puts the server's address before it."""
+    """The server's response is unusable.
+
+    The message is a phrase such as "does not speak HTTP". The caller puts the server's address in front of it.
+    """
 
 
 @contextmanager

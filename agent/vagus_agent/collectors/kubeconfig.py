@@ -20,14 +20,14 @@ from vagus_runtime.text import UnusableFile
 _PEM_KEYS: Final = ("certificate-authority", "client-certificate", "client-key")
 _KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM_KEYS, *(f"{key}-data" for key in _PEM_KEYS)))
 _ENTRY: Final = re.compile(rf"""^[ \t-]*"?({_KEYS})"?:[ \t]+(?:"([^"\n]*)"|'([^'\n]*)'|(\S+))""", re.MULTILINE)
-# If the kubeconfig file does not exist, the systemd drop-ins examples/k3s.conf and kubeadm.conf pass this text in its
-# place.
+# The systemd drop-ins examples/k3s.conf and kubeadm.conf pass the kubeconfig to the agent. If the file does not exist,
+# they pass this text as its content.
 _MISSING: Final = "missing"
 _MINIFY_HINT: Final = "`kubectl config view --minify --flatten` writes a suitable file"
 
 
 class ApiAccess(NamedTuple):
-    """Connection details for the API server. `name` is the host name that its certificate must match."""
+    """Connection details for the API server. The server's certificate must be valid for the host name `name`."""
 
     host: str
     port: int
@@ -37,10 +37,10 @@ class ApiAccess(NamedTuple):
 
 
 def load(file: Path) -> ApiAccess:
-    """Load a kubeconfig. This call blocks, and raises Unusable with the file's name.
+    """Load a kubeconfig. This call blocks. On failure, it raises `UnusableFile` with the file's name in the message.
 
-    Referenced files are first looked up next to the kubeconfig, because systemd puts all credentials into one
-    directory.
+    A kubeconfig may refer to certificate and key files. These files are first looked up in the kubeconfig's own
+    directory, because systemd puts all credentials into one directory.
     """
     try:
         return _build_access(file, _parse_entries(text.decode(text.read(file)[0])))
@@ -83,7 +83,8 @@ def _build_access(file: Path, entries: dict[str, str]) -> ApiAccess:
             context = tls.context(authority, certificate, key)
         except UnusableFile as error:
             raise UnusableFile(f"has an unusable certificate or key: {error}") from None
-    # Python 3.13 enables strict X.509 checks. kubectl does not apply them, so a cluster's CA may not pass them.
+    # Python 3.13 enables strict X.509 checks. kubectl is not that strict, so a working cluster's CA may fail the
+    # checks.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return ApiAccess(host, port, entries.get("tls-server-name") or host, context, token)
 

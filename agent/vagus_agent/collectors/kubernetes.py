@@ -1,7 +1,7 @@
 """Lists the cluster's Nodes from the Kubernetes API server.
 
-Nodes are fetched in pages to bound memory use. The list is too large for every report, so it is sent only when it
-changes and every `KUBERNETES_REPEAT_S`.
+Nodes are fetched in pages to limit memory use. The list is too large to include in every report. The agent sends the
+list when it changes, and repeats it every `KUBERNETES_REPEAT_S` seconds.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ def _credential_path() -> Path | None:
 
 
 async def _list_nodes(access: kubeconfig.ApiAccess) -> tuple[KubernetesNode, ...]:
-    """Fetch all Nodes, page by page. Raises Unusable."""
+    """Fetch all Nodes, page by page. Raises `UnusableFile`."""
     nodes: list[KubernetesNode] = []
     continue_token = ""
     try:

@@ -14,10 +14,10 @@ from vagus_protocol.metrics import SENSORS, Sensor
 # reflect load.
 _X86_SENSORS: Final = ("x86_pkg", "coretemp", "k10temp", "zenpower")
 _CPU_SENSORS: Final = ("cpu", "soc", *_X86_SENSORS)
-# The temperature limit for x86 CPUs. It is this high because they are designed to run at up to about 95 °C.
+# The temperature limit for x86 CPUs. The limit is high because these CPUs are designed to run at up to about 95 °C.
 _X86_LIMIT_C: Final = 100.0
-# Seconds between sensor reads. Reading a drive's sensor may wake the drive, and the controller's history would not keep
-# more frequent samples anyway.
+# Seconds between sensor reads. Reads are rare, because reading a drive's sensor may wake the drive. The controller's
+# history would not keep more frequent samples anyway.
 _READ_INTERVAL_S: Final = 10.0
 
 
@@ -26,9 +26,13 @@ class Sensors:
 
     `read_text` returns a file's content, or None if the file is missing or hangs.
 
-    Raspberry Pi kernels since 6.12.17 (March 2025) have no get_throttled. They only expose the voltage monitor's alarm
-    and the cooling devices, through which the kernel lowers the CPU clock at its trip point. The firmware's own
-    frequency cap, which starts a little later, is visible only on older kernels.
+    Older Raspberry Pi kernels expose the firmware's throttling flags in the file get_throttled. Kernels since 6.12.17
+    (March 2025) lack this file, and only two other sources remain:
+
+    - The voltage monitor's alarm shows undervoltage.
+    - The cooling devices show that the kernel has lowered the CPU clock because of heat.
+
+    The firmware also caps the CPU clock, a little later than the kernel does. Only older kernels show this cap.
     """
 
     def __init__(self, sys: str, read_text: Callable[[str], str | None]) -> None:
@@ -42,8 +46,8 @@ class Sensors:
         self._readings: dict[str, float] = {}
         self._read_at = -math.inf
         self._undervoltage_file = ""
-        # Remember whether undervoltage or throttling has ever been seen. The firmware's own "since boot" bits are no
-        # use, because the voltage monitor's driver clears them each time it polls.
+        # Remember whether undervoltage or throttling has ever been seen. The firmware's own "since boot" bits are not
+        # reliable, because the voltage monitor's driver clears the bits at every poll.
         self._undervoltage_seen = self._throttled_seen = False
 
     def discover(self) -> None:
@@ -70,7 +74,7 @@ class Sensors:
             for device in glob.glob(f"{self._sys}/class/thermal/cooling_device*")
             if (self._read_text(f"{device}/type") or "").startswith(("cpufreq", "thermal-cpufreq"))
         )
-        # The path is usually soc/soc:firmware. On a Pi 5, the name of the soc directory includes its address.
+        # The path is usually soc/soc:firmware. The wildcard is for the Pi 5, where a bus address follows "soc".
         self._flags_file = next(iter(glob.glob(f"{self._sys}/devices/platform/soc*/*firmware/get_throttled")), "")
 
     def temperature(self) -> float | None:

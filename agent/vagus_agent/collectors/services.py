@@ -1,7 +1,8 @@
-"""Runs service checks, which test whether a service answers on its port when called from our service address.
+"""Runs service checks, which test whether a service answers on its port.
 
-A working link does not prove that the service behind it works. A check opens a TCP connection, or sends an HTTP(S)
-request and compares the status. It binds to our service address, so it takes the same path as real traffic.
+A working link does not prove that the service behind the link works. A check opens a TCP connection, or sends an
+HTTP(S) request and compares the status code. The check connects from this node's service address, so it takes the same
+path as real traffic.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from vagus_runtime import names, tls
 from vagus_runtime.text import UnusableFile
 
 _REASON_LENGTH: Final = 300
-# Timeout in seconds for a check that runs right after a move, to verify it. It must be below the 5 s that the
-# controller waits for the result.
+# After traffic moves to another path, the checks run at once to verify the move. This is their timeout in seconds. The
+# controller waits 5 s for the result, so the timeout must be shorter.
 _VERIFY_TIMEOUT_S: Final = 3.0
 
 
@@ -55,8 +56,8 @@ class ServiceChecks:
     def verify(self, peer: str, on_done: Callable[[tuple[str, ...]], None]) -> None:
         """Run all checks of `peer` immediately.
 
-        `on_done` receives the names of the checks that passed last time and fail now. It is not called if the peer has
-        no checks, or if another call for the same peer supersedes this one.
+        `on_done` receives the names of the checks that passed last time and fail now. `on_done` is not called if the
+        peer has no checks, or if `verify` is called again for the same peer before the checks finish.
         """
         if (running := self._verifying.pop(peer, None)) is not None:
             running.cancel()

@@ -1,11 +1,13 @@
 """Reads the machine's load, memory, disks, temperature and configured processes from psutil, /proc and /sys.
 
-This runs for every report, so it must be cheap. Counters are read once and compared with the previous read, and
-searches for PIDs and sensors are spread over many reads. A value that the machine does not provide is omitted, never
-reported as 0. Rates are also omitted on the first read and after a counter went backwards. psutil reads from
-`psutil.PROCFS_PATH`.
+The code runs for every report, so it must be cheap. Each counter is read once and compared with its previous value.
+Searches for PIDs and sensors are spread over many reports.
 
-Reads that may hang go through an `HangGuard` (collectors/hang_guard.py). Per-process files never hang.
+If the machine does not provide a value, the value is omitted and never reported as 0. A rate is also omitted on the
+first read, and after its counter went backwards.
+
+Reads that may hang go through a `HangGuard` (collectors/hang_guard.py). Files under /proc/PID never hang, and are read
+directly. psutil finds /proc through `psutil.PROCFS_PATH`.
 """
 
 from __future__ import annotations
@@ -30,14 +32,14 @@ from vagus_agent.collectors.sensors import Sensors, parse_int
 from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
 from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
 
-# To spread the cost of searching for processes by name, the PIDs are split into this many groups, and each read
-# searches one group. A new process is therefore found within this many reads (16 s at the default interval).
+# Searching all processes by name is expensive. The PIDs are therefore split into this number of groups, and each read
+# searches one group. A new process is found after at most one full round (16 s at the default interval).
 PID_SLICES: Final = 8
 # Seconds between searches for new devices and sensors.
 RESCAN_S: Final = 60.0
-# Start searching for the busiest processes when this many tasks per core are running or blocked.
+# The search for the busiest processes starts at this number of running or blocked tasks per core.
 _BUSY_PER_CORE: Final = 2
-# Task count samples per report interval. More samples give a more accurate average load.
+# How often the active tasks are counted in each report interval. More samples give a more accurate average load.
 _SAMPLES: Final = 4
 # The kernel truncates a process name to 15 bytes (TASK_COMM_LEN minus the terminating zero).
 COMM_LENGTH: Final = 15
@@ -89,9 +91,11 @@ class _DiskCounters(NamedTuple):
 class SystemProbe:
     """Collects this machine's metrics.
 
-    Call `collect` once per report. Rates cover the time since the previous call. A single count of tasks is noisy, so
-    call `sample` a few times between reports to get an average. `schedule_samples` and `sample_if_due` take those
-    samples when the agent is awake anyway, because an extra wake-up costs ten times as much as a sample.
+    Call `collect` once per report. Rates cover the time since the previous call.
+
+    A single count of the active tasks is noisy, so `sample` counts them a few times between reports, and the report has
+    the average. Waking the agent costs ten times as much as taking a sample. `schedule_samples` and `sample_if_due`
+    therefore take the samples when the agent is already awake.
     """
 
     def __init__(
@@ -131,9 +135,10 @@ class SystemProbe:
         self._top_processes = TopProcesses(proc, self._sample_process)
 
     def schedule_samples(self, due: float, interval: float) -> None:
-        """Plan when to count tasks: at even steps over the `interval` that ends at `due`, the time of the next report.
+        """Plan when to count the active tasks before the next report.
 
-        The report's own `read` takes the last sample.
+        `due` is the time of the next report. The samples are spread evenly over the `interval` before `due`. The last
+        sample is taken by `read`, when the report is made.
         """
         self._sample_times = [due - remaining * interval / _SAMPLES for remaining in range(1, _SAMPLES)]
 
@@ -290,7 +295,8 @@ class SystemProbe:
     def _disk_usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
         """Return the usage of each configured mount, and the mounts whose usage is unknown.
 
-        A directory with nothing mounted on it counts as unknown, because it would show the usage of its parent's disk.
+        If nothing is mounted on a configured directory, its usage counts as unknown. The kernel would return the usage
+        of the parent directory's disk.
         """
         disks, unread = [], []
         mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))
@@ -514,7 +520,8 @@ def _parse_ticks(stat: str) -> _ProcessCounters | None:
     fields = stat.rpartition(")")[2].split()
     if len(fields) < 22 or fields[0] in "ZX":
         return None
-    # In proc(5), which counts from 1 and includes pid and comm: utime is field 14, stime 15, starttime 22, rss 24.
+    # The indexes select utime, stime, starttime and rss. In proc(5), these are fields 14, 15, 22 and 24, because
+    # proc(5) counts from 1 and includes pid and comm.
     return _ProcessCounters(int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE_BYTES)
 
 
@@ -526,9 +533,10 @@ def _same_device(file: str, directory: str) -> bool | None:
 
 
 def _mount_points(mountinfo: str | None) -> dict[str, str]:
-    """Map each mount point to the file system directory that was most recently mounted on it.
+    """Map each mount point to the root of its mount, which is a directory inside the mounted file system.
 
-    These are fields 5 and 4 of mountinfo; see proc(5). Whitespace and backslashes are escaped in octal.
+    If several mounts share a mount point, the latest mount wins. The mount point is field 5 of mountinfo, and the root
+    is field 4; see proc(5). mountinfo escapes whitespace and backslashes in octal.
     """
     lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
     return {_OCTAL.sub(lambda match: chr(int(match[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
@@ -540,7 +548,8 @@ def _mount_usage(mount: str, mounted: dict[str, str]) -> Disk | str:
         source = mounted.get(os.path.realpath(mount, strict=True), "")
         if mounted and not source:
             return "not-mounted"
-        # systemd's sandbox hides a directory by mounting an empty one from /run over it. We would get /run's figures.
+        # systemd's sandbox hides a directory by mounting an empty directory from /run over it. The usage would then
+        # describe /run, not the hidden disk.
         if source.endswith("/inaccessible/dir"):
             return "EACCES"
         usage = psutil.disk_usage(mount)

@@ -1,8 +1,9 @@
 """Finds the processes that use the most CPU while the machine is under load.
 
-`system.py` always monitors the configured processes, but scanning all processes continuously would cost too much. While
-tasks are queuing for the CPU, this module reads a small batch of processes many times per report. Comparing two
-complete scans gives each process's CPU use.
+`system.py` monitors only the configured processes, because scanning all processes all the time would cost too much.
+This module scans all processes, but only while tasks are waiting for the CPU. Each step of a scan reads a small batch
+of processes, and there are several steps per report. The difference between two complete scans gives the CPU use of
+each process.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class TopProcesses:
     """
 
     def __init__(self, proc: str, sample: Callable[[str], ProcessSample | None]) -> None:
-        """`sample` samples the process with a given PID. `proc` is the path of /proc."""
+        """`proc` is the path of /proc. `sample(pid)` returns the current counters of one process, or None."""
         self.top: tuple[Process, ...] = ()
         self._proc = proc
         self._sample = sample

@@ -1,4 +1,4 @@
-"""Builds the running agent's answer to `vagus-agent doctor`. `status.py` has the socket that carries it."""
+"""Builds the status that the running agent sends to `vagus-agent doctor`. The socket for this is in `status.py`."""
 
 from __future__ import annotations
 

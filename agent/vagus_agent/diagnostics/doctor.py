@@ -41,8 +41,8 @@ from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport, Unpr
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
-# Seconds to wait for links that are not yet known to be up or down, as after the agent's start. The doctor asks the
-# agent once per second.
+# Right after the agent starts, it does not know yet whether its links are up or down. The doctor asks the agent once
+# per second, for at most this number of seconds, until all link states are known.
 _SETTLE_S: Final = 10
 
 
@@ -148,7 +148,8 @@ async def _query_agent(config: Config) -> AgentStatus | None:
 async def check_brokers(config: Config) -> list[Finding]:
     """Test the login to each broker.
 
-    An unreachable broker is only a note, provided that another broker works without the primary path.
+    An unreachable broker is normally a problem. It is only a note if another broker works and does not depend on the
+    primary path.
     """
     mqtt = config.mqtt
     files = (mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file)
@@ -252,7 +253,8 @@ def _format_link(link: Link, blocked: bool) -> str:
 def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
     """Check the WireGuard peers that the agent manages.
 
-    A fault is only a note if it affects no peer, or only a peer that may simply be switched off.
+    A fault is normally a problem. It is only a note if no peer is affected, or if the affected peer may simply be
+    switched off.
     """
     all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
     for path in config.paths:
@@ -477,8 +479,9 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         yield from _as_problems(
             [obstacle for peer in peers for obstacle in check_link("captured network", config, peer, path, facts)][:1]
         )
-        # A peer may be silent because its endpoint has changed, or just because it is switched off. The doctor cannot
-        # tell here, so it runs the check as if every peer were running, and reports the results only as notes.
+        # A peer may be silent because its endpoint has changed, or because it is switched off. The doctor cannot
+        # distinguish the two cases. It runs the check as if every peer were running, and reports the results only as
+        # notes.
         assumed = replace(facts, answering=frozenset(peer.name for peer in peers))
         for silent in dict.fromkeys(
             obstacle for peer in peers for obstacle in check_link("moved endpoint", config, peer, path, assumed)

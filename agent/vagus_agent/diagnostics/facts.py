@@ -1,8 +1,9 @@
 """Collects the host facts that the checks use: interfaces, addresses, route lookups, WireGuard and the firewall.
 
-This module only reads. If a tool, socket or file is missing, the corresponding fact is omitted. External programs (nft,
-iptables-save) run only where the kernel cannot be queried directly, a few times an hour. Their output is only used to
-explain problems, never to move traffic.
+This module changes nothing on the host. If a tool, socket or file is missing, the corresponding fact is omitted.
+
+A few facts cannot be read directly from the kernel. For these facts, the module runs nft and iptables-save, a few times
+an hour. The agent uses their output only to explain problems, never to move traffic.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead, shadowing_rules
 from vagus_runtime import threads
 
-# WireGuard renews an active session every 2 minutes and drops it after 3.
+# The maximum age of a working WireGuard session, in seconds. WireGuard renews an active session every 2 minutes, and
+# discards a session after 3 minutes.
 _SESSION_S: Final = 180.0
 
 PeerPaths = Sequence[tuple[Peer, PathConfig]]
@@ -156,8 +158,8 @@ async def _reverse_path_drops(config: Config, kernel: Kernel, links: PeerPaths) 
 async def _exits(kernel: Kernel, tunnels: Mapping[str, TunnelState], peers: Iterable[Peer]) -> dict[str, str]:
     """Return the outgoing interface for each tunnel endpoint, and for each peer's address in a path's network (`via`).
 
-    A tunnel that sets a firewall mark on its packets is skipped, because marked packets bypass the routing rules of
-    both vagus and Tailscale.
+    If a tunnel sets a firewall mark on its packets, its endpoints are skipped. Marked packets bypass the routing rules
+    of both vagus and Tailscale.
     """
     hosts = {peer.endpoint for tunnel in tunnels.values() if not tunnel.mark for peer in tunnel.peers if peer.endpoint}
     hosts |= {str(address) for peer in peers for addresses in peer.via.values() for address in addresses}
@@ -191,9 +193,9 @@ async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]
 def _read_blocking_facts(
     config: Config, interfaces: Iterable[str], cgnat: bool
 ) -> tuple[dict[str, frozenset[str]], dict[str, TunnelState], tuple[str, ...] | None]:
-    """Return the interfaces that have our service addresses, the WireGuard tunnels, and some firewall rules.
+    """Return the interfaces that have this node's service addresses, the WireGuard tunnels, and the CGNAT rules.
 
-    The rules are those that drop 100.64.0.0/10. They are read only if `cgnat` is set.
+    The CGNAT rules are the firewall rules that drop 100.64.0.0/10. They are read only if `cgnat` is true.
     """
     tunnels = {name: tunnel for name in interfaces if (tunnel := _read_tunnel(name)) is not None}
     return address_devices(config), tunnels, _read_cgnat_rules() if cgnat else None
@@ -263,8 +265,8 @@ def to_tunnel_state(device: wireguard.WireGuardDevice) -> TunnelState:
 def _is_silent(endpoint: str, last_handshake: int) -> bool:
     """Return whether a WireGuard peer has an endpoint but no recent handshake.
 
-    `last_handshake` is the Unix time of the last handshake, or 0 if there was none. A handshake dated before this boot
-    means that the clock has jumped, so the peer does not count as silent.
+    `last_handshake` is the Unix time of the last handshake, or 0 if there was none. A handshake cannot really be older
+    than this boot. If it appears older, the clock has jumped, and the peer does not count as silent.
     """
     return bool(endpoint) and (last_handshake == 0 or _SESSION_S < time.time() - last_handshake < time.monotonic())
 

@@ -63,16 +63,16 @@ class AgentStatus:
     """The state that only the running agent knows, such as its links. The doctor gets it over the status socket."""
 
     links: tuple[messages.Link, ...] = ()
-    # The errors that the agent hit while managing WireGuard. Maps each path to the tasks that fail (device, discovery,
-    # relay, route), each with its error message.
+    # The errors that occurred while the agent managed WireGuard, as {path: {task: error message}}. The task is
+    # "device", "discovery", "relay" or "route".
     faults: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    # The public keys of the WireGuard peers that send nothing back although they are being probed.
+    # The public keys of the WireGuard peers that receive probes from this node but send nothing back.
     silent: frozenset[str] = frozenset()
     # A (peer, path, obstacle) entry for each link with TCP ports blocked in either direction.
     blocked: tuple[tuple[str, str, Obstacle], ...] = ()
     port_notes: tuple[Obstacle, ...] = ()
-    # The peers that do not answer packets routed like application traffic, each with the path that should carry that
-    # traffic. See links/route_check.py.
+    # The agent also sends test packets that follow the kernel's routes, as application traffic does. This maps each
+    # peer that does not answer such packets to the path that should carry its traffic. See links/route_check.py.
     lost: Mapping[str, str] = field(default_factory=dict)
     pods: tuple[messages.PodNetwork, ...] = ()
     unprotected: tuple[messages.Unprotected, ...] = ()
@@ -88,7 +88,10 @@ class AgentStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class HostFacts:
-    """A snapshot of this host's network state. A key missing from a mapping was not queried or was unreadable."""
+    """A snapshot of this host's network state.
+
+    If a key is missing from one of the mappings, the fact was not queried or could not be read.
+    """
 
     # Maps each of this node's service addresses to the interfaces that have it.
     address_devices: Mapping[str, frozenset[str]] = field(default_factory=dict)
@@ -96,18 +99,18 @@ class HostFacts:
     devices: Mapping[str, DeviceState | None] = field(default_factory=dict)
     # Maps each peer's service addresses and prefixes to the kernel's current route.
     lookups: Mapping[str, RouteLookup] = field(default_factory=dict)
-    # Maps each peer's service address to the paths that have a route to it in vagus's table.
+    # For each service address of a peer, the paths that have a route to this address in vagus's table.
     routed_paths: Mapping[str, frozenset[str]] = field(default_factory=dict)
     # Maps each address family to other programs' rules that come before vagus's rule.
     shadowing: Mapping[int, tuple[Rule, ...]] = field(default_factory=dict)
-    # Maps (a peer's service address, interface) to the reason why the kernel would drop packets from that address that
-    # arrive on that interface. The reason is "" if it would accept them.
+    # Why the kernel would drop incoming packets, keyed by (the peer's service address, the incoming interface). The
+    # value is "" if the kernel would accept the packets.
     drops: Mapping[tuple[str, str], str] = field(default_factory=dict)
     # Maps each WireGuard interface to its settings.
     tunnels: Mapping[str, TunnelState] = field(default_factory=dict)
     # Maps each tunnel endpoint, and each peer's address in a path's network, to the outgoing interface.
     exits: Mapping[str, str] = field(default_factory=dict)
-    # Maps each peer's tunnel address to the interface that Tailscale's own packets to it would use.
+    # For each tunnel address of a peer, the interface that Tailscale's own packets would use to reach this address.
     tailscale_exits: Mapping[str, str] = field(default_factory=dict)
     # Tailscale's status for this node. None if the node does not use Tailscale, or tailscaled does not answer.
     tailscale: TailscaleSelf | None = None
@@ -122,10 +125,10 @@ class HostFacts:
     # Maps each of this machine's local networks, other than the paths' networks, to its interface.
     lans: Mapping[Network, str] = field(default_factory=dict)
     families: tuple[int, ...] = (4, 6)
-    # For other programs' routing rules that come before vagus's rule and match on a firewall mark: maps (a peer's
-    # service address, the rule) to the interface through which that rule sends marked packets to the address.
+    # Another program's routing rule may come before vagus's rule and match on a firewall mark. The key is (a peer's
+    # service address, such a rule). The value is the interface that marked packets to this address would use.
     marked: Mapping[tuple[str, Rule], str] = field(default_factory=dict)
-    # Maps each WireGuard endpoint whose packets a full-tunnel VPN captures to that VPN's interface.
+    # The WireGuard endpoints that are reached through a full-tunnel VPN, each with the VPN's interface.
     vpn_exits: Mapping[str, str] = field(default_factory=dict)
     # The reason why `flush_conntrack` cannot work, if that setting is on.
     conntrack_error: str = ""

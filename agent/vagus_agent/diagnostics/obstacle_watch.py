@@ -1,4 +1,4 @@
-"""Diagnoses what keeps the running agent's links from carrying traffic, without delaying the probes."""
+"""Finds out why a link cannot carry traffic. The checks run inside the agent, and must not delay the probes."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from vagus_protocol.messages import LinkState
 log = logging.getLogger("vagus")
 
 _POLL_INTERVAL_S: Final = 2.0
-# After a change to this node's network, wait until it has been quiet for 1 s, so that vagus's own repairs have
-# finished. Wait 10 s at most.
+# After this node's network changes, the checks wait until no further change has occurred for `_SETTLED_S` seconds. By
+# then, vagus has finished its own repairs. The checks wait at most `_MAX_SETTLE_WAIT_S` seconds.
 _SETTLED_S, _MAX_SETTLE_WAIT_S = 1.0, 10.0
-# The minimum seconds between checks of all links after network changes. The limit is needed because every pod that
-# starts or stops changes the network. Links with a known obstacle are rechecked without waiting for it.
+# A network change triggers a check of all links, but at most once in this number of seconds. The limit is needed
+# because every pod that starts or stops changes the network. The limit does not apply to links with a known obstacle.
 _FULL_CHECK_INTERVAL_S: Final = 15.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 
@@ -55,7 +55,7 @@ class ObstacleWatch:
     ) -> None:
         self._routes = routes
         self._probe = probe
-        # The times of the first and the last network change that have not been examined yet.
+        # The times of the first and the last network change since the previous check, or None if nothing has changed.
         self._changed: tuple[float, float] | None = None
         self._full_check_due, self._full_check_at = False, -inf
         self._config = config

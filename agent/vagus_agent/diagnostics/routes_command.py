@@ -24,10 +24,11 @@ _HEADINGS = ("PEER", "DESTINATION", "PATH", "VIA", "METRIC", "NOTE")
 
 @dataclass(frozen=True, slots=True)
 class RouteLine:
-    """One line of `routes show`: a route that is installed or should be.
+    """One line of `routes show`: a route that is installed, or that should be installed.
 
-    The state "left-over" marks a route for a peer or table that is not in the configuration, and "foreign" marks
-    another protocol's route in vagus's table. `in_use` is True if packets to the peer currently use the route.
+    The state "left-over" means that the route's peer or table is not in the configuration. The state "foreign" means
+    that another routing protocol has put the route into vagus's table. `in_use` is True if packets to the peer
+    currently use the route.
     """
 
     peer: str
@@ -69,10 +70,9 @@ def show(config: Config, *, json: bool = False) -> int:
 
 
 def clear(config: Config, overrides_only: bool, *, json: bool = False) -> int:
-    """Remove vagus's routes, rules and `[cluster]` changes, or only the override routes, which move peers off their
-    primary path.
+    """Remove vagus's routes, rules and `[cluster]` changes. Return exit code 1 on failure.
 
-    Return exit code 1 on failure.
+    With `overrides_only`, remove only the routes that move peers off their primary path.
     """
     return _with_kernel(config, lambda kernel: _clear(config, kernel, overrides_only, json))
 

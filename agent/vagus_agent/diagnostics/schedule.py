@@ -21,7 +21,7 @@ _SILENCE_CODES: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
     | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}
 )
-# Codes of obstacles that let no packet pass. Such an obstacle is forgotten as soon as the link gets a reply.
+# Codes of obstacles that block every packet. A reply on the link proves that such an obstacle is gone.
 _FATAL_CODES: Final = frozenset(
     {"interface-missing", "interface-down"}
     | {"tailscale-logged-out", "tailscale-not-approved", "tailscale-stopped", "tailscale-key-expired"}
@@ -35,8 +35,10 @@ _PERSISTENT_CODES: Final = frozenset(
 class CheckSchedule:
     """Decides which links to examine for obstacles.
 
-    A link is examined every 10 minutes if it has no obstacle, works now, and worked at its last check. Any other link
-    is examined as often as every 30 s. If more than `MAX_LINKS_PER_CHECK` are due, the rest wait for the next call.
+    A healthy link is examined every 10 minutes. A link is healthy if it has no obstacle, works now, and worked at its
+    last check. All other links are examined every 30 s.
+
+    `pop_due` returns at most `MAX_LINKS_PER_CHECK` links. The remaining links wait for the next call.
     """
 
     def __init__(self) -> None:
@@ -65,8 +67,8 @@ class CheckSchedule:
             if previous is not None:
                 checked_at, was_proven = previous
                 quiet = proven and was_proven and key not in obstructed
-                # Recheck at once if the link has come up since its last check. Its obstacle is probably gone, and
-                # reporting it would raise a false incident.
+                # If the link has come up since its last check, check it again at once. The obstacle is probably gone,
+                # and reporting an outdated obstacle would raise a false incident.
                 outdated = proven and not was_proven and key in obstructed
                 if not outdated and now - checked_at < (MAX_CHECK_INTERVAL_S if quiet else MIN_CHECK_INTERVAL_S):
                     continue
@@ -80,10 +82,10 @@ class CheckSchedule:
 def still_applicable(
     obstacles: Iterable[Obstacle], state: LinkState, *, replied: bool = False, was_dead: bool = False
 ) -> list[Obstacle]:
-    """Return the obstacles from an earlier check that still apply to a link that is now in `state`.
+    """Return the obstacles from an earlier check that still apply. `state` is the link's current state.
 
-    `replied` means that the link has answered since that check. `was_dead` means that the link was down or not known to
-    work at any time from that check on.
+    `replied` is True if the link has answered since the check. `was_dead` is True if the link was down or unknown
+    during the check, or has been down since.
     """
     if state is LinkState.DOWN:
         return list(obstacles)

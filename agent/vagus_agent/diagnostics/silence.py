@@ -25,9 +25,9 @@ class SilenceDetector:
         self._received: dict[str, tuple[int, float]] = {}
 
     def mark_silent(self, facts: HostFacts, dead: Iterable[tuple[Peer, PathConfig]], now: float) -> HostFacts:
-        """Return `facts` with `silent` set on each WireGuard peer that has sent nothing since an earlier check.
+        """Return `facts` with `silent` set on each WireGuard peer that has sent nothing for `_SILENT_AFTER_S` seconds.
 
-        Only the links in `dead`, which are probed but do not answer, are considered.
+        `dead` lists the links that are probed but do not answer. Only the WireGuard peers of these links are marked.
         """
         dead_keys = {tunnel_peer.key for peer, path in dead for tunnel_peer in tunnel_peers_of(peer, path, facts)}
         tunnels = {}

@@ -1,7 +1,8 @@
-"""The socket from which `vagus-agent doctor` reads the running agent's status as one JSON document.
+"""Passes the running agent's status to `vagus-agent doctor`, as one JSON document over a Unix socket.
 
-The socket is abstract, so it needs no disk and disappears with the agent. It has no file permissions, so each end
-checks the other's user id. The agent reads nothing from the socket.
+The socket is in Linux's abstract namespace, so it needs no disk and disappears when the agent exits. An abstract socket
+has no file permissions. Instead, the agent and the doctor check each other's user ID. The agent only writes to the
+socket and never reads from it.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ async def serve(config: Config, status: Callable[[], AgentStatus]) -> None:
                         if _peer_uid(client) in (0, os.geteuid()):
                             async with asyncio.timeout(_TIMEOUT_S):
                                 await loop.sock_sendall(client, msgspec.json.encode(status()))
-                    # Rate-limit clients, because any local user can connect and must not be able to delay the probes.
+                    # Any local user can connect. Pause after each client, so that a flood of connections cannot delay
+                    # the probes.
                     await asyncio.sleep(0.05)
         except OSError as error:
             log.warning("cannot answer the doctor: %s", error.strerror)

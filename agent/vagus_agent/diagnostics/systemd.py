@@ -22,7 +22,11 @@ async def run_watchdog(notifier: Notifier) -> None:
 
 
 def status_line(links: Sequence[LinkMonitor], broker: str, moved: Collection[str]) -> str:
-    """Summarize the agent's state. `broker` is "" without a session, and `moved` names the peers on a backup path."""
+    """Summarize the agent's state in one line.
+
+    `broker` is "" while the agent is not connected to a broker. `moved` names the peers that are not on their primary
+    path.
+    """
     alive = sum(link.state in (LinkState.UP, LinkState.DEGRADED) for link in links)
     line = f"{alive} of {len(links)} links up; broker {broker or 'none'}"
     return f"{line}; on another path: {', '.join(moved)}" if moved else line
@@ -36,5 +40,5 @@ def report_missing_addresses(notifier: Notifier, missing: Sequence[Address]) -> 
         "waiting for service address %s, which this machine does not have yet; to add it manually: %s", names, remedy
     )
     notifier.status(f"waiting for service address {names}, which this machine does not have yet")
-    # Report readiness now, because systemd would abort a start that takes minutes.
+    # Report to systemd that the agent is ready. The wait may take minutes, and systemd would abort such a slow start.
     notifier.ready()

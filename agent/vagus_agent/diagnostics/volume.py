@@ -14,8 +14,8 @@ _PROBE_BYTES = 176
 # `_OVERHEAD_FACTOR` to account for TLS and TCP.
 _REPORT_BYTES, _LINK_BYTES = 900, 230
 _OVERHEAD_FACTOR = 1.15
-# The size of a compressed report as a share of its uncompressed size. The figure allows for the MQTT pings between
-# reports.
+# The size of a compressed report as a share of its uncompressed size. The share includes the MQTT pings that are sent
+# between reports.
 _COMPRESSION_RATIO = 0.4
 
 
@@ -27,7 +27,7 @@ def reports_mb(config: Config) -> float:
 
 
 def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
-    """Return the MB per day that probes and their echoes take between this node and `peer`, over all paths."""
+    """Return the daily traffic of probes and their replies between this node and `peer`, in MB, over all paths."""
     total = 0.0
     for index, path in enumerate(config.paths_to(peer)):
         interval_s = pace.probe_interval(

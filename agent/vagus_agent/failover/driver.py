@@ -1,6 +1,7 @@
-"""Feeds events to the `PathSelector`, and carries out its decisions: routes, verifications, messages and saved state.
+"""Feeds events to the `PathSelector` and carries out the selector's decisions.
 
-The selector makes every decision. `selector.py` describes the order in which its outputs must be handled.
+The driver writes routes, verifies moves, publishes messages and saves the state. It decides nothing itself.
+`selector.py` describes the order in which the driver must handle the selector's outputs.
 """
 
 from __future__ import annotations
@@ -30,16 +31,17 @@ from vagus_protocol.messages import ControllerPresence, Desired, EventKind, Link
 
 log = logging.getLogger("vagus")
 
-# The maximum seconds between two rounds of checking that normally routed packets reach the peers.
+# The agent regularly checks that packets reach each peer when they follow the kernel's routes. This is the maximum time
+# between two rounds of checks, in seconds.
 _ROUTE_CHECK_S: Final = 2.0
 _LOG_LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
 
 class FailoverDriver:
-    """Connects a `PathSelector` to the kernel, the probes and the clock. Create it inside the event loop.
+    """Connects a `PathSelector` to the kernel, the probes and the clock. Create the driver inside the event loop.
 
-    `publish_event` receives an event's kind, text, log level and peer. `on_routes` is called with every new result of
-    writing or checking the routes, before the selector sees that result.
+    `publish_event` receives an event's kind, text, log level and peer. `on_routes` receives the result each time the
+    routes are written or checked. `on_routes` is called before the selector gets the result.
     """
 
     def __init__(
@@ -144,10 +146,14 @@ class FailoverDriver:
                 self.on_outcome(replace(outcome, drift=drift))
 
     async def run_route_checks(self) -> None:
-        """Check regularly that packets routed like application traffic reach each peer whose current path is alive."""
+        """Check regularly that application traffic can reach each peer.
+
+        The test packets follow the kernel's routes, just as application traffic does. A peer is checked only while its
+        current path is alive.
+        """
         while True:
-            # Check the path that the kernel uses for each peer. If it uses none of vagus's paths, check the path that
-            # it should use.
+            # For each peer, check the path that the kernel uses. If the kernel uses none of vagus's paths, check the
+            # path that the selector has chosen.
             paths = self._selector.overrides | {peer: path for peer, path in self._selector.paths.items() if path}
             alive = (link for link in self._prober.links if link.state not in (LinkState.UNKNOWN, LinkState.DOWN))
             self._sockets.check_routes({link.peer: link for link in alive if link.path == paths.get(link.peer)})

@@ -1,6 +1,7 @@
-"""Decides whether to accept a `Desired` message, in which the controller assigns a path to each peer.
+"""Decides whether to accept a `Desired` message. In this message, the controller assigns a path to each peer.
 
-Replayed messages and those from former leaders are refused, so that they cannot change routes.
+The agent refuses replayed messages, and messages from a controller that is no longer the leader. Such messages must not
+change routes.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from vagus_protocol.messages import Desired
 class AcceptedDesired:
     """The newest `Desired` message that the agent has accepted.
 
-    `assignments` maps each peer to its last confirmed path. `trials` maps each peer whose move is not confirmed yet to
-    the path being tried. `author` identifies the controller and session that sent the message.
+    `assignments` maps each peer to its last confirmed path. `trials` holds the moves that the controller has not
+    confirmed yet, as {peer: new path}. `author` is the name and session ID of the controller that sent the message.
     """
 
     epoch: int = 0
@@ -37,11 +38,14 @@ class Refusal:
 
 
 def evaluate(desired: Desired, last: AcceptedDesired, config: Config) -> AcceptedDesired | Refusal:
-    """Return the newly accepted state, `last` itself if the message is a repeat, or a `Refusal`.
+    """Return the newly accepted state, or a `Refusal`. If `desired` repeats the last message, return `last` itself.
 
-    The numbers (epoch, generation) put the controllers' decisions in order. A message is accepted only if its numbers
-    are greater than those of `last`, its epoch does not belong to another controller, and all of its peers and paths
-    are in this node's configuration.
+    The pair of numbers (epoch, generation) puts the controllers' decisions in order. A message is accepted only if all
+    three conditions hold:
+
+    - The message's (epoch, generation) is greater than the pair in `last`.
+    - No other controller has used the same epoch.
+    - All peers and paths in the message are in this node's configuration.
     """
     author = f"{desired.controller} {desired.session}".strip()
     term = (desired.epoch, desired.generation)
@@ -71,7 +75,7 @@ def evaluate(desired: Desired, last: AcceptedDesired, config: Config) -> Accepte
             return Refusal(f"peer {peer!r} is not in this node's configuration")
         if path not in offered[peer]:
             return Refusal(f"path {path!r} to {peer} is not configured here; available: {', '.join(offered[peer])}")
-    # For each peer whose move is not confirmed yet, keep the previous path, so that the move can be rolled back.
+    # An unconfirmed move may have to be rolled back. Keep the previous confirmed path of each peer with such a move.
     confirmed |= {peer: path for peer, path in last.assignments.items() if peer in trials}
     return AcceptedDesired(desired.epoch, desired.generation, confirmed, trials, author)
 

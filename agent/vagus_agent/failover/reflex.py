@@ -1,15 +1,22 @@
-"""Decides when the agent moves a peer's traffic on its own (a reflex), and when it returns to the assigned path.
+"""Decides when the agent moves a peer's traffic on its own, and when the traffic returns to the assigned path.
 
-The agent leaves a link if its own probes find the link down, the peer does not report it as up, and another path has
-answered since the failure began. The reply on the other path shows that the path died and not the peer. The peer sees
-the same and moves too. The agent does not move if the peer disagrees, or has just started and knows nothing yet.
+A move that the agent makes on its own is called a reflex. There are two reasons for a reflex.
 
-The agent also leaves a link that answers but drops large packets or new connections. Only the sender can detect that,
-so the peer is not consulted, and moves only if its own direction is affected too.
+The first reason is a dead link. The agent leaves the link if all of these conditions hold:
 
-While a controller leads, the agent acts only if that controller has given permission in advance (a permit), and only to
-move active traffic from a dead path to a proven one. Pairs without traffic lose nothing by waiting for the controller,
-and moving them too would delay the others when a whole overlay fails.
+- The agent's own probes find that the link is down.
+- The peer does not report the link as up. If the peer has just started and knows nothing yet, the agent waits.
+- The peer has answered over another path since the failure began. This shows that the path died, not the peer.
+
+The peer's agent sees the same failure and moves too.
+
+The second reason is a link that answers probes, but drops large packets or new connections. Only the sender can detect
+such a fault, so the agent ignores the peer's view. The peer moves only if its own direction is affected too.
+
+With the default setting `reflex = "orphaned"`, the agent needs a permit while a controller is leading. A permit is the
+controller's advance permission to fail over. It only covers a move from a dead path to a proven path, and only for a
+pair of nodes with active traffic. Idle pairs lose nothing by waiting for the controller. When a whole overlay fails,
+moving the idle pairs too would delay the active pairs.
 """
 
 from __future__ import annotations
@@ -46,10 +53,11 @@ def decide(
 ) -> ReflexMove | None:
     """Return the move that the agent should make on its own for `peer`, or None.
 
-    `orphaned` means that no leading controller is reachable. `links` are the peer's links in order of preference.
-    `assigned` is the path that the controller or the configuration gives the peer. `held` is the path to which the
-    agent has already moved the peer on its own, if any. `permitted` is whether the controller allows the agent to leave
-    a dead path without asking.
+    - `orphaned` is True if no leading controller is reachable.
+    - `links` are the peer's links, in order of preference.
+    - `assigned` is the path that the controller or the configuration has chosen for the peer.
+    - `held` is the path that the agent has already chosen on its own, or None.
+    - `permitted` is True if the controller allows the agent to leave a dead path without asking.
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
@@ -80,9 +88,12 @@ def decide(
 def _is_urgent(link: LinkMonitor) -> bool:
     """Return whether the link is certainly dead and carries traffic.
 
-    This node must find the link down. In addition, either the peer reports it down too, or no probe was lost or delayed
-    in the minute before the failure. It is not enough that the peer suspects the link, which happens often on a lossy
-    one. Traffic seen by either end counts, since one end notices new traffic before the other.
+    The link is certainly dead if this node finds it down, and one of these conditions also holds:
+
+    - The peer reports the link as down too. A report of "suspect" is not enough, because lossy links are often suspect.
+    - No probe was lost or delayed in the minute before the failure.
+
+    The link carries traffic if either node sees traffic, because one node notices new traffic before the other.
     """
     certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
@@ -101,10 +112,11 @@ def describe_failure(link: LinkMonitor) -> str:
 def remaining_moves(
     accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[LinkMonitor]]
 ) -> dict[str, str]:
-    """Return the moves that the agent made on its own (`held`) and that stay in effect after new assignments.
+    """Return the agent's own moves that stay in effect after the controller has sent new assignments.
 
-    `accepted` maps peers to the paths that the controller has just assigned. An assignment replaces the agent's move,
-    unless the assigned link is unusable and the agent's choice is better.
+    `held` maps peers to the paths that the agent chose on its own. `accepted` maps peers to the paths that the
+    controller has just assigned. An assignment normally replaces the agent's move. The agent's move stays if the
+    assigned link is unusable and the agent's path is better.
     """
     remaining = {}
     for peer, path in held.items():
@@ -117,7 +129,10 @@ def remaining_moves(
 
 
 def _answered_since(link: LinkMonitor, dead: LinkMonitor) -> bool:
-    """Return whether the peer was heard on `link` after it was last heard on `dead`, and so is still alive."""
+    """Return whether the peer has sent anything over `link` since its last packet over `dead`.
+
+    If so, the peer is still alive, and only the path has failed.
+    """
     if link.last_reply is None or dead.last_reply is None:
         return link.last_reply is not None
     return link.last_reply > dead.last_reply or (link.on_time and link.heard_at > max(dead.last_reply, dead.heard_at))

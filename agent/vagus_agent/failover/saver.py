@@ -1,7 +1,7 @@
 """Saves the agent's newest state to disk, and detects a disk that has stopped accepting writes.
 
-A worn SD card takes seconds per write, hangs, or becomes permanently read-only. Decisions may be weeks apart, so the
-disk is also checked when there is nothing new to save.
+A worn SD card may take seconds per write, hang, or become permanently read-only. The state may stay the same for weeks,
+so such a fault could go unnoticed. The disk is therefore also checked when there is nothing new to save.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from vagus_agent.failover.state_file import StateFile
 from vagus_protocol.messages import Unwritten
 from vagus_runtime import threads
 
-# The disk is checked in two ways: every 15 s without writing, and every ten minutes with a test write. Only a write
-# proves that writing works, and about 20 KB every ten minutes does not wear out an SD card.
+# The disk is checked in two ways: every 15 s without writing, and every ten minutes with a test write. Only a real
+# write proves that the disk is writable. A test write costs about 20 KB, which is too little to wear out an SD card.
 _CHECK_INTERVAL_S: Final = 15.0
 _TEST_WRITE_INTERVAL_S: Final = 600.0
 # A write that takes more seconds than this counts as hung.
@@ -42,7 +42,7 @@ class StateSaver:
         self._written_at = -inf
         # When the current write or disk check began, or None if none is running.
         self._started_at: float | None = None
-        # The errno name and the time of the first failure, while writes are failing.
+        # While writes are failing, the name of the errno and the time of the first failure. Otherwise None.
         self._failure: tuple[str, float] | None = None
 
     async def load(self) -> tuple[SelectorState, str]:

@@ -1,30 +1,35 @@
 """Decides which path the agent uses for each peer.
 
-The selector accepts the controller's decisions, runs trials (moves that are rolled back unless the controller confirms
-them), and makes reflex moves (failovers that the agent decides on by itself).
+Three things can change a peer's path:
 
-A driver (`FailoverDriver`, or a simulation in virtual time) feeds in events:
+- An assignment: the controller has chosen and confirmed a path.
+- A trial: the controller has asked for a move, but has not confirmed it yet. The agent verifies the new path. If no
+  confirmation arrives in time, the agent rolls the move back.
+- A reflex: the agent fails over on its own; see `reflex.py`.
 
-    selector = PathSelector(config, {peer: its links in path order}, session, now)
-    selector.restore(saved state, overrides in the kernel or None, now)    once, at the start
-    selector.on_session, on_controller, on_desired, on_rejected            input from the broker
-    selector.on_links                        a link's state or the peer's view of it has changed
-    selector.on_kernel                       after every route write or check: the request and the result
-    selector.on_proof, on_checks, on_gap     the results of a verification, in any order
-    selector.tick                            at `deadline`, and with every report
+A reflex takes precedence over a running trial, and a running trial takes precedence over the last assignment. Without
+any of the three, the peer uses its primary path. Restarting the agent moves no traffic.
 
-After each event, the driver handles these outputs in order:
+The selector does no I/O. A driver (`FailoverDriver`, or a simulation in virtual time) creates the selector and calls
+`restore` once. The driver then passes events to these methods:
 
-    overrides               each peer's path; install any that differ from the last request, then call `on_kernel`
-    pop_measure_requests()  call `Prober.measure` for each, and pass the `TrafficGap` to `on_gap`
-    pop_verify_requests()   call `Prober.verify` for each, and pass the `VerificationResult` to `on_proof`; also run the
-                            peer's service checks, if it has any, and pass the result to `on_checks`
-    pop_events()            events to publish
-    pop_observed()          the message to publish; None if unchanged, or while routes still have to be written
-    pop_state()             the state to save; None if unchanged
+- `on_session`, `on_controller`, `on_desired` and `on_rejected` receive input from the broker.
+- `on_links` is called when a link's state changes, or when the peer's view of the link changes.
+- `on_kernel` is called after the routes are written or checked. It receives the requested paths and the result.
+- `on_proof`, `on_checks` and `on_gap` receive the results of verifying a move, in any order.
+- `tick` is called at the time `deadline`, and with every report.
 
-Invariant: a peer uses the path of this agent's reflex move, otherwise the path of its running trial, otherwise its last
-confirmed path, otherwise its primary path. A restart moves no traffic.
+After each event, the driver handles the selector's outputs in this order:
+
+- `overrides` holds each peer's path. The driver installs the paths that differ from its last request, and then calls
+  `on_kernel`.
+- For each item of `pop_measure_requests()`, the driver calls `Prober.measure` and passes the `TrafficGap` to `on_gap`.
+- For each item of `pop_verify_requests()`, the driver calls `Prober.verify` and passes the `VerificationResult` to
+  `on_proof`. If the peer has service checks, the driver runs them and passes the result to `on_checks`.
+- `pop_events()` returns the events to publish.
+- `pop_observed()` returns the `Observed` message to publish. It returns None if the message is unchanged, or if routes
+  still have to be written.
+- `pop_state()` returns the state to save, or None if the state is unchanged.
 """
 
 from __future__ import annotations
@@ -54,7 +59,7 @@ class SelectorState(Struct, frozen=True):
     """The state that survives a restart: the controller's last accepted decisions and the agent's own moves.
 
     `assignments` maps each peer to its last confirmed path. `trials` holds the moves that are not confirmed yet.
-    `reflex` maps each peer that the agent moved on its own to the path that it chose.
+    `reflex` holds the moves that the agent made on its own, as {peer: path}.
     """
 
     epoch: int = 0
@@ -101,7 +106,7 @@ class PathSelector:
         self._session = session
         self._accepted = fencing.AcceptedDesired()
         self._trials: dict[str, Trial] = {}
-        # Maps each peer that this agent moved on its own to the path that the agent chose.
+        # The moves that this agent made on its own, as {peer: path}.
         self._reflex_paths: dict[str, str] = {}
         self._permits: set[str] = set()
         self._reasons: dict[str, str] = {}
@@ -136,7 +141,10 @@ class PathSelector:
 
     @property
     def paths(self) -> Mapping[str, str]:
-        """Map each peer to the path from the kernel's last route lookup, or to "" if that is not a vagus path."""
+        """Return the path that the kernel used for each peer at the last route lookup.
+
+        The value is "" if the kernel's route does not belong to any configured path.
+        """
         return self._paths
 
     @property
@@ -146,7 +154,7 @@ class PathSelector:
 
     @property
     def term(self) -> tuple[int, int]:
-        """Return the (epoch, generation) of the last accepted decisions. These numbers order the decisions."""
+        """Return the (epoch, generation) of the last accepted decisions. Newer decisions have a greater pair."""
         return self._accepted.term
 
     @property
@@ -234,8 +242,9 @@ class PathSelector:
     def restore(self, state: SelectorState, installed: Mapping[str, str] | None, now: float) -> None:
         """Adopt the kernel's current routes, so that a restart moves no traffic.
 
-        `installed` maps each peer that the kernel routes off its primary path to the path in use. It is None if the
-        kernel has no vagus routes, as after a reboot, and then the saved `state` decides.
+        `installed` comes from the kernel's routes. It holds {peer: path} for each peer that is not on its primary path.
+        `installed` is None if the kernel has no vagus routes, as after a reboot. The paths are then taken from the
+        saved `state`.
         """
         on_trial = {peer: saved.path for peer, saved in state.trials.items()}
         self._accepted = fencing.AcceptedDesired(
@@ -250,8 +259,8 @@ class PathSelector:
         else:
             self._reflex_paths = {}
             for peer in self._links:
-                # A peer that is not in `installed` is on its primary path. Treat that as a move that the agent made on
-                # its own only if the saved state records such a move.
+                # A peer that is not in `installed` is on its primary path, even if another path is assigned. This
+                # counts as the agent's own move only if the saved state records such a move.
                 current_path = installed.get(peer, self._primary_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and current_path != trial.path:
@@ -288,11 +297,12 @@ class PathSelector:
     def on_controller(
         self, controller: str, presence: ControllerPresence | None, now: float, *, retained: bool = False
     ) -> None:
-        """Record a controller's presence (its online status). `presence` is None if the message was cleared.
+        """Record whether a controller is online and leading. `presence` is None if its message was cleared.
 
-        A `retained` message does not prove that a leader is alive: the leader may have died together with the broker,
-        so that no last will was published. A live leader announces itself again when an agent connects. If none does so
-        within `orphaned_after_s`, the agent acts on its own.
+        A `retained` message is one that the broker stored earlier, so it does not prove that the leader is still alive.
+        If the leader and the broker died together, the broker never published the leader's last will. A live leader
+        sends a fresh message when an agent connects. If no fresh message arrives within `orphaned_after_s`, the agent
+        may act on its own.
         """
         leads = presence is not None and presence.online and presence.leader
         if leads and retained and not self._leaders.get(controller):
@@ -308,8 +318,8 @@ class PathSelector:
             self._refuse(message.epoch, message.generation, verdict.reason, now)
             return
         self._refusal = None
-        # The peers whose traffic the controller allows this agent to move off a dead path without asking. The set is
-        # not saved to disk, because the broker delivers the same message again after a restart.
+        # For these peers, the controller allows the agent to leave a dead path without asking. The set is not saved to
+        # disk, because the broker delivers the same message again after the agent restarts.
         self._permits = {peer for peer, assignment in message.assignments.items() if assignment.permit}
         if verdict is self._accepted:
             return
@@ -324,9 +334,9 @@ class PathSelector:
             for peer, trial in self._trials.items()
             if verdict.trials.get(peer) == trial.path and trial.epoch == message.epoch
         }
-        # The message may repeat an unconfirmed move (a trial) that the agent already knows. That is not a new
-        # assignment, so it must not undo a move that the agent has since made on its own, for example away from the
-        # path being tried.
+        # The message may repeat a trial (an unconfirmed move) that the agent already knows. Meanwhile, the agent may
+        # have left the trial's path on its own. The repeated trial must not undo the agent's move, so it does not count
+        # as a new assignment.
         new_paths = {
             peer: path for peer, path in {**verdict.assignments, **verdict.trials}.items() if peer not in repeated
         }
@@ -362,9 +372,10 @@ class PathSelector:
     ) -> None:
         """Record the result of writing or checking the kernel's routes.
 
-        `requested` holds the `overrides` that were last requested for all peers, and `paths` the path that the kernel
-        reports for each peer. `failed` describes an error, and `drift` describes the changes that other programs had
-        made.
+        - `requested` is the value of `overrides` that the driver last tried to install.
+        - `paths` holds the path that the kernel really uses for each peer.
+        - `failed` is an error message, or "".
+        - `drift` describes the changes that other programs had made to the routes or rules.
         """
         before, self._requested = self._requested, dict(requested)
         self._paths, self._drift = dict(paths), drift
@@ -416,7 +427,7 @@ class PathSelector:
     # --- trials ------------------------------------------------------------------------------------------------------
 
     def _start_verifications(self) -> None:
-        """Start verifying each trial whose route is installed, and fail each trial whose route is not."""
+        """Start verifying each trial whose route is installed. Fail a trial if the kernel uses a different path."""
         for peer, trial in self._trials.items():
             if not trial.running or self._requested.get(peer) != trial.path or trial.state == "failed":
                 continue
@@ -489,8 +500,8 @@ class PathSelector:
                 continue
             trial = self._trials.get(peer)
             if trial is not None and trial.running:
-                # The path being tried has failed. Roll back that unconfirmed move first, so that the agent's own choice
-                # is compared with the last confirmed path.
+                # The path of the running trial has failed. Roll back the trial first. `_assigned_path` then returns the
+                # last confirmed path for the comparison below.
                 trial.revert(move.reason)
             if move.path is None or move.path == self._assigned_path(peer):
                 self._reflex_paths.pop(peer, None)

@@ -29,7 +29,8 @@ class _Term(msgspec.Struct):
 class StateFile:
     def __init__(self, directory: str) -> None:
         self._path = Path(directory) / "state.json"
-        # A lock is needed because a write keeps running after its caller has timed out.
+        # A write keeps running in its thread after the caller has timed out. The lock keeps a second write from
+        # starting.
         self._write_lock = threading.Lock()
 
     def __str__(self) -> str:
@@ -38,8 +39,8 @@ class StateFile:
     def load(self) -> tuple[SelectorState, str]:
         """Return the saved state and an error message, which is "" on success.
 
-        A damaged file is moved aside rather than overwritten. If possible, the numbers of the last accepted decision
-        (epoch and generation) are recovered from it.
+        A damaged file is renamed, so that it is not overwritten. If possible, the epoch and generation of the last
+        accepted decision are recovered from the damaged file.
         """
         try:
             data, _ = text.read(self._path)
@@ -73,8 +74,8 @@ class StateFile:
             if not os.access(folder, os.W_OK, effective_ids=True):
                 return True
             disk = os.statvfs(folder)
-            # fsync reaches the device. It fails on an ext4 that errors have made read-only, even though the mount flags
-            # still show "rw".
+            # Disk errors can make an ext4 file system read-only while its mount flags still show "rw". fsync detects
+            # this case, because it goes all the way to the device.
             sync(self._path)
         except OSError:
             return True
@@ -105,8 +106,8 @@ class RosterFile:
 def _salvage(data: bytes) -> SelectorState:
     """Recover the last decision's epoch and generation from a file that cannot be fully decoded, as after a downgrade.
 
-    With these numbers, the agent still refuses older decisions. The generation is lowered by one, so that the last
-    decision is accepted again and restores the assignments.
+    With these two numbers, the agent still refuses older decisions. The generation is lowered by one. The agent then
+    accepts the controller's last decision again, which restores the assignments.
     """
     try:
         term = from_json(data, _Term)

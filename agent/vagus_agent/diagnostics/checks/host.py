@@ -18,8 +18,8 @@ from vagus_agent.diagnostics.model import (
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.routing import layout
 
-# The smallest MTU that IPv6 allows. It is also Tailscale's MTU, so a backup must carry packets of this size for
-# connections that began over the overlay.
+# The smallest MTU that IPv6 allows, and also Tailscale's MTU. Connections that began over Tailscale keep sending
+# packets of this size after a move, so the backup must be able to carry them.
 MIN_MTU: Final = 1280
 
 
@@ -54,7 +54,10 @@ def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Ob
 
 
 def check_address_placement(address: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
-    """Return an obstacle if a service address is not on lo. `unit` is the unit that should add it, or ""."""
+    """Return an obstacle if a service address is not on lo.
+
+    `unit` names the systemd unit that should add the address, or is "" if there is none.
+    """
     if "lo" in devices:
         return None
     remedy = (
@@ -76,7 +79,7 @@ def check_address_placement(address: Address, devices: Iterable[str], unit: str)
 def check_service_addresses(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if a service address is missing, or exists only on another path's interface.
 
-    In the second case, the address disappears when that other path fails.
+    An address on another path's interface may disappear when the other path fails, which is when `path` is needed.
     """
     others = {other.interface for other in config.paths if other.interface != path.interface}
     for address in config.addresses:
@@ -88,10 +91,13 @@ def check_service_addresses(config: Config, path: PathConfig, facts: HostFacts) 
 
 
 def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if strict rp_filter drops the peer's packets because the route back uses another path."""
+    """Yield an obstacle if strict rp_filter drops the peer's packets that arrive over `path`.
+
+    Strict rp_filter drops a packet if the route back to the sender uses a different interface.
+    """
     for address in peer.addresses:
         reason = facts.drops.get((str(address), path.interface))
-        # If there is no route back at all, even loose rp_filter drops the packets, so strict mode is not to blame.
+        # If there is no route back at all, even loose rp_filter drops the packets, so strict mode is not the cause.
         # `check_misrouted` or `check_service_addresses` reports the missing route.
         if reason and not (
             facts.routed_paths.get(str(address)) and facts.lookups.get(str(address), RouteLookup()).error

@@ -1,4 +1,7 @@
-"""Builds the remedies that depend on whether vagus-tunnel, wg-quick or the user creates a path's interface."""
+"""Builds the commands that the doctor suggests for fixing a path's interface.
+
+The right command depends on who creates the interface: vagus-tunnel, wg-quick or the user.
+"""
 
 from __future__ import annotations
 

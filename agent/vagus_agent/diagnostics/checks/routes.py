@@ -21,7 +21,7 @@ from vagus_protocol.messages import LinkState
 
 
 def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if the path's route could not be installed, since a failover to it would fail too."""
+    """Yield an obstacle if the route to the peer over `path` is missing. A failover to `path` would fail too."""
     device = facts.devices.get(path.name)
     for address in peer.addresses:
         routed_paths = facts.routed_paths.get(str(address))
@@ -35,14 +35,14 @@ def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: H
 
 
 def check_shadowing_rules(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if another program's earlier rule makes the peer's traffic bypass vagus's table."""
+    """Yield an obstacle if another program's routing rule comes before vagus's rule and takes the peer's traffic."""
     return _shadowed(config, peer, facts, None)
 
 
 def check_link_shadowing_rules(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if another program's earlier rule routes the peer's traffic away from `path`.
+    """Yield an obstacle if another program's routing rule takes the peer's traffic away from `path`.
 
-    Yield nothing if `check_diverted` already reports the problem.
+    Only rules that come before vagus's rule count. Yield nothing if `check_diverted` already reports the problem.
     """
     if not _is_diverted(peer, path, facts):
         yield from _shadowed(config, peer, facts, path.name)
@@ -67,7 +67,7 @@ def _shadowed(config: Config, peer: Peer, facts: HostFacts, harmless_path: str |
 
 
 def first_misrouted_address(peer: Peer, facts: HostFacts) -> Address | None:
-    """Return the peer's first service address that the kernel routes over none of vagus's paths, or None."""
+    """Return the peer's first service address that the kernel does not route over any configured path, or None."""
     return next(
         (
             address
@@ -79,7 +79,10 @@ def first_misrouted_address(peer: Peer, facts: HostFacts) -> Address | None:
 
 
 def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if vagus's routes exist, but a rule rejects the traffic or a foreign route wins."""
+    """Yield an obstacle if vagus's routes to the peer exist, but the kernel does not use them.
+
+    The cause is another program's rule that rejects the traffic, or another program's route that takes precedence.
+    """
     for destination in layout.destinations(peer):
         label, table = layout.format_destination(destination), config.steering.table
         lookup, own = facts.lookups.get(label), layout.own_address(config, destination.version)
@@ -112,8 +115,9 @@ def _is_diverted(peer: Peer, path: PathConfig, facts: HostFacts) -> bool:
 
 
 def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if probes sent directly over the path pass, but packets that follow the kernel's route do not.
+    """Yield an obstacle if `path` works, but the kernel's routing loses the peer's real traffic.
 
+    In this case, probes that are sent directly over `path` arrive, but packets that follow the kernel's route do not.
     See links/route_check.py.
     """
     if not _is_diverted(peer, path, facts):
@@ -145,7 +149,10 @@ def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFact
 
 
 def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a peer's prefix overlaps a local network, since vagus's rule takes precedence."""
+    """Yield an obstacle if a peer's prefix overlaps a local network.
+
+    vagus's routing rule takes precedence, so traffic for the local network would go to the peer.
+    """
     for prefix in peer.prefixes if config.steering.enabled else ():
         for network, device in facts.lans.items():
             if network.version == prefix.version and network.overlaps(prefix):
@@ -162,7 +169,10 @@ def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterat
 
 
 def check_endpoint_captured(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a Tailscale exit node or subnet route sends a backup tunnel's packets over the overlay."""
+    """Yield an obstacle if a backup tunnel's own packets travel over the overlay.
+
+    A Tailscale exit node or subnet route can cause this. The backup then fails together with the overlay.
+    """
     if tunnel := facts.tunnels.get(path.interface):
         yield from _captured_endpoints(config, path, facts, tunnel.peers)
 
@@ -189,9 +199,9 @@ def _captured_endpoints(
 
 
 def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a Tailscale exit node or subnet route captures traffic to the path's own address range.
+    """Yield an obstacle if traffic to addresses in the network of `path` travels over the overlay.
 
-    Brokers in that range are then unreachable.
+    A Tailscale exit node or subnet route can cause this. A broker with an address in this network is then unreachable.
     """
     primary = config.paths[0]
     for address in peer.via.get(path.name, ()):
@@ -207,9 +217,9 @@ def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: 
 
 
 def check_behind_vpn(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a VPN captures the probes or the tunnel's own packets.
+    """Yield an obstacle if the link is down, and a VPN captures the probes or the tunnel's own packets.
 
-    The VPN counts as harmless while any peer answers over this path.
+    If any peer answers over `path`, the VPN is not the cause, and nothing is reported.
     """
     alive = any(link.path == path.name and link.state in ANSWERING_STATES for link in facts.agent.links)
     if alive or facts.agent.link(peer, path).state is not LinkState.DOWN:

@@ -1,7 +1,12 @@
-"""The table of obstacle checks, which both the running agent and `vagus-agent doctor` run.
+"""The table of obstacle checks. Both the running agent and `vagus-agent doctor` run these checks.
 
-To add a check, write a function that yields obstacles, add a row to `CHECKS`, and list its code in docs/interfaces.md.
-The doctor reports a row of the topic "traffic" as a problem without any further change.
+To add a check:
+
+- Write a function that yields obstacles.
+- Add a row to `CHECKS`.
+- List the obstacle's code in docs/interfaces.md.
+
+If the row has the topic "traffic", the doctor reports its obstacles as problems, and doctor.py needs no change.
 """
 
 from __future__ import annotations
@@ -14,7 +19,7 @@ from vagus_agent.diagnostics.checks import host, routes, tailscale, wireguard
 from vagus_agent.diagnostics.model import HostFacts
 from vagus_agent.links.obstacle import Obstacle
 
-# The topics by which the doctor groups the checks. Each topic has its own severity and its own success message.
+# The doctor groups the checks by these topics. Each topic has its own severity and its own success message.
 Topic = Literal[
     "traffic",
     "interface",
@@ -33,11 +38,12 @@ Topic = Literal[
 
 
 class Check(NamedTuple):
-    """A check of a path, of a peer, or of a link, which is one path to one peer.
+    """One row of `CHECKS`. Its functions examine a path, a peer, or a link (one path to one peer).
 
-    A row with a `path` or `peer` function may also have a `link` function, which yields only the obstacles that affect
-    one link. The agent then runs only the `link` function. `topic` is None if the doctor has a stricter check of its
-    own.
+    A row may have a `link` function in addition to a `path` or `peer` function. The `link` function yields only the
+    obstacles that affect one link. The running agent then calls only the `link` function.
+
+    `topic` is None if the doctor skips the row, because the doctor has its own stricter check.
     """
 
     topic: Topic | None

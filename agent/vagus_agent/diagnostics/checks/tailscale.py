@@ -1,4 +1,4 @@
-"""Checks Tailscale's login, key and routes, and whether its firewall or its packets interfere with another path."""
+"""Checks Tailscale's login, key and routes. Also checks whether Tailscale interferes with another path."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from vagus_agent.overlay.firewall_text import (
 from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
 from vagus_agent.routing import layout
 
-# Warn this many seconds before Tailscale's key expires and removes the node from the overlay. As with certificates,
-# this leaves an operator time to act.
+# When its Tailscale key expires, a node drops out of the overlay. The warning starts this number of seconds earlier, so
+# that an operator has time to act.
 _EXPIRES_SOON_S: Final = 14 * 86_400.0
 _DAY_S: Final = 86_400.0
 # The values of Tailscale's ipn.State that need action from an operator.
@@ -44,7 +44,10 @@ _STOPPED_STATES: Final = {
 
 
 def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the reasons why Tailscale does not carry this node's service addresses, or ignores other nodes' routes."""
+    """Yield an obstacle for each problem with this node's Tailscale setup.
+
+    Tailscale may be stopped, may not carry this node's service addresses, or may ignore the routes of other nodes.
+    """
     status = _tailscale_status(config, path, facts)
     if status is None:
         return
@@ -81,7 +84,8 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         text = f"{addresses} is not this node's address in Tailscale: see tailscale ip"
         remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
-    # Addresses that Tailscale assigns work without accepting routes.
+    # Tailscale always routes the addresses in its own range. `--accept-routes` is needed only if a service address or a
+    # peer's prefix lies outside this range.
     routed = [*networks, *(destination for peer in config.peers for destination in layout.destinations(peer))]
     if not status.accepts_routes and not all(map(in_tailscale_range, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
@@ -137,7 +141,8 @@ def check_cgnat(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) 
 def check_shared_path(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if Tailscale may send its own packets through another path's tunnel.
 
-    Tailscale tries any of a peer's addresses, private ones first, including its address in the backup's tunnel.
+    Tailscale tries every address of a peer, and prefers private addresses. It may therefore choose the peer's address
+    inside the backup's tunnel. Both paths would then fail together.
     """
     if config.tailscale is None or path.name != config.tailscale.path:
         return

@@ -22,8 +22,9 @@ from vagus_protocol.messages import LinkState, Transport
 def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
     """Yield an obstacle if the peer's addresses are missing from its WireGuard AllowedIPs.
 
-    WireGuard exchanges an address's packets only with the one peer whose AllowedIPs contain it. Address families for
-    which this node has no service address are not checked.
+    WireGuard uses AllowedIPs in both directions. The list selects the peer for an outgoing packet, and limits the
+    source addresses of incoming packets. An IP version is checked only if this node has a service address of that
+    version.
     """
     tunnel = facts.tunnels.get(path.interface)
     if tunnel is None:
@@ -69,9 +70,10 @@ def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostF
 
 
 def check_endpoint_moved(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if a peer answers on another path but not at its WireGuard endpoint, which may have changed.
+    """Yield an obstacle if a peer answers on another path, but not at its WireGuard endpoint.
 
-    WireGuard resolves a host name only once. A peer that answers on no path is simply down, and gets no obstacle.
+    The endpoint's address may have changed, and WireGuard resolves a host name only once. A peer that answers on no
+    path is simply down, and gets no obstacle.
     """
     if peer.name not in facts.answering or path.name not in peer.via or path.name in peer.tunnels:
         return
@@ -144,9 +146,10 @@ def _capability_remedy(capability: str) -> str:
 
 
 def check_peer_unreachable(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the reason why WireGuard receives nothing from a peer that the agent manages.
+    """Yield an obstacle that explains why WireGuard receives nothing from `peer`.
 
-    A peer that answers on no path is simply down, and gets no obstacle.
+    The check applies only if the agent configures this WireGuard peer. A peer that answers on no path is simply down,
+    and gets no obstacle.
     """
     tunnel, tunnel_peers = peer.tunnels.get(path.name), tunnel_peers_of(peer, path, facts)
     if tunnel is None or facts.agent.link(peer, path).state is not LinkState.DOWN:
@@ -172,7 +175,7 @@ def check_peer_unreachable(config: Config, peer: Peer, path: PathConfig, facts: 
 
 
 def _check_relaying(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the reason why a peer cannot be reached through a relay when both ends are behind NAT."""
+    """Yield an obstacle that explains why no relay reaches `peer`. Both this node and `peer` are behind NAT."""
     subject = f"path {path.name}"
     reachable = [other for other in config.peers if path.name in other.tunnels and other.tunnels[path.name].endpoint]
     relays = [other for other in reachable if other.tunnels[path.name].relay]
