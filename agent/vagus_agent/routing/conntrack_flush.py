@@ -1,4 +1,4 @@
-"""Deletes the stale NAT entries that a move leaves behind. This runs after the move, so it never delays one."""
+"""Deletes the stale NAT entries that a move leaves behind. The deletion runs after the move and never delays it."""
 
 from __future__ import annotations
 

@@ -1,14 +1,21 @@
-"""Computes the routes and rules that this node should have, and the steps to get there from the installed ones.
+"""Computes the routes and rules that this node should have, and how they differ from the installed ones.
 
-vagus uses one routing table and one rule per address family. All routes carry vagus's protocol number and use this
-node's service address as their source. For each peer and family, the table has:
+vagus uses one routing table, and one rule for each address family. Every route carries vagus's protocol number. The
+source address of the routes is this node's service address (the address that stays the same on every path).
 
-    metric 10          the override: the assigned path, only while it is not the peer's primary path
-    metric 100         the primary path
-    metric 500, 600 …  the other paths, which the kernel falls back to when an interface disappears
-    metric 9999        unreachable, so that traffic never leaks to the default route
+The table holds several routes to each service address of a peer. The kernel uses the route with the lowest metric:
 
-A peer's prefixes get the same routes. `diff` never removes a route before its replacement is installed.
+- Metric 10 is the "override". This route exists only while the peer is assigned to a path other than its primary path.
+
+- Metric 100 is the route over the primary path.
+
+- Metrics 500, 600 and so on are the routes over the other paths. The kernel falls back to these routes when an
+  interface disappears.
+
+- Metric 9999 is an `unreachable` route, so that traffic never leaks to the default route.
+
+A peer's prefixes (the networks behind the peer) get the same routes. `diff` never removes a route before the
+replacement is installed.
 """
 
 from __future__ import annotations
@@ -28,7 +35,8 @@ FALLBACK_METRIC: Final = 500
 FALLBACK_STEP: Final = 100
 UNREACHABLE_METRIC: Final = 9999
 MAIN_TABLE, LOCAL_TABLE = 254, 255
-# Documentation addresses, used only for route lookups and never contacted. Only a default route matches them.
+# These addresses stand for the internet in route lookups, and are never contacted. They are reserved for documentation,
+# so normally only a default route matches them.
 _INTERNET_ADDRESSES: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
 
 
@@ -70,7 +78,7 @@ def format_destination(destination: Network) -> str:
 
 
 def gateway(peer: Peer, path: PathConfig, family: int) -> str | None:
-    """Return the peer's configured address of `family` in the network of `path`, or None."""
+    """Return the peer's address on `path` for the IP version `family`, or None if no such address is configured."""
     return next((str(address) for address in peer.via.get(path.name, ()) if address.version == family), None)
 
 
@@ -86,8 +94,8 @@ def wanted_routes(config: Config, interfaces: Mapping[str, int | None], override
     """Return the routes that should exist for all peers.
 
     `interfaces` maps each path to its interface index, or to None while the interface is missing or down. `overrides`
-    maps peers to their assigned paths. A peer that is not listed, or is assigned its primary path, gets no override
-    route.
+    maps peers to their assigned paths. A peer gets an override route only if `overrides` assigns the peer to a path
+    other than its primary path.
     """
     routes: set[Route] = set()
     missing: list[str] = []
@@ -139,8 +147,8 @@ def wanted_routes(config: Config, interfaces: Mapping[str, int | None], override
 def _relayed_mss(peer: Peer, path: PathConfig, family: int, limit: int) -> int:
     """Return the TCP segment size for a route that may be relayed, or 0 if no limit is needed.
 
-    Two nodes behind NAT may be relayed at any time. Their packets are then encapsulated twice, and full-size segments
-    would be fragmented.
+    When both nodes are behind NAT, their traffic may switch to a relay at any time. Relayed packets are encapsulated
+    twice, so a full-size segment would be fragmented. `limit` is the MTU of the route, or 0 if the route has none.
     """
     peer_tunnel = peer.tunnels.get(path.name)
     if path.tunnel is None or peer_tunnel is None or path.endpoint or peer_tunnel.endpoint:
@@ -152,7 +160,7 @@ def _relayed_mss(peer: Peer, path: PathConfig, family: int, limit: int) -> int:
 
 
 def wanted_rules(config: Config, families: Iterable[int]) -> frozenset[Rule]:
-    """Return one rule for each address family that the kernel supports and this node has a service address for."""
+    """Return one rule for each of `families`, except the families in which this node has no service address."""
     return frozenset(own_rule(config.steering, family) for family in families if own_address(config, family))
 
 
@@ -169,7 +177,10 @@ def own_rule(steering: SteeringConfig, family: int) -> Rule:
 
 
 def internet_address(config: Config, family: int) -> str | None:
-    """Return an address that represents the internet in a route lookup, or None if a peer's prefixes cover it."""
+    """Return an address that stands for the internet in a route lookup.
+
+    Return None if every candidate address lies inside the prefixes of the peers.
+    """
     prefixes = [prefix for peer in config.peers for prefix in peer.prefixes]
     return next(
         (
@@ -182,22 +193,26 @@ def internet_address(config: Config, family: int) -> str | None:
 
 
 def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -> frozenset[Rule]:
-    """Return copies of vagus's rules, placed just before the rules of a full-tunnel VPN.
+    """Return copies of vagus's rules, with a priority just before the rules of a full-tunnel VPN.
 
-    The rules that keep Tailscale's packets out of a network are copied too. `others` are other programs' rules of the
-    same family. `internet_table` is the table in which the kernel finds the route to `internet_address`. Another
-    program's rule for specific destinations is a deliberate choice, and keeps its precedence.
+    A full-tunnel VPN adds a rule that captures all traffic, including the traffic to the peers. The copies let vagus
+    route first. The rules that keep Tailscale's packets out of a network are copied too. vagus does not try to get
+    ahead of a rule for specific destinations, because somebody added such a rule on purpose.
 
-    The copies are removed when the VPN stops. wg-quick inserts its rules before all existing ones, so otherwise each
-    reconnect would push its priorities and vagus's closer to 0.
+    `others` are the rules of other programs in the same address family. `internet_table` is the table in which the
+    kernel finds the route to `internet_address`.
+
+    When the VPN stops, the result is empty, so the copies are removed. The removal matters because wg-quick inserts its
+    rules before all existing rules. If the copies stayed, each reconnect would push the priorities of both programs
+    closer to 0.
     """
     early = [rule for rule in others if rule.priority <= max(own.priority, KEEP_OUT_PRIORITY)]
     vpn = [rule for rule in early if rule.action == "lookup" and rule.table == internet_table and _catches_all(rule)]
     if not vpn:
         return frozenset()
     first = min(rule.priority for rule in early if rule in vpn or rule.suppresses)
-    # Never use priority 0. Every rule added later without a priority would also get 0, in the reverse of its intended
-    # order.
+    # Never give a copy priority 0. Every rule that is later added without a priority would also get 0. Those later
+    # rules would then run in the reverse of their intended order.
     if first <= 1:
         return frozenset()
     keep_out = [r for r in early if r.priority == KEEP_OUT_PRIORITY and r.action == "prohibit" and r.destination]
@@ -209,18 +224,19 @@ def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -
 
 
 def _catches_all(rule: Rule) -> bool:
-    # Decide whether the rule matches all internet traffic. Every lookup ends in the main table anyway, so an internet
-    # route from that table says nothing about this rule. A rule for the main table therefore counts only if it has no
-    # conditions at all.
+    # Decide whether the rule matches all internet traffic. The main table is a special case, because a lookup that
+    # matches no other rule also ends there. An internet route in the main table therefore does not prove that this rule
+    # matched. So a rule for the main table counts only if the rule has no conditions.
     conditional = rule.selector if rule.table == MAIN_TABLE else rule.destination and not rule.inverted
     return not conditional and (not rule.mark or rule.inverted)
 
 
 def diff(wanted: Iterable[Route], actual: Iterable[Route]) -> tuple[list[Route], list[Route]]:
-    """Return the routes to add and the routes to remove. Apply all adds in order as replaces, then all removes.
+    """Return the routes to add and the routes to remove. `actual` must hold only vagus's own routes.
 
-    `actual` must hold only vagus's own routes. Adds are sorted by rising metric, so that a working route is installed
-    before `unreachable`. Removes are sorted by falling metric, so that traffic moves only once.
+    The caller must first install the new routes in the given order, as `ip route replace` does, and then remove the old
+    routes. The routes to add are sorted by rising metric, so that a working route is installed before `unreachable`.
+    The routes to remove are sorted by falling metric, so that traffic moves only once.
     """
     target, installed = frozenset(wanted), frozenset(actual)
     mtus = {route: route.mtu for route in installed}

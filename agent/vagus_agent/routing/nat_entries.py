@@ -1,9 +1,10 @@
-"""Finds the conntrack entries whose NAT still refers to a path that their traffic has left.
+"""Finds the conntrack entries that still use the source address of the old path after a move.
 
-Conntrack stores no route, so an untranslated connection follows its peer from path to path. A translation, however, is
-fixed when the connection starts. A connection whose source was translated to one path's address keeps that address on
-every other path, where the remote AllowedIPs drop it. It recovers only when its entry is deleted and its next packet is
-translated again.
+Conntrack stores no routes, so a connection without NAT simply follows a move. With NAT, the kernel chooses the
+translated source address once, when the connection starts. If that address belongs to the old path, the packets still
+carry the address on the new path. The peer drops these packets, because the address is not in WireGuard's AllowedIPs.
+
+The connection recovers only after its conntrack entry is deleted. The kernel then translates the next packet again.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from vagus_agent.kernel.entries import NatEntry
 class MovedPeer(NamedTuple):
     """A peer whose traffic has moved to another path.
 
-    `valid_sources` holds this machine's addresses, except those on the other paths' interfaces.
+    `valid_sources` holds the source addresses that work on the new path. These are all addresses of this machine,
+    except the addresses on the interfaces of the other paths.
     """
 
     peer: str
@@ -27,7 +29,10 @@ class MovedPeer(NamedTuple):
 
 
 def find_stale_peer(connection: NatEntry, moved: Iterable[MovedPeer]) -> str:
-    """Return the peer whose move left `connection` with another path's source address, or "" if it is fine."""
+    """Return the name of the moved peer if `connection` leads to that peer and uses another path's source address.
+
+    Return "" if the connection is not stale.
+    """
     if connection.translated == connection.source:
         return ""  # only the port was translated
     for peer, destinations, valid_sources in moved:
@@ -45,8 +50,9 @@ class MoveTracker:
     def update(self, paths: Mapping[str, str], on_trial: Container[str]) -> dict[str, str]:
         """Return the new path of each peer that has moved since the last call.
 
-        `paths` holds the path that the kernel reports for each peer, or "" if that is not a vagus path. A move counts
-        only once the controller has confirmed it, because until then it may be rolled back.
+        `paths` holds the path that the kernel reports for each peer, or "" if the route is not on a vagus path.
+        `on_trial` holds the peers whose move the controller has not confirmed yet. Such a move does not count, because
+        the move may still be rolled back.
         """
         moved: dict[str, str] = {}
         for peer, path in paths.items():

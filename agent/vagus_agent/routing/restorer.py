@@ -1,8 +1,11 @@
 """Restores the service addresses and the tunnel interfaces after another program has removed them.
 
-Routing rules and routes are restored by `routing/steering.py`, and WireGuard peers and the relay by
-`wireguard/service.py`. An operator's deliberate changes are left alone: `tunnel down`, a stopped address unit, and
-settings that were edited after the agent started.
+This module does not undo what an operator did on purpose. It restores nothing that was removed by `tunnel down`, or by
+stopping the systemd unit that adds a service address. It also skips an address or a tunnel whose settings were edited
+after the agent started.
+
+Other modules restore the rest. `routing/steering.py` restores the routing rules and the routes. `wireguard/service.py`
+restores the WireGuard peers and the relay.
 """
 
 from __future__ import annotations
@@ -30,12 +33,12 @@ log = logging.getLogger("vagus")
 # Seconds between the kernel's first notification of a change and the repair. The wait doubles while another program
 # keeps undoing the repairs.
 _SETTLE_S: Final = 0.2
-# Seconds between periodic checks. They retry failed repairs and catch changes to WireGuard's settings, which send no
-# notification.
+# Seconds between periodic checks. Each check retries the repairs that failed. The checks also find changes to
+# WireGuard's settings, because the kernel sends no notification for such changes.
 _INTERVAL_S: Final = 10.0
-# While the systemd unit that adds a service address is stopping, it still counts as running, so the agent may put back
-# the address that the unit has just removed. If the unit is found stopped within this many seconds of such a repair,
-# the agent removes the address again.
+# A systemd unit adds each service address, and removes the address when the unit stops. A stopping unit still counts as
+# running, so the agent may put the address back by mistake. If the agent finds the unit stopped within this many
+# seconds after such a repair, the agent removes the address again.
 _UNDO_S: Final = 2 * _INTERVAL_S
 _DEVICE_TIMEOUT_S: Final = 1.0
 
@@ -45,7 +48,8 @@ class Restorer:
         """`load_config` loads the current settings from the file, and raises ConfigError if they are invalid."""
         self._config, self._load_config = config, load_config
         self._wakeup = asyncio.Event()
-        # Each service address as it was last seen on lo, and the addresses that a systemd unit has added.
+        # `_seen` holds each service address as it was last seen on `lo`. `_by_unit` holds the addresses whose systemd
+        # unit was seen running.
         self._seen: dict[Address, interfaces.InterfaceAddress] = {}
         self._by_unit: set[Address] = set()
         self._restored_at: dict[Address, float] = {}

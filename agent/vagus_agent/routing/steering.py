@@ -20,12 +20,12 @@ from vagus_agent.routing.layout import OVERRIDE_METRIC, WantedRoutes
 
 @dataclass(frozen=True, slots=True)
 class SteeringOutcome:
-    """The state of the routes after a reconciliation.
+    """The state of the routes after the agent has checked and updated them.
 
-    `changed` is whether anything was written. `paths` maps each peer to the path that the kernel's route lookup
-    returns, or to "" if that is none of our paths. `drift` lists the changes by other programs that were found before
-    the repair. `missing` lists the routes that cannot be installed now, with reasons. `failed` describes what could not
-    be fixed, or is "" on success.
+    `changed` is True if a route or rule was written. `paths` maps each peer to the path that the kernel really uses, or
+    to "" if the kernel uses none of our paths. `drift` lists the changes that other programs had made before the
+    repair. `missing` lists the routes that cannot be installed now, with reasons. `failed` describes what could not be
+    fixed, or is "" on success.
     """
 
     changed: bool = False
@@ -39,12 +39,14 @@ class SteeringOutcome:
 Interfaces = Mapping[str, int | None]
 Devices = Mapping[str, InterfaceState | None]
 
-# Seconds between a netlink event and the recheck. Events come in bursts: an interface going down causes a dozen.
+# Seconds to wait after a netlink event before the routes are checked. One change can cause many events: an interface
+# that goes down causes about a dozen.
 _DEBOUNCE_S: Final = 0.05
-# Maximum repair attempts before reporting a failure. Another program may change routes right after we read them.
+# The maximum number of repair attempts before a failure is reported. One attempt may not be enough, because another
+# program can change the routes right after we read them.
 _MAX_ATTEMPTS: Final = 3
-# A VPN may keep moving its rules ahead of vagus's. vagus then moves its own rules ahead again, but at most this many
-# times within this many seconds.
+# A VPN may keep moving its rules ahead of vagus's rules. vagus then moves its own rules ahead again, but at most
+# `_MAX_OVERTAKES` times in `_OVERTAKE_WINDOW_S` seconds.
 _MAX_OVERTAKES, _OVERTAKE_WINDOW_S = 8, 3600.0
 
 
@@ -65,11 +67,13 @@ class Steering:
         self._overrides: dict[str, str] = {}
         # The last seen state of each path's interface.
         self._devices: dict[str, InterfaceState | None] = {}
-        # The last known contents of our table: our own routes, and those of other programs.
+        # The last known contents of our routing table. `_installed` holds our own routes, and `_foreign` holds the
+        # routes of other programs.
         self._installed: frozenset[Route] = frozenset()
         self._foreign: frozenset[Route] = frozenset()
-        # Routes with our protocol number in other tables, left by an earlier configuration or another program. Finding
-        # them scans every table, so `_stray_scan_due` records whether a scan is due.
+        # A stray is a route that has our protocol number but is in another table. An earlier configuration or another
+        # program left it there. The search for strays must read every table, so the search runs only when
+        # `_stray_scan_due` is set.
         self._strays: frozenset[StrayRoute] = frozenset()
         self._stray_scan_due = True
         # The rules that we placed ahead of a VPN's rules, and the times at which we had to move them further ahead.
@@ -97,30 +101,37 @@ class Steering:
         await self._kernel.close()
 
     async def installed_overrides(self) -> dict[str, str] | None:
-        """Return the path of each peer that the agent's previous run left routed off its primary path.
+        """Return the peers that the installed routes send over a path other than the primary path, each with that path.
 
-        Return None if our table has none of our routes. Raises SteeringError.
+        The agent's previous run left these routes behind. Return None if our table has none of our routes. Raises
+        SteeringError.
         """
         own = (await self._kernel.routes()).own
         return installed_overrides(self._config, own) if own else None
 
     async def reconcile(self, overrides: Mapping[str, str], reason: str) -> SteeringOutcome:
-        """Update routes and rules to match `overrides` (peer to path). Our existing routes are reused or removed."""
+        """Update the routes and rules to match `overrides`, which maps peers to paths.
+
+        Installed routes that are still needed are kept. Our other routes are removed.
+        """
         async with self._lock:
             self._requested.set()
             return await self._reconcile(dict(overrides), reason)
 
     async def reconfigure(self, config: Config, overrides: Mapping[str, str]) -> SteeringOutcome:
-        """Switch to a new configuration and reconcile. The table, rule and interfaces must be unchanged."""
+        """Switch to a new configuration, and update the routes and rules to match.
+
+        The new configuration must use the same routing table, routing rule and interfaces as the old one.
+        """
         async with self._lock:
             self._config = config
             return await self._reconcile(dict(overrides), "reload")
 
     async def override(self, peer: str, path: str, reason: str = "") -> SteeringOutcome:
-        """Move one peer to `path` immediately, then verify the route. Passing the primary path fails back.
+        """Move one peer to `path` immediately, then verify the route. To move the peer back, pass its primary path.
 
-        For speed, this relies on the cached routes. If the result is wrong, a full reconciliation runs before this
-        returns.
+        For speed, this method uses the cached routes and does not read the table from the kernel. If the verification
+        fails, the method checks and repairs all routes before it returns.
         """
         async with self._lock:
             overrides = {**self._overrides, peer: path}
@@ -153,9 +164,10 @@ class Steering:
             return self._last
 
     async def clear(self, overrides_only: bool) -> list[str]:
-        """Remove the routes that move peers off their primary path, or all our routes and rules.
+        """Remove all our routes and rules, and return descriptions of what was removed.
 
-        Return what was removed. Stop `watch` first, or it will restore them.
+        With `overrides_only`, remove only the routes that move peers off their primary path. Stop `watch` first, or
+        `watch` will restore what was removed.
         """
         async with self._lock:
             self._overrides = {}
@@ -167,9 +179,10 @@ class Steering:
         on_interfaces: Callable[[Interfaces], None] = lambda _: None,
         on_event: Callable[[], None] = lambda: None,
     ) -> None:
-        """Repair the routes after each netlink event and every `recheck_s`, forever. Waits for the first `reconcile`.
+        """Repair the routes after each netlink event and every `recheck_s` seconds. This method never returns.
 
-        `on_outcome` is called only if another program changed our routes or rules, or if the paths or failures changed.
+        The repairs begin after the first call of `reconcile`. `on_outcome` is called when another program has changed
+        our routes or rules. It is also called when the paths, the missing routes or the failures have changed.
         `on_interfaces` is called at the start and whenever the interfaces change. `on_event` is called when another
         program changes an interface, address, rule or route.
         """
@@ -212,9 +225,10 @@ class Steering:
     async def _reconcile(
         self, overrides: dict[str, str], reason: str, changed: bool = False, earlier_drift: list[str] | None = None
     ) -> SteeringOutcome:
-        """Reconcile while the lock is held.
+        """Update the routes and rules to match `overrides`. The caller must hold the lock.
 
-        On a retry, `earlier_drift` lists the changes by other programs that the first attempt found.
+        This method may call itself once to retry. `earlier_drift` then lists the changes by other programs that the
+        first attempt found.
         """
         self._overrides, previous_devices = overrides, self._devices
         drift = earlier_drift or []
@@ -292,11 +306,14 @@ class Steering:
         return rules
 
     async def _vpn_moved(self) -> bool:
-        """Return whether a VPN has changed its routing since our last read. A starting VPN does that several times."""
+        """Return whether a VPN has changed its routing since our last read.
+
+        A VPN changes its routing several times while it starts.
+        """
         return await rules_ahead(self._kernel, self._config, await self._kernel.rules()) != self._rules_ahead
 
     async def _follow_vpn(self, rules: frozenset[Rule]) -> list[str]:
-        """Decide which of our rules must precede a VPN's rules, and return a message for each new one."""
+        """Decide which of our rules must come before a VPN's rules. Return messages about the newly needed rules."""
         wanted = await rules_ahead(self._kernel, self._config, rules)
         if not wanted:
             self._overtakes = []
@@ -314,8 +331,8 @@ class Steering:
     def _describe_drift(self, own: frozenset[Route], rules: Iterable[Rule], previous_devices: Devices) -> list[str]:
         """Describe the changes that other programs made to our routes and rules.
 
-        Routes that vanished because their interface went down, was recreated or lost its address (`tailscale down`) are
-        not reported.
+        The kernel itself deletes a route when the interface goes down, is recreated or loses its address (`tailscale
+        down`). Such routes are not reported.
         """
         steady = {
             path.interface
@@ -341,7 +358,10 @@ class Steering:
         return messages
 
     def _wanted_routes(self, overrides: Mapping[str, str], config: Config | None = None) -> WantedRoutes:
-        """Return the routes to install, omitting unsupported IP versions and conflicts with other programs' routes."""
+        """Return the routes to install.
+
+        A route is left out if the kernel lacks its IP version, or if the route conflicts with another program's route.
+        """
         if not self._config.steering.enabled:
             return WantedRoutes(frozenset())
         wanted = layout.wanted_routes(config or self._config, self.interfaces, overrides)
@@ -409,9 +429,12 @@ class Steering:
     async def _verify(
         self, peers: Iterable[Peer], overrides: Mapping[str, str], wanted: WantedRoutes
     ) -> tuple[dict[str, str], list[str]]:
-        """Look up the routes to each peer's addresses and prefixes. Return each peer's path and a list of problems.
+        """Ask the kernel how it routes each peer's addresses and prefixes.
 
-        Only service addresses determine the path, so that a problem with a prefix cannot block a move.
+        Return each peer's path and a list of problems.
+
+        The returned path depends only on the routes to the peer's service addresses. A problem with a prefix therefore
+        cannot block a move.
         """
         paths: dict[str, str] = {}
         problems: list[str] = []
@@ -498,7 +521,7 @@ async def _apply_to_rules(call: Callable[[Rule], Awaitable[None]], rules: Iterab
 
 
 def installed_overrides(config: Config, own: Iterable[Route]) -> dict[str, str]:
-    """Return the path of each peer that our routes (`own`) move off its primary path."""
+    """Return the peers that our routes (`own`) send over a path other than the primary path, each with that path."""
     overrides: dict[str, str] = {}
     for peer in config.peers:
         prefixes = {str(destination) for destination in layout.destinations(peer)}
@@ -540,9 +563,10 @@ def shadowing_rules(config: Config, rules: Collection[Rule], family: int) -> lis
 
 
 async def clear(kernel: Kernel, config: Config, overrides_only: bool) -> list[str]:
-    """Remove the routes that move peers off their primary path, or all our rules and routes.
+    """Remove all our rules and routes, and return descriptions of what was removed.
 
-    Return what was removed. This works without saved state or a running agent.
+    With `overrides_only`, remove only the routes that move peers off their primary path. This function needs no saved
+    state and no running agent.
     """
     removed: list[str] = []
     if not overrides_only:

@@ -11,10 +11,10 @@ from vagus_protocol.messages import BrokerAddress, ReportSettings, Roster
 
 
 def merge_report(own: ReportConfig, explicit_keys: Collection[str], fleet: ReportSettings | None) -> ReportConfig:
-    """Return the report settings in effect.
+    """Return the report settings in effect: the fleet's settings, combined with the node's `own` settings.
 
-    `explicit_keys` lists the keys in the file's `[report]` table. They override the fleet's values, even if they only
-    repeat a default.
+    `explicit_keys` lists the keys that are written in the `[report]` table of the node's file. For these keys the
+    file's value wins, even if the value equals the default.
     """
     fleet_values = asdict(fleet) if fleet is not None else {}
     return replace(
@@ -23,10 +23,11 @@ def merge_report(own: ReportConfig, explicit_keys: Collection[str], fleet: Repor
 
 
 def merge_brokers(own: MqttConfig, roster: Roster | None, *redirects: BrokerAddress) -> tuple[BrokerConfig, ...]:
-    """Return the brokers from the settings file, followed by those that the controller lists for the whole fleet.
+    """Return the brokers that only the settings file lists, followed by the brokers that the controller lists.
 
-    The controller's order is kept, so that all nodes choose the same broker. Its brokers are used only if `ca_file` is
-    set, so that the password goes only to brokers with a certificate from the node's own CA.
+    The controller's brokers keep their order, so that all nodes choose the same broker. The controller's list is used
+    only if `ca_file` is set. The node's password therefore goes only to brokers with a certificate from the CA in that
+    file.
     """
     if not own.ca_file:
         return own.brokers

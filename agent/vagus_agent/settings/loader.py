@@ -1,7 +1,8 @@
 """Loads and validates the agent's TOML file (`Config`) and its keys file (`AgentKeys`).
 
-Each TOML table that can be decoded is checked on its own. Checks across tables, such as those for unknown names and
-overlapping addresses, run only if all tables could be decoded.
+Validation has two steps. First, each TOML table that can be decoded is checked on its own. Then the tables are compared
+with each other, for example to find unknown names and overlapping addresses. The second step runs only if all tables
+could be decoded.
 """
 
 from __future__ import annotations
@@ -68,7 +69,8 @@ class AgentKeys(NamedTuple):
 def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
     """Load and validate the configuration in `path`. Raises ConfigError.
 
-    With `files`, also check that the files it names are readable, as the user `reader` if one is given.
+    If `files` is True, also check that every file named in the configuration is readable. If `reader` is given, that
+    check runs as the user `reader`.
     """
     raw = settings.read_toml(path)
     # Fall back to the etcd settings that `vagus-agent discover` wrote.
@@ -125,7 +127,7 @@ class _KeysTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _fill_metered(raw: dict[str, Any]) -> None:
-    """Give each metered path the slower default idle interval, unless it sets its own."""
+    """Set `idle_interval_s` to the slower default for metered paths, on each metered path that does not set the key."""
     paths = raw.get("paths")
     for path in paths if isinstance(paths, list) else ():
         if isinstance(path, dict) and path.get("metered") is True:
@@ -173,8 +175,8 @@ def _check_path(path: PathConfig, report_error: ErrorSink) -> None:
     for index, address in enumerate(path.tunnel.addresses if path.tunnel is not None else ()):
         if not any(address in network for network in path.networks):
             report_error(f"tunnel.{element('addresses', index)}", f"{address} is outside this path's networks")
-    # More than 20 probes per second gains nothing, because a failure must still be confirmed by a burst of extra
-    # probes. The upper limit exists because the interval field of a probe packet holds at most 65 s.
+    # The lower limit allows 20 probes per second. Faster probing does not help, because extra probes must still confirm
+    # a failure. The upper limit exists because the interval field of a probe packet holds at most 65 s.
     within({"idle_interval_s": (0.05, 60)})(path, report_error)
 
 
@@ -358,7 +360,7 @@ def _is_url(text: str) -> bool:
         valid = url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0 and "@" not in url.netloc
     except ValueError:  # a non-numeric port or a malformed IPv6 literal
         return False
-    # The URL is sent as it is, so any other character must already be percent-encoded.
+    # The URL is sent unchanged, so spaces, control characters and non-ASCII characters must already be percent-encoded.
     return valid and text.isascii() and text.isprintable() and " " not in text
 
 
@@ -442,7 +444,7 @@ def _check_paths(config: Config, report_error: ErrorSink) -> None:
 
 
 class _OwnedNetwork(NamedTuple):
-    """A service address or prefix, with the node that owns it and its key in the file."""
+    """A service address or a prefix. `owner` is the node that owns it, and `key` is the setting that lists it."""
 
     network: Network
     owner: str
@@ -465,8 +467,8 @@ def _owned_networks(config: Config) -> Iterator[_OwnedNetwork]:
 
 def _check_addresses(config: Config, report_error: ErrorSink) -> None:
     tunnels = [(path.name, network) for path in config.paths for network in path.networks]
-    # Two networks are either nested or disjoint. When they are visited in sorted order, a stack is therefore enough to
-    # track the networks that contain the current one.
+    # Two IP networks never overlap partly: either one contains the other, or they share no address. The loop visits the
+    # networks in sorted order, so a stack can hold the networks that contain the current network.
     enclosing: list[_OwnedNetwork] = []
     for owned in sorted(
         _owned_networks(config), key=lambda o: (o.network.version, o.network.network_address, o.network.prefixlen)
@@ -489,7 +491,8 @@ def _check_addresses(config: Config, report_error: ErrorSink) -> None:
                     f"{network} overlaps {other.network} of {other.owner}: traffic would reach the wrong node",
                 )
             elif other.network == network or owned.is_prefix:
-                # A service address inside its own node's prefix is allowed, as for a Pi in the LAN that it serves.
+                # One overlap is allowed: a node's service address may lie inside a prefix of the same node. An example
+                # is a Pi that routes for its own LAN.
                 report_error(owned.key, f"{network} overlaps {other.network} of the same node: list it only once")
         enclosing.append(owned)
 

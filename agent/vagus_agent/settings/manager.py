@@ -26,9 +26,9 @@ log = logging.getLogger("vagus")
 class ConfigManager:
     """Decides which configuration the agent runs with. `config` and `keys` were loaded from `file`.
 
-    `add_dynamic_peers` extends a configuration with the roster's peers and with all peers' pod subnets. `apply`
-    switches the agent to a configuration, and `apply_report` switches it to new report settings. `publish` receives an
-    event's text and log level.
+    The other arguments include four callbacks. `add_dynamic_peers` adds the roster's peers and the pod subnets of all
+    peers to a configuration. `apply` switches the agent to a new configuration. `apply_report` switches the agent to
+    new report settings. `publish` publishes an event, given a text and a log level.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class ConfigManager:
 
     @property
     def report_settings(self) -> ReportConfig:
-        """Return the report settings in effect, which combine the file's and the fleet's."""
+        """Return the report settings in effect, which combine the settings file with the fleet-wide settings."""
         return fleet.merge_report(self.config.report, self._report_keys, self._fleet_report)
 
     def set_fleet_report(self, settings: ReportSettings | None) -> None:
@@ -131,7 +131,7 @@ class ConfigManager:
             if config == before:
                 return
             await self._switch_to(config)
-        # Publish an event only if more than the pod subnets changed.
+        # Publish no event if only the pod subnets changed.
         if _without_prefixes(config) != _without_prefixes(before):
             self._publish(f"the fleet's roster changed: {_describe_peer_changes(before, config)}", logging.INFO)
 

@@ -12,8 +12,8 @@ from vagus_runtime.reload import ReloadPlan, changed_keys
 
 S = TypeVar("S", bound=Struct)
 
-# The settings that can change at run time. The others need a restart, because sockets, routing tables or broker
-# sessions were set up with them.
+# The settings that can change while the agent runs. All other settings need a restart, because the agent used them to
+# set up sockets, routing tables or broker sessions.
 _LIVE_KEYS: Final = frozenset(
     {"site", "peers", "reflex", "orphaned_after_s", "automatic", "on_stop", "report", "checks", "log_level"}
     | {"cluster"}
@@ -29,7 +29,10 @@ _LIVE_PATH_KEYS: Final = frozenset({"idle_interval_s", "metered"})
 
 
 def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
-    """Compare the `running` configuration with the valid one just `loaded`, and return what can be applied."""
+    """Compare the `running` configuration with the newly `loaded` one, which must be valid.
+
+    Return which changes can be applied now, and which changes need a restart.
+    """
     changed = changed_keys(running, loaded)
     live = [key for key in changed if key in _LIVE_KEYS]
     needs_restart = [key for key in changed if key not in _LIVE_KEYS]
@@ -52,8 +55,8 @@ def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
         live += [key for _, applied, _ in parts for key in applied]
         needs_restart += [key for _, _, deferred in parts for key in deferred]
     elif "paths" in needs_restart and "peers" in updates:
-        # These changes to the paths need a restart. Keep the running peers too, because the new ones may use paths that
-        # do not exist until then.
+        # The list of paths has changed, which needs a restart. Changes to the peers must wait too, because the new
+        # peers may use paths that exist only after the restart.
         updates["peers"] = running.peers
         live.remove("peers")
         needs_restart.append("peers")

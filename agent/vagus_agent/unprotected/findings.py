@@ -74,7 +74,8 @@ def _open_forwarding(rule: FirewallRule, interface: str) -> str:
     """Return the commands that admit forwarded traffic on the interface, in both directions."""
     match rule.manager:
         case "ufw":
-            # ufw appends by default, which would put the new rules behind one that denies.
+            # By default, ufw adds a rule at the end. The new rules would then come after the rule that drops the
+            # traffic.
             allow = "prepend allow" if rule.chain.endswith("user-forward") else "allow"
             return f"ufw route {allow} in on {interface} && ufw route {allow} out on {interface}"
         case "firewalld":

@@ -1,6 +1,7 @@
-"""Checks masqueraded and forwarded traffic against the host's firewall, and keeps the containers' SNAT table current.
+"""Checks whether the host's firewall would break masqueraded or forwarded traffic after a move.
 
-Calls block and raise OSError.
+This module also updates the SNAT table, which gives the traffic of containers the same source address on every path.
+All checks block, and may raise OSError.
 """
 
 from __future__ import annotations
@@ -29,17 +30,20 @@ class FirewallInputs(NamedTuple):
 
     config: Config
     pod_networks: tuple[Network, ...] = ()
-    # For each peer, the prefixes that it routes to this node.
+    # Maps each peer to the networks that the peer reaches through this node.
     prefixes: Mapping[str, Sequence[Network]] = {}
     # True if Tailscale applies source NAT to the connections that it forwards into a LAN.
     tailscale_snat: bool = False
 
 
 class FirewallCheck:
-    """Runs the firewall checks. Rules are reread only after a change, because a Kubernetes node has thousands."""
+    """Runs the firewall checks.
+
+    The firewall's rules are read again only after they change, because a Kubernetes node has thousands of rules.
+    """
 
     def __init__(self) -> None:
-        # Why the SNAT table could not be written, or "".
+        # The error from the last attempt to write the SNAT table, or "" if there was no error.
         self.error = ""
         self._generation: object = None
         self._inputs: object = None
@@ -71,17 +75,17 @@ class FirewallCheck:
         return [*_finding(UnprotectedCode.MASQUERADED, exposed), *self._forwarding]
 
     def unexplained_nat(self, context: FirewallInputs) -> list[Unprotected]:
-        """Report open connections to peers that are translated by a rule that `run` could not evaluate.
+        """Report the open connections to peers that use NAT although `run` found no NAT rule for them.
 
-        This covers iptables-legacy, and rules that match on ipsets, ports or marks.
+        `run` cannot evaluate the rules of iptables-legacy, or rules that match on ipsets, ports or marks.
         """
         networks = host.read(context.config)
         sources = (
             ip_network(entry.source)
             for version, rules in self._rulesets.items()
             for entry, redirected in snat.translated_connections(version)
-            # Skip connections to Kubernetes Services, which kube-proxy masquerades. The pod network checks report
-            # those.
+            # Skip connections to Kubernetes Services. kube-proxy masquerades these connections, and the checks of the
+            # pod network already report them.
             if not (redirected and context.pod_networks) and self._is_unexplained(entry, context, networks, rules)
         )
         return _finding(UnprotectedCode.TRANSLATED, sources)
@@ -113,7 +117,11 @@ class FirewallCheck:
 def _forwarding_findings(
     context: FirewallInputs, networks: HostNetworks, rulesets: Mapping[int, Ruleset], masquerades: Sequence[Masquerade]
 ) -> Iterator[Unprotected]:
-    """Yield one finding for each path and rule that would drop traffic, and for prefixes that cannot be checked."""
+    """Yield the problems with forwarded traffic.
+
+    A firewall rule that would drop traffic gives one finding for each affected path. The other findings are disabled IP
+    forwarding, a missing return route, and prefixes that cannot be checked.
+    """
     config = context.config
     primary = networks.paths[config.paths[0].name]
     blocked: dict[tuple[str, FirewallVerdict], set[Network]] = {}
@@ -162,7 +170,7 @@ def _prefix_flows(context: FirewallInputs, networks: HostNetworks, peer: Peer) -
 
 
 def _interface_to(prefix: Network, networks: HostNetworks) -> FirewallInterface | None:
-    """Return the interface behind which the prefix lies, or None if its addresses belong to this node itself."""
+    """Return the interface that leads to `prefix`, or None if the addresses in `prefix` belong to this node."""
     address = prefix[prefix.num_addresses // 2]
     source = source_for(address, 0)
     if source == address and prefix.num_addresses == 1:

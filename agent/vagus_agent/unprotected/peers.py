@@ -1,7 +1,12 @@
-"""Decides when to ask a peer about its traffic, and remembers the queries and the answers.
+"""Decides when to send a traffic query to a peer, and remembers the queries and the answers.
 
-A node's prefixes are configured on its peers, so the node learns them from the peers' queries. Its answer lists the
-ports that its tailscaled serves, because only the client's kernel has sockets for connections to those ports.
+Suppose that node A sends traffic to node B. Each node lacks one fact for its checks, so A sends a query and B answers.
+
+The query lists B's prefixes, which are the networks that A reaches through B. These prefixes are configured only on B's
+peers, so B learns them from the query.
+
+The answer lists the ports that B's tailscaled serves itself. B's kernel has no sockets for connections to these ports.
+Only A can see whether such a connection is open.
 """
 
 from __future__ import annotations
@@ -17,14 +22,14 @@ from vagus_agent.config import Network
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
 from vagus_protocol.ports import MAX_PREFIXES, TrafficAnswer, TrafficQuery
 
-# Seconds between queries to a peer: the first value if there are prefixes behind the peer, the second if this node only
-# has connections to it. Prefixes are repeated more often, because the peer learns them from these queries and forgets
-# them when it restarts.
+# Seconds between queries to a peer. `_REPEAT_PREFIXES_S` applies if the peer has prefixes. `_REPEAT_PORTS_S` applies if
+# the peer has none, but this node has open connections to the peer. The first interval is shorter, because a peer
+# forgets its prefixes when it restarts, and learns them again from the next query.
 _REPEAT_PREFIXES_S, _REPEAT_PORTS_S = 60.0, 300.0
 # An unanswered query is sent at most this many times in a row. Agents of release 0.3 never answer.
 _ATTEMPTS: Final = 3
-# This node forgets the prefixes that a peer routes to it after this many seconds without a query from that peer. The
-# time is long so that a temporary link outage does not erase them.
+# If a peer sends no query for this many seconds, this node forgets the prefixes from the peer's last query. The time is
+# long, so that a short link outage does not erase the prefixes.
 _FORGET_S: Final = 3600.0
 
 
@@ -32,7 +37,8 @@ _FORGET_S: Final = 3600.0
 class PeerExchange:
     """The state of the traffic queries exchanged with one peer."""
 
-    # The last query: its prefixes, the ports that were in use, and when it was sent.
+    # These fields describe the last query to the peer: the prefixes in the query, the peer's ports that this node was
+    # connected to, and the time of sending.
     _prefixes: tuple[Network, ...] = ()
     _ports: frozenset[int] = frozenset()
     _sent_at: float = -inf
@@ -43,7 +49,11 @@ class PeerExchange:
     _queried_at: float = -inf
 
     def next_query(self, prefixes: Sequence[Network], ports: frozenset[int], now: float) -> TrafficQuery | None:
-        """Return the query to send now, or None. `prefixes` lie behind the peer, and `ports` are in use on it."""
+        """Return the query to send now, or None if no query is due.
+
+        `prefixes` are the networks behind the peer. `ports` are the peer's ports to which this node has open
+        connections.
+        """
         changed = tuple(prefixes) != self._prefixes or not ports <= self._ports
         interval = _REPEAT_PREFIXES_S if prefixes else _REPEAT_PORTS_S if ports else inf
         expired = interval < inf and now - self._sent_at >= interval
@@ -62,7 +72,7 @@ class PeerExchange:
             self._own_prefixes, self._queried_at = tuple(map(ip_network, query.prefixes)), now
 
     def own_prefixes(self, now: float) -> tuple[Network, ...]:
-        """Return the prefixes that the peer routes to this node."""
+        """Return the networks that the peer reaches through this node, according to the peer's last query."""
         return self._own_prefixes if now - self._queried_at < _FORGET_S else ()
 
     def findings(self, peer: str, prefixes: Sequence[Network], ports: frozenset[int]) -> Iterator[Unprotected]:

@@ -28,7 +28,8 @@ from vagus_runtime import threads
 log = logging.getLogger("vagus")
 
 _CHECK_INTERVAL_S: Final = 5.0
-# Seconds between the expensive checks (querying tailscaled, listing connections), whose results rarely change.
+# Seconds between the expensive checks, which query tailscaled and list the open connections. The results of these
+# checks rarely change.
 _SLOW_CHECK_INTERVAL_S: Final = 30.0
 
 
@@ -52,8 +53,8 @@ class UnprotectedTraffic:
         self._on_error = on_error
         self._firewall = FirewallCheck()
         self._exchanges: defaultdict[str, PeerExchange] = defaultdict(PeerExchange)
-        # The services that tailscaled last said it provides, such as SSH. They are remembered while tailscaled is down,
-        # because that is when their connections break.
+        # The services that tailscaled provided at the last successful query, such as SSH. The value is kept while
+        # tailscaled is down, because connections to these services break at exactly that time.
         self._services = TailscaleServices()
         self._from_firewall: list[Unprotected] | None = None
         self._from_slow_check: list[Unprotected] = []
@@ -140,11 +141,11 @@ class UnprotectedTraffic:
                 self._send(peer.name, msgspec.json.encode(query))
 
     def _prefixes(self, peer: Peer) -> list[Network]:
-        """Return the peer's prefixes without its pod subnets, which `cluster/service.py` checks with pings."""
+        """Return the peer's prefixes, except the pod subnets. `cluster/service.py` checks pod subnets with pings."""
         return [prefix for prefix in peer.prefixes if not any(map(prefix.overlaps, self._pod_networks()))]
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:
-        """Map each peer to the ports on its service addresses to which this node has open connections."""
+        """Return the ports to which this node has open connections, for each peer. Only service addresses count."""
         connections = self._open_connections()
         owners = (
             {str(address): peer.name for peer in self._config.peers for address in peer.addresses}

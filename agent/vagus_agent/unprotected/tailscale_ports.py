@@ -1,7 +1,8 @@
-"""Finds the TCP ports that tailscaled serves itself, and whether the node has another way to log in.
+"""Finds the TCP ports that tailscaled serves itself, and checks for an SSH server besides Tailscale SSH.
 
-tailscaled handles these packets before they reach the kernel. No socket exists for such a connection, so the kernel
-resets it when its packets arrive over the backup.
+tailscaled handles the packets for these ports before the kernel sees them, so the kernel has no socket for such a
+connection. After a move, the packets arrive over the backup and reach the kernel. The kernel then resets the
+connection.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def intercepted(services: TailscaleServices) -> frozenset[int]:
 
 
 def findings(services: TailscaleServices, root: Path = Path("/")) -> Iterator[Unprotected]:
-    """Yield the findings about this node's listeners. Blocks and raises OSError."""
+    """Yield the findings about Tailscale SSH and `tailscale serve`. This call blocks, and may raise OSError."""
     if services.ssh:
         has_other_login = not usage.public_ports().isdisjoint(_ssh_ports(root))
         yield Unprotected(code=UnprotectedCode.TAILSCALE_SSH if has_other_login else UnprotectedCode.TAILSCALE_SSH_ONLY)

@@ -1,7 +1,7 @@
-"""Implements `vagus-agent upgrade` and `rollback`, which run as root and never in the agent's own process.
+"""Implements `vagus-agent upgrade` and `vagus-agent rollback`. Both run as root, outside the agent's own process.
 
-source.py talks to the controller, installation.py runs install-release, and remote.py carries out the upgrades that the
-controller requests.
+source.py is the client for the controller's upgrade API. installation.py runs the install-release script. remote.py
+carries out the upgrades that the controller requests.
 """
 
 

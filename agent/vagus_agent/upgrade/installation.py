@@ -1,8 +1,10 @@
 """Manages the releases in /opt/vagus.
 
-This module downloads a release. install-release then activates it, updates the systemd units and restarts them. The
-`download` directory keeps files until they are installed, so an interrupted download can resume. The `trial` symlink
-points to a release that is active but not yet confirmed.
+This module downloads a release and runs the install-release script. The script activates the release, updates the
+systemd units and restarts the units.
+
+Downloaded files stay in the `download` directory until they are installed, so an interrupted download can resume. The
+`trial` symlink points to a release that is active, but that the controller has not confirmed yet.
 """
 
 from __future__ import annotations
@@ -105,9 +107,9 @@ class Installation:
         return folder
 
     def _run_installer(self, program: Path, *arguments: str | Path) -> dict[str, Any]:
-        """Run install-release, relay its progress messages, and return its JSON result.
+        """Run install-release, pass its progress messages to `echo`, and return its JSON result.
 
-        It runs under the system Python that the active release was built from, outside any virtual environment.
+        The script runs outside any virtual environment. It uses the same system Python as the active release.
         """
         command = [_system_python(self._root), "-I", program, "--root", self._root, *arguments]
         with subprocess.Popen(
@@ -145,7 +147,8 @@ class Installation:
 def _system_python(root: Path) -> Path:
     """Return the system Python that the active virtual environment links to.
 
-    The path is not resolved further, so that /usr/bin/python3 stays valid after an OS upgrade.
+    Only the first symlink is followed. The result is then a path such as /usr/bin/python3, which stays valid after an
+    OS upgrade.
     """
     links = (link.readlink() for link in sorted((root / "current/bin").glob("python*")) if link.is_symlink())
     return next((link for link in links if link.is_absolute()), Path("/usr/bin/python3"))

@@ -1,8 +1,8 @@
 """Implements vagus-upgrade.service, which polls the controller for orders (signed upgrade instructions).
 
-It polls only if the node's owner allows remote upgrades. A newly installed release stays on trial until a second order
-confirms it. If no order arrives for `TRIAL_S`, the node rolls back by itself. A release that disconnects the node, or
-an interrupted rollout, therefore needs no operator.
+The service runs only if the node's owner allows remote upgrades. A newly installed release is "on trial" until a second
+order confirms the release. If no order arrives for `TRIAL_S` seconds during the trial, the node rolls back by itself.
+So the node recovers without an operator when a release disconnects the node, or when a rollout is interrupted.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ def next_order(order: Order | None, done: str, *, on_trial: bool, silent_s: floa
 class OrderPoller:
     """Polls the controller and carries out its orders.
 
-    `connect` must reload the settings, because keys and brokers may have changed.
+    `connect` creates a client for the controller, and is called again after a failed poll. It must read the settings
+    each time, because the keys and the brokers may have changed.
     """
 
     def __init__(
@@ -57,11 +58,10 @@ class OrderPoller:
         self._ordered_at = now
 
     def run(self) -> None:
-        """Poll until another release is active and nothing is pending. systemd then restarts this service on that
-        release.
+        """Poll until a different release is active and no work is pending. systemd then restarts this service.
 
-        Until the new release is confirmed, this process keeps running the old one, which is known to work, so that it
-        can roll back.
+        During the trial of a new release, this process still runs the code of the old release. The old code is known to
+        work, so a rollback stays possible. After the restart, the service runs the new release.
         """
         while (busy := self.poll(time.monotonic())) or self._installation.active == __version__:
             time.sleep(_BUSY_S if busy else _IDLE_S)
@@ -80,7 +80,7 @@ class OrderPoller:
             self._ordered_at = now
         on_trial = self._installation.on_trial
         if self._work is None and not on_trial:
-            # Remove a stale marker for an unconfirmed release. It was left by a release that never became active or was
+            # Remove the `trial` symlink if it is stale. The symlink is stale if its release never became active, or was
             # rolled back by hand.
             self._installation.confirm()
         if self._work is None and (

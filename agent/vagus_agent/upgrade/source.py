@@ -39,7 +39,8 @@ def parse_address(text: str) -> tuple[str, int]:
 class ReleaseSource:
     """A client for the controller's upgrade API.
 
-    `controller` is HOST[:PORT]. If it is empty, the brokers' hosts are tried. Raises ConfigError and UpgradeError.
+    `controller` is HOST[:PORT]. If `controller` is empty, the client looks for the controller on the host of each MQTT
+    broker. Raises ConfigError and UpgradeError.
     """
 
     def __init__(self, settings: Path, controller: str = "") -> None:
@@ -51,8 +52,9 @@ class ReleaseSource:
             self._tls = tls.context(config.mqtt.ca_file)
         except UnusableFile as error:
             raise UpgradeError(f"mqtt.ca_file: {error}") from None
-        # The controller's certificate has only its public name, but a node may connect to its address on the backup.
-        # The signature on each answer authenticates the controller instead.
+        # The controller's certificate contains only the controller's public name. A node may connect to the
+        # controller's address on the backup network instead, so the name cannot be checked. The signature on each
+        # answer authenticates the controller.
         self._tls.check_hostname = False
 
     def query(self, state: State | None = None) -> UpgradeAnswer:

@@ -1,6 +1,7 @@
-"""A bounded queue of events that wait for a broker.
+"""A bounded queue of events that wait to be sent to a broker.
 
-Events are sent in order, and again if they are not acknowledged. On overflow, the oldest are dropped and counted.
+Events are sent in order. An event that the broker does not acknowledge is sent again. When the queue is full, the
+oldest events are dropped and counted.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from vagus_protocol.messages import Event
 class Backlog:
     """Holds events until the broker acknowledges them.
 
-    Call `peek` to get an event, `mark_sent` with its message id, and then `mark_acked` or `requeue`. At most `limit`
-    events wait and at most `window` are unacknowledged. `now` is in monotonic seconds.
+    Call `peek` to get an event, and `mark_sent` after sending the event. Later, call `mark_acked` or `requeue`. At most
+    `limit` events wait to be sent. At most `window` sent events wait for an acknowledgement. `now` is in monotonic
+    seconds.
     """
 
     def __init__(self, limit: int, window: int = 16) -> None:
@@ -36,7 +38,10 @@ class Backlog:
         self._trim()
 
     def peek(self, now: float) -> Event | None:
-        """Return the next event with its age updated, or None if none waits or too many are unacknowledged."""
+        """Return the next event to send, with an updated `age_s`.
+
+        Return None if the queue is empty, or if `window` events already wait for an acknowledgement.
+        """
         if not self._waiting or len(self._in_flight) >= self._window:
             return None
         since, event = self._waiting[0]

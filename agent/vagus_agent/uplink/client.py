@@ -1,16 +1,19 @@
-"""The agent's MQTT client. It runs paho in its own thread, with one session to the first broker that works.
+"""The agent's MQTT client. It runs paho in a separate thread, with one session to the first broker that works.
 
-The thread owns every socket and paho object. The event loop only fills bounded queues under a lock (the newest reports,
-the newest retained payloads and the event backlog) and wakes the thread. Incoming messages reach the loop through
-`call_soon_threadsafe`.
+The MQTT thread owns every socket and every paho object. To publish, the event loop adds the message to a bounded queue
+under a lock, and wakes the thread. The queues hold the newest reports, the newest retained messages, and the backlog of
+events. Incoming messages reach the event loop through `call_soon_threadsafe`.
 
-Every new session sends `presence` (the node is online), `observed` (the paths in use), the subscriptions and then the
-backlog, so a broker that has lost its data knows the node again. A replaced session is closed without DISCONNECT, so
-the old broker publishes the last will. If the new session is with the same broker, that broker publishes the will
-before the new presence. The agent subscribes to its own presence, and announces itself again if an "offline" message
-still arrives last.
+A broker may have lost its data since the last session. Every new session therefore publishes `presence` (the node is
+online), `observed` (the paths in use) and the backlog, and subscribes again.
 
-`vagus_protocol.brokers` decides which broker to use, when to abandon it and when to return to a preferred one.
+When the agent replaces a session, it closes the old session without an MQTT DISCONNECT. The old broker then publishes
+the agent's last will, an "offline" message. If both sessions use the same broker, the last will normally comes before
+the new `presence`. In case the order is reversed, the agent subscribes to its own `presence` topic. When the agent sees
+"offline" there, it publishes `presence` again.
+
+`vagus_protocol.brokers` decides which broker to use, when to leave a broker, and when to return to a preferred broker
+(one that is earlier in the list).
 """
 
 from __future__ import annotations
@@ -45,18 +48,21 @@ from vagus_runtime.rate_limit import LogRateLimiter
 
 log = logging.getLogger(__name__)
 
-# On a clean stop, wait `GOODBYE_S` for the broker to acknowledge the goodbye message. `stop` returns within `STOP_S`.
+# On a clean stop, the agent publishes an "offline" message and waits up to `GOODBYE_S` for the acknowledgement. `stop`
+# returns within `STOP_S`.
 GOODBYE_S: Final = 1.0
 STOP_S: Final = 2.0
-# The agent announces itself again when it sees a presence message under its name that is not its current one, such as
-# an old last will. This is the minimum number of seconds between those announcements.
+# The agent may see an outdated presence message under its own name, such as an old last will. The agent then publishes
+# its current presence again, but at most once in this many seconds.
 REANNOUNCE_S: Final = 1.0
-# The MQTT 5 reason code for a message without subscribers. An event that gets this code is kept, and is sent again
-# every `UNHEARD_RETRY_S` or as soon as a controller appears. MQTT 3.1.1 has no such code, so the event is lost there.
+# An MQTT 5 broker returns this reason code when a message has no subscribers. The agent then keeps the event, and sends
+# it again every `UNHEARD_RETRY_S`, or as soon as a controller appears. MQTT 3.1.1 has no such code, so with that
+# version the event is lost.
 NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
-# The TCP segment size for broker connections, which limits their packets to 1280 bytes. A broker's address may be
-# inside the backup network, where the MTU limit on vagus's routes does not apply.
+# The TCP segment size for broker connections, which limits packets to 1280 bytes. The limit is needed because a
+# broker's address may be inside the backup network. Traffic to such an address does not use vagus's routes, so their
+# MTU limit does not apply.
 _MAX_SEGMENT_BYTES: Final = 1220
 RETAINED: Final[tuple[topics.NodeLeaf, ...]] = ("presence", "observed")
 
@@ -100,7 +106,10 @@ class _UplinkConnection(MqttConnection):
         return sock
 
     def poll(self, timeout_s: float, wake: int | None = None) -> None:
-        """Wait for the socket or `wake`, then do all pending I/O. `socket()` returns None once the connection ends."""
+        """Wait until the socket or the eventfd `wake` is ready, then do all pending I/O.
+
+        If the connection has ended, `socket()` returns None afterwards.
+        """
         sock = self.socket()
         if sock is None:
             return
@@ -176,12 +185,12 @@ class Uplink:
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._rotation = Rotation(len(settings.brokers))
         self._log_limiter = LogRateLimiter()
-        # Brokers whose ACL forbids the topic for compressed reports, and that disconnect a client that publishes to it.
-        # They get only uncompressed reports.
+        # The brokers that get only uncompressed reports. These brokers disconnected the agent when it tested the topic
+        # for compressed reports. Some brokers do so when their ACL forbids a topic.
         self._plain_only: set[config.BrokerConfig] = set()
         self._announce_at: float | None = None
         self._announced_at = 0.0
-        # When to send events again after the broker has reported that they have no subscribers.
+        # When the broker reports that an event has no subscribers, no events are sent until this time.
         self._unheard_until: float | None = None
         self._return_thread: threading.Thread | None = None
         self._return_result: tuple[int, _UplinkConnection | None] | None = None
@@ -203,7 +212,10 @@ class Uplink:
         self._thread.start()
 
     async def stop(self, goodbye: bytes) -> None:
-        """Publish `goodbye` (an offline `Presence`) instead of the last will, and disconnect. Returns within 2 s."""
+        """Publish `goodbye` (an offline `Presence`) and disconnect, so that the broker does not send the last will.
+
+        This method returns within 2 s.
+        """
         with self._lock:
             self._goodbye = goodbye
             self._stopping = True
@@ -215,7 +227,7 @@ class Uplink:
             log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
 
     def publish_report(self, payload: bytes, *, compress: bool = False) -> None:
-        """Publish a report with QoS 0. Without a session it is dropped, since the next report supersedes it.
+        """Publish a report with QoS 0. Without a session, the report is dropped, because the next report replaces it.
 
         `compress` takes effect only if the broker allows compressed reports.
         """
@@ -225,20 +237,23 @@ class Uplink:
         self._wake_thread()
 
     def publish_event(self, event: Event) -> None:
-        """Queue an event for in-order delivery with QoS 1. An event that waits for a session is sent with its age."""
+        """Queue an event. Events are sent in order with QoS 1, and each event states how long it has waited."""
         with self._lock:
             self._backlog.add(monotonic(), event)
         self._wake_thread()
 
     def publish_retained(self, leaf: topics.NodeLeaf, payload: bytes) -> None:
-        """Publish a retained message: the node's online status or its paths. Each new session repeats the newest."""
+        """Publish a retained message: the node's online status, or the paths in use.
+
+        Every new session publishes the newest message of each topic again.
+        """
         with self._lock:
             self._retained[leaf] = payload
             self._unsent.add(leaf)
         self._wake_thread()
 
     def path_down(self, peer: str, path: str) -> None:
-        """Report a dead link. A session over that link switches to another broker at once, if there is one."""
+        """Report a dead link. If the MQTT session uses that link and another broker exists, switch brokers at once."""
         with self._lock:
             self._down_paths.append((peer, path))
         self._wake_thread()
@@ -264,7 +279,8 @@ class Uplink:
                 try:
                     self._next_session()
                 except Exception as error:
-                    # No error may end this thread. Without it, the agent would look alive but report nothing.
+                    # Keep this thread running after any error. If the thread ended, the agent would look alive but
+                    # report nothing.
                     self._log_limited("unexpected", logging.ERROR, f"mqtt: unexpected {type(error).__name__}: {error}")
                     self._drop_session(f"unexpected {type(error).__name__}")
                     self._pause(1.0)
@@ -312,7 +328,10 @@ class Uplink:
         return True
 
     def _pause(self, seconds: float) -> None:
-        """Sleep for `seconds`, or until the thread is woken. Waking early is harmless, since callers check again."""
+        """Sleep for `seconds`, or until the thread is woken.
+
+        An early return is harmless, because `_next_session` checks again whether a connection attempt is due.
+        """
         readable, _, _ = select.select([self._wake], [], [], seconds)
         if readable:
             os.eventfd_read(self._wake)
@@ -358,8 +377,8 @@ class Uplink:
             self._reports.clear()
             self._down_paths.clear()
         self._announce_at = self._unheard_until = None
-        # Publish the retained messages before subscribing. The agent subscribes to its own presence, and would
-        # otherwise receive an outdated one.
+        # Publish the retained messages before subscribing. The agent subscribes to its own presence topic, and would
+        # otherwise receive an outdated presence message.
         self._flush(client)
         client.subscribe(self._subscriptions)
         log.info("mqtt: session with broker %s", session.name)
@@ -393,9 +412,9 @@ class Uplink:
                 self._requeue_events()
                 return handover
         if self._return_thread is not None:
-            # A background attempt to reach a preferred broker may have reached this same broker at another address,
-            # which makes the broker end this session. Wait for that attempt, and continue with its connection if it
-            # made one.
+            # A background thread is trying to connect to a preferred broker. That broker may be the current broker
+            # under another address. In that case the new login is what ended this session. Wait for the thread, and
+            # continue with its connection if it has one.
             self._return_thread.join(2 * CONNECT_S)
             if handover := self._poll_preferred_broker():
                 self._requeue_events()
@@ -443,10 +462,10 @@ class Uplink:
                 self._backlog.mark_sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
 
     def _send_report(self, client: _UplinkConnection, payload: bytes, compress: bool) -> None:
-        """Publish a report, compressed if that is requested and allowed.
+        """Publish a report, compressed if `compress` is True and the broker allows compressed reports.
 
-        A broker ACL from before release 0.3 does not allow the topic for compressed reports and would silently drop
-        them, so a test message checks that topic first.
+        Compressed reports use a separate topic. A broker ACL from before release 0.3 forbids that topic, and the broker
+        would silently drop the reports. The agent therefore first sends a test message to the topic.
         """
         if compress and client.compresses:
             client.publish(self._compressed, compression.compress(payload), qos=0)
@@ -477,9 +496,9 @@ class Uplink:
     # --- returning to a preferred broker -----------------------------------------------------------------------------
 
     def _poll_preferred_broker(self) -> tuple[int, _UplinkConnection] | None:
-        """Return a connection to a preferred broker if a background attempt has made one.
+        """Return the index of a preferred broker and a connection to it, if the background thread has connected.
 
-        Start an attempt if one is due.
+        Otherwise return None. If a new attempt is due, start the background thread.
         """
         if self._return_result is not None:
             (index, client), self._return_result, self._return_thread = self._return_result, None, None
@@ -564,7 +583,7 @@ class Uplink:
             self._log_limited(name, logging.ERROR, f"mqtt: {name} failed: {type(error).__name__}: {error}")
 
     def _log_limited(self, key: str, level: int, text: str, detail: str = "") -> None:
-        """Log `text`, at most once a minute while it stays the same. A change in `detail` alone does not count."""
+        """Log `text` and `detail`. The same `text` is logged at most once a minute, even if `detail` differs."""
         if self._log_limiter.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
 

@@ -11,7 +11,7 @@ class ControllerTracker:
 
     def __init__(self) -> None:
         self.session: BrokerSession | None = None
-        # The leading controllers seen in this MQTT session, and whether each accepts compressed reports.
+        # Maps each leading controller seen in this MQTT session to whether the controller accepts compressed reports.
         self._leaders: dict[str, bool] = {}
         # The leading controllers that do not support variable probe intervals (release 0.1).
         self._unpaced: set[str] = set()
@@ -21,7 +21,10 @@ class ControllerTracker:
         self._leaders.clear()
 
     def on_presence(self, name: str, presence: ControllerPresence | None, *, retained: bool) -> None:
-        """Record a controller's presence. A retained message may be stale, so it does not prove that a leader runs."""
+        """Record a controller's presence message.
+
+        A retained message may be stale, so it does not prove that the controller is still the running leader.
+        """
         leader = presence if presence is not None and presence.leader and presence.online else None
         if leader is not None and not leader.paced:
             self._unpaced.add(name)
@@ -45,9 +48,9 @@ class ControllerTracker:
         return set(self._leaders.values()) == {True}
 
     def allows_pacing(self) -> bool:
-        """Return whether probe intervals may vary with traffic.
+        """Return whether the agent may probe idle links less often than busy links.
 
-        They may not under a leading controller of release 0.1, which would take a rarely probed link for an untested
-        one.
+        The answer is False while a controller of release 0.1 leads. Such a controller would treat a rarely probed link
+        as untested.
         """
         return not self._unpaced

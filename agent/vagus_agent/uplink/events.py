@@ -1,4 +1,4 @@
-"""Numbers, logs and publishes the agent's events."""
+"""Gives each of the agent's events a sequence number, logs the event and publishes it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from vagus_runtime.rate_limit import RateLimiter
 
 log = logging.getLogger("vagus")
 
-# The maximum characters of an event's text. The log gets the whole text.
+# A published event's text is cut to this many characters. The log gets the whole text.
 _MAX_TEXT: Final = 1000
 
 
@@ -75,7 +75,10 @@ class HealthEvents:
         self._reported_datagrams = 0
 
     def on_etcd_change(self, loop: asyncio.AbstractEventLoop, etcd: Etcd) -> None:
-        """Publish an event from `loop` for a change in etcd. This runs in the etcd probe's thread."""
+        """Publish an event about a change in etcd.
+
+        This method runs in the etcd probe's thread, so it passes the event to the event loop `loop`.
+        """
         text = (
             f"etcd: term {etcd.term}, leader {etcd.leader_id or 'none'}" if etcd.answering else f"etcd: {etcd.reason}"
         )
@@ -103,7 +106,7 @@ class HealthEvents:
         self._hanging = hanging
 
     def check_write_errors(self, unwritten: Unwritten | None) -> None:
-        """Publish an event when the state file becomes unwritable, when the cause changes, and when it recovers."""
+        """Publish an event when the state file becomes unwritable or writable again, or when the error changes."""
         before, self._unwritten = self._unwritten, unwritten
         if unwritten is not None and (before is None or before.cause != unwritten.cause):
             text = f"{unwritten.what} cannot be written: {describe_cause(unwritten.cause)}"

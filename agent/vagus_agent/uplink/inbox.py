@@ -1,4 +1,4 @@
-"""Verifies what the agent receives from controllers, and passes each message to the component that it concerns."""
+"""Verifies the messages that the agent receives from controllers, and passes each message to the right component."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class UplinkInbox:
         self._events = events
         self._set_brokers = set_brokers
         self._on_session_change = on_session_change
-        # The brokers that controllers have told this node to use, as an ordered set.
+        # The brokers that controllers have named in redirects. The dict serves as an ordered set.
         self._redirects: dict[BrokerAddress, None] = {}
 
     def update_brokers(self, *redirects: BrokerAddress) -> None:
@@ -65,8 +65,8 @@ class UplinkInbox:
         if isinstance(message, Rejected):
             self._failover.on_rejected(message.reason)
         else:
-            # Besides path assignments, the message carries the fleet's report settings. The callback applies them, and
-            # is not called if the message is outdated.
+            # The message carries path assignments and also the fleet's report settings. The callback applies the report
+            # settings. `on_desired` does not call the callback if the message is outdated.
             self._failover.on_desired(message, partial(self._settings.set_fleet_report, message.report))
 
     def on_redirect(self, datagram: bytes) -> bool:
@@ -78,8 +78,9 @@ class UplinkInbox:
         if isinstance(redirect, Rejected):
             return False
         if self._controllers.session is None and self._config.roster is not None:
-            # Keep the brokers from earlier redirects too. Otherwise two controllers that name different brokers would
-            # keep changing the list, and each change restarts the search from the first broker, which may be gone.
+            # Keep the brokers from earlier redirects too. Otherwise, two controllers that name different brokers would
+            # keep changing the list. After each change the client starts again with the first broker in the list, which
+            # may be gone.
             self._redirects[redirect.broker] = None
             self.update_brokers(*self._redirects)
         return True

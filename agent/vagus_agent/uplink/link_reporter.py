@@ -19,11 +19,11 @@ from vagus_protocol.messages import Link, LinkState
 
 
 class LinkReporter:
-    """Combines a link's probe results with what the path selector and the tunnels know about the link.
+    """Combines a link's probe results with data from the path selector, Tailscale and WireGuard.
 
-    `obstacles(link)` returns the known problems that keep traffic off the link. `on_down` receives the peer and path of
-    each link that goes down. `on_published` is called with the current time after the events for a batch of changes
-    have been published.
+    `obstacles(link)` returns the known problems that make the link unusable for traffic. `on_down` is called with the
+    peer and the path of each link that goes down. `on_changes` first publishes its events, and then calls
+    `on_published` with the current time.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class LinkReporter:
         return replace(described, transport=transport, relayed_by=relay) if transport else described
 
     def transport(self, link: LinkMonitor) -> tuple[str, str]:
-        """Return how the link's tunnel reaches the peer and through which relay. Either is "" if unknown."""
+        """Return how the link's tunnel reaches the peer, and the name of the relay. An unknown value is ""."""
         if (overlay := self._tailscale.connections.get((link.peer, link.path))) is not None:
             return overlay.transport or "", overlay.relayed_by
         transport, relay = self._wireguard.transport(link.peer, link.path)

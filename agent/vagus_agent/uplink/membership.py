@@ -57,7 +57,10 @@ class Membership:
         self._roster_received = asyncio.Event()
 
     async def start(self) -> None:
-        """Load the saved list of the fleet's nodes, so that a restarted agent keeps its peers and moves no traffic."""
+        """Load the saved list of the fleet's nodes.
+
+        With this list, a restarted agent knows its peers at once, and does not change their routes.
+        """
         if self._config.roster is None:
             return
         try:
@@ -77,8 +80,8 @@ class Membership:
     def receive(self, payload: bytes) -> str | None:
         """Process a roster received from the broker.
 
-        Return "" if the roster is newer and was accepted, None if it is empty or unchanged, and otherwise the reason
-        for refusing it.
+        Return "" if the roster is newer and was accepted. Return None if the payload is empty or the roster is
+        unchanged. Otherwise, return the reason why the roster was refused.
         """
         if not payload:
             return None

@@ -1,4 +1,4 @@
-"""Builds the agent's presence, report and event messages from its state, and schedules its reports."""
+"""Builds the agent's presence messages, reports and events, and decides when a report is due."""
 
 from __future__ import annotations
 
@@ -29,20 +29,22 @@ from vagus_protocol.messages import (
     System,
 )
 
-# The average rate in bytes per second that reports may use. Reports grow with the fleet, and those above about 3 kB are
-# sent at a longer interval than the default to stay within this rate.
+# The average rate in bytes per second that reports may use. Reports grow with the size of the fleet. To stay within
+# this rate, a report larger than about 3 kB is sent less often than the default interval.
 _BYTES_PER_S: Final = 1500
 # A node with more links than this sends shortened and compressed reports.
 FEW_LINKS: Final = 8
-# The load has changed significantly if it differs from the previous load by at least all three of these: a number of
-# tasks, a number of tasks per core, and a share of the previous load. The values lie below the default threshold for a
-# load spike (4.5 tasks, 1.4 per core), and above the one or two tasks by which an idle machine varies.
+# The load is the mean number of active tasks. A change in the load since the last report is significant if it reaches
+# all three thresholds: a number of tasks, a number of tasks per core, and a share of the previous load. The thresholds
+# are lower than the default for a load spike (4.5 tasks, 1.4 per core). They are higher than the normal variation on an
+# idle machine, which is one or two tasks.
 #
-# After such a change, or a change in etcd, reports go out at full rate for `_FULL_RATE_S`, so that the controller has
-# enough samples to detect a spike.
+# After a significant change, or a change in etcd, reports are sent at the shortest interval ("full rate") for
+# `_FULL_RATE_S`. The controller then has enough samples to detect a spike.
 _SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE, _SIGNIFICANT_SHARE = 3.0, 0.75, 0.5
 _FULL_RATE_S: Final = 30.0
-# The budget for extra reports about load changes: an allowance in bytes, and its refill rate in bytes per second.
+# Extra reports about load changes are paid from a byte budget. These values are the size of the budget, and the bytes
+# per second at which the budget refills.
 _EXTRA_BYTES, _EXTRA_BYTES_PER_S = 100_000.0, 500.0
 
 
@@ -86,9 +88,9 @@ def online_presence(
 
 
 def last_will(config: Config, session: str) -> Presence:
-    """Return the presence that the broker publishes if the connection is lost.
+    """Return the "offline" message that the broker publishes if the agent's connection is lost.
 
-    It suggests that the node is down, but does not prove it.
+    The message suggests that the node is down, but is no proof.
     """
     return Presence(v=1, node=config.node, session=session, online=False, reason=LAST_WILL)
 
@@ -145,7 +147,7 @@ def _rounded(value: float, digits: int = 3) -> float: ...
 @overload
 def _rounded(value: float | None, digits: int = 3) -> float | None: ...
 def _rounded(value: float | None, digits: int = 3) -> float | None:
-    """Round `value`, because meaningless digits would make up a fifth of a report."""
+    """Round `value` to save space. Without rounding, meaningless digits would make up a fifth of a report."""
     return None if value is None else round(value, digits)
 
 
@@ -166,12 +168,15 @@ def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
 
 
 def _without_up_reason(link: messages.Link) -> messages.Link:
-    """Drop the `reason` of a link that is up, since it adds nothing to the link's measurements."""
+    """Drop the `reason` of a link that is up. For such a link, the text adds nothing to the measurements."""
     return replace(link, reason="") if link.state is LinkState.UP else link
 
 
 def _shortened(report: Report) -> Iterator[Report]:
-    """Yield the report and then ever shorter versions, dropping the fields least needed for decisions first."""
+    """Yield the full report, and then shorter and shorter versions.
+
+    The fields that the controller needs least for its decisions are dropped first.
+    """
     yield report
     report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
     yield (report := _with_links(report, reason="", obstacle=""))
@@ -212,12 +217,12 @@ def report_interval(base_s: float, size: int) -> float:
 class ReportSchedule:
     """Decides when a report is due.
 
-    Each report states the maximum time until the next, so the controller does not mistake a pause for a failure.
+    Each report states the maximum time until the next report, so the controller does not mistake a pause for a failure.
     """
 
     def __init__(self) -> None:
         self._sent_at = -inf
-        # The longest wait for the next report that the last report told the controller to expect.
+        # The maximum time until the next report, as stated in the last report.
         self._announced_s = inf
         self._bytes = 0
         # The mean number of active tasks and the etcd state in the last report.
@@ -228,9 +233,9 @@ class ReportSchedule:
         self._budget_bytes = _EXTRA_BYTES
 
     def poll(self, base_s: float, system: System, etcd: Etcd | None, now: float) -> float | None:
-        """If a report is due now, return the longest wait for the next one, which the report must state.
+        """If a report is due now, return the maximum time until the next report. Otherwise return None.
 
-        Return None if no report is due. Call this every `base_s` seconds.
+        The caller must put the returned time into the report. Call this method every `base_s` seconds.
         """
         change = abs((system.active_mean or 0.0) - self._active)
         threshold = max(_SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE * system.cores, _SIGNIFICANT_SHARE * self._active)
@@ -238,13 +243,13 @@ class ReportSchedule:
             self._load_full_rate_until = now + _FULL_RATE_S
         if _quorum_fields(etcd) != _quorum_fields(self._etcd):
             self._etcd_full_rate_until = now + _FULL_RATE_S
-        # A report sent at full rate promises that the next one follows after the same short interval, so the byte
-        # budget must cover both reports.
+        # A report that is sent at full rate announces that the next report follows after `base_s`. The byte budget must
+        # therefore be large enough for two reports.
         full_rate = now < self._etcd_full_rate_until or (
             now < self._load_full_rate_until and self._budget_bytes >= 2 * self._bytes
         )
         until_next = base_s if full_rate else report_interval(base_s, self._bytes)
-        # Send the report on the call that is closest to its due time.
+        # This method is called only every `base_s` seconds. Choose the call that is closest to the report's due time.
         if now + base_s / 2 < self._sent_at + min(until_next, self._announced_s):
             return None
         self._announced_s = until_next
@@ -264,13 +269,19 @@ def _quorum_fields(etcd: Etcd | None) -> tuple[object, ...] | None:
 
 
 class LinkEventFilter:
-    """Decides which link state changes are published as events. A link that is only briefly suspect causes none."""
+    """Decides which changes of a link's state are published as events.
+
+    A link that becomes suspect and recovers causes no event, unless another message has shown the link as suspect.
+    """
 
     def __init__(self) -> None:
         self._published: dict[tuple[str, str], LinkState] = {}
 
     def should_publish(self, link: LinkMonitor, siblings: Sequence[LinkMonitor]) -> bool:
-        """Return whether `link` needs an event. The event also reports `siblings`, all links to the same peer."""
+        """Return whether the state of `link` needs an event.
+
+        `siblings` are all links to the same peer. The event includes their states, so they are recorded as published.
+        """
         key = (link.peer, link.path)
         published = self._published.get(key)
         if link.state is LinkState.SUSPECT or published is link.state:
@@ -280,7 +291,10 @@ class LinkEventFilter:
         return True
 
     def mark_published(self, links: Iterable[LinkMonitor]) -> None:
-        """Record that `links` were published. A link published as suspect gets another event when it recovers."""
+        """Record that the states of `links` were published.
+
+        If a link was published as suspect, its recovery must later be published as an event.
+        """
         for link in links:
             if link.state is LinkState.SUSPECT:
                 self._published[link.peer, link.path] = LinkState.SUSPECT

@@ -132,7 +132,7 @@ class Reporter:
             await asyncio.sleep(due - monotonic())
 
     def _update_etcd(self, now: float) -> Etcd | None:
-        """Return the local etcd member's latest state, and update which other members this node reaches."""
+        """Return the latest state of the local etcd member. Also update the probe's list of reachable etcd members."""
         probe, traffic = self._sources.etcd, self._sources.traffic
         if probe is None:
             return None
@@ -172,10 +172,10 @@ class Reporter:
         )
 
     def _publish(self, message: Report, now: float) -> int:
-        """Publish a report, and return the size in bytes that counts towards the report interval."""
+        """Publish a report, and return its size in bytes. The size determines the interval until the next report."""
         sources = self._sources
         payload = report.encode_report(message)
-        # The Kubernetes Node list is sent rarely, so its size does not affect the report interval.
+        # The list of Kubernetes Nodes is sent only rarely, so the returned size does not include the list.
         nodes = sources.kubernetes.pop_update(now)
         compress = len(sources.links.all) > report.FEW_LINKS and sources.controllers.allows_compression()
         self._uplink.publish_report(payload if nodes is None else report.with_nodes(payload, nodes), compress=compress)
@@ -190,9 +190,9 @@ class Reporter:
 
 
 def base_interval_s(config: Config, configured_s: float, session: BrokerSession | None) -> float:
-    """Return the report interval, which is longer than `configured_s` while reports travel over a metered path.
+    """Return the report interval: `configured_s`, or a longer time while the broker is reached over a metered path.
 
-    Each report states its interval, so the controller does not mistake the longer pause for a failure.
+    Each report states the interval, so the controller does not mistake the longer pause for a failure.
     """
     carrier = session.broker.path if session is not None else ""
     metered = any(path.metered and path.name == carrier for path in config.paths)

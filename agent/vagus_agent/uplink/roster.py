@@ -1,8 +1,10 @@
 """Decides which nodes from the roster (the controller's list of all nodes) this node accepts as peers.
 
-The node's own settings file limits where traffic may go. A member of the roster is accepted only if all of its service
-addresses lie inside `[roster] networks`, and its addresses on a path are used only if they lie inside that path's
-networks. The file's own `[[peers]]` and this node's addresses take precedence over the roster.
+This node's own settings file limits where the roster may send traffic. A node from the roster is accepted only if all
+its service addresses lie inside `[roster] networks`. An address on a path is used only if the address lies inside the
+networks of that path.
+
+If the roster conflicts with the file's `[[peers]]` or with this node's own addresses, the file wins.
 """
 
 from __future__ import annotations
@@ -96,10 +98,10 @@ def own_member(
 
 
 def with_known_tunnels(member: Member, previous: Member | None) -> Member:
-    """Return this node's description `member`, with the tunnels from `previous` whose interface is now missing.
+    """Return `member`, this node's description, and add the tunnels from `previous` whose interface is now missing.
 
-    If a briefly missing tunnel were left out, all other nodes would remove this node from their WireGuard peers, and
-    could add it again only with a controller's help.
+    An interface may be missing only briefly. If the description left out the tunnel, all other nodes would remove this
+    node from their WireGuard peers. They would then need a running controller to add this node again.
     """
     if previous is None:
         return member
@@ -154,9 +156,10 @@ def _to_peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | s
 
 
 def _parse_address(text: str) -> Address:
-    """Parse an address, accepting only its canonical spelling.
+    """Parse an address, and accept only the canonical spelling.
 
-    Controllers of release 0.2 compare addresses as text, and would miss a duplicate with another spelling.
+    Controllers of release 0.2 compare addresses as text. They would not notice that two nodes use one address with
+    different spellings.
     """
     address = ip_address(text)
     if str(address) != text:
@@ -170,7 +173,7 @@ def _is_inside(address: Address, networks: Iterable[Network]) -> bool:
 
 
 def _find_owner(addresses: Iterable[Address], config: Config, peers: Sequence[Peer]) -> str:
-    """Name the network and node that already own one of `addresses`. Return "" if all are free."""
+    """If one of `addresses` is already taken, return the text "NETWORK of NODE" for its owner. Otherwise return ""."""
     for address in addresses:
         if address in config.addresses or any(
             path.tunnel and address in path.tunnel.addresses for path in config.paths

@@ -1,6 +1,8 @@
-"""Manages WireGuard: the interface, its peers, their endpoints, and the relay. See docs/networks.md.
+"""Manages WireGuard: the interface, the peers, their endpoints, and the relay. See docs/networks.md.
 
-`peers` decides which peers to configure, `endpoints` classifies addresses, and `mesh` chooses each peer's endpoint.
-These three do no I/O; `interface`, `relay` and `sockets` do, and so does `kernel/wireguard.py`. `service` connects them
-in the running agent.
+`peers.py` decides which peers to configure. `endpoints.py` classifies addresses. `mesh.py` chooses each peer's
+endpoint. These three modules do no I/O.
+
+The I/O is in `interface.py`, `relay.py`, `sockets.py` and `kernel/wireguard.py`. `service.py` connects all these
+modules in the running agent.
 """

@@ -1,8 +1,11 @@
-"""Classifies endpoint addresses: how good each is, whether it may be used, and which relay it leads through.
+"""Classifies the addresses of WireGuard endpoints: how good an address is, and whether it may be used.
 
-A relay mirrors the tunnel's IPv4 network into an *alias* network inside the reserved 240.0.0.0/4. A packet to a
-member's alias is routed through the tunnel to the relay, which forwards it with the sender's alias as the source
-(`relay.py`).
+This module also computes *aliases*. An alias is the address at which a node is reached through one particular relay.
+Each relay has its own network of aliases inside the reserved range 240.0.0.0/4, with one alias for each IPv4 tunnel
+address.
+
+A packet for a node's alias is routed through the tunnel to the relay. The relay forwards the packet to that node, with
+the sender's alias as the source address (see `relay.py`).
 """
 
 from __future__ import annotations
@@ -43,10 +46,10 @@ class Rank(IntEnum):
 
 
 class Aliases(NamedTuple):
-    """The addresses with which nodes reach each other through one relay.
+    """The addresses that nodes use to reach each other through one relay.
 
-    Each tunnel address in `members` has a counterpart, its alias, in `network`. The relay forwards a packet sent to an
-    alias to the node that has the matching tunnel address.
+    Each tunnel address in `members` has a matching address in `network`, called its alias. When a packet is sent to a
+    node's alias, the relay forwards the packet to that node's tunnel address.
     """
 
     members: IPv4Network
@@ -59,9 +62,9 @@ class Aliases(NamedTuple):
 
 
 def aliases(relay: IPv4Address) -> Aliases:
-    """Return the alias addresses with which nodes reach each other through the relay at this tunnel address.
+    """Return the addresses that nodes use to reach each other through a relay. `relay` is its tunnel address.
 
-    The mapping is computed from the relay's address alone, so all nodes and releases agree on it.
+    The result depends only on `relay`, so all nodes and all releases compute the same addresses.
     """
     base = int(_ALIASES.network_address) + (int(relay) % _ALIAS_NETWORKS << 16)
     return Aliases(IPv4Network((relay, 16), strict=False), IPv4Network((base, 16)))
@@ -112,7 +115,10 @@ def is_usable(address: Address, forbidden: Iterable[Network]) -> bool:
 
 
 def overlay_sources(path: PathConfig, interfaces: Iterable[tuple[str, LocalAddress]]) -> frozenset[Address]:
-    """Return the source addresses that indicate a route into an overlay, a pod network or the tunnel itself."""
+    """Return this node's addresses on overlay interfaces, on pod interfaces and on the tunnel itself.
+
+    If the kernel chooses one of these addresses as a packet's source, the packet would leave through such an interface.
+    """
     return frozenset(
         own.ip for device, own in interfaces if device == path.interface or device.startswith(_OVERLAY_PREFIXES)
     )
@@ -121,10 +127,10 @@ def overlay_sources(path: PathConfig, interfaces: Iterable[tuple[str, LocalAddre
 def local_addresses(
     config: Config, path: PathConfig, interfaces: Iterable[tuple[str, LocalAddress]], version: int
 ) -> list[LocalAddress]:
-    """Return the local addresses that peers may try as endpoints.
+    """Return this node's addresses that peers may try as endpoints.
 
-    The list is empty if the tunnel is metered or the node has several tunnels. Each such tunnel must stay on its own
-    internet connection, and a local address could lead it onto another.
+    The list is empty if the tunnel is metered, or if the node has several tunnels. Such a tunnel must stay on its own
+    internet connection. A peer that used a local address could move the tunnel to a different connection.
     """
     if path.metered or sum(other.tunnel is not None or other.endpoint != "" for other in config.paths) > 1:
         return []

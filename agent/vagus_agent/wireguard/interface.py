@@ -1,7 +1,7 @@
 """Implements `vagus-agent tunnel up|down` for the paths that have a `tunnel` table in the settings.
 
-Root creates the WireGuard interfaces before the agent starts, and they remain after it stops. The agent uses the same
-steps to repair them.
+`tunnel up` runs as root before the agent starts, and creates the WireGuard interfaces. The interfaces remain after the
+agent stops. The running agent uses the same functions to repair the interfaces.
 """
 
 from __future__ import annotations
@@ -68,10 +68,10 @@ def _down(config: Config, echo: Callable[[str], None]) -> None:
 
 @contextmanager
 def locked(interface: str) -> Iterator[None]:
-    """Lock the interface, so that the agent does not repair it in the middle of a `tunnel down`.
+    """Lock the interface, so that the agent does not repair the interface in the middle of a `tunnel down`.
 
-    The lock is the name of an abstract socket. Any local user could take that name and keep it, so after
-    `_LOCK_TIMEOUT_S` we continue without the lock.
+    To take the lock, a process binds an abstract Unix socket with a fixed name. Any local user could bind that name and
+    never release it. After `_LOCK_TIMEOUT_S`, we therefore continue without the lock.
     """
     with socket.socket(socket.AF_UNIX) as lock:
         deadline = monotonic() + _LOCK_TIMEOUT_S
@@ -86,7 +86,8 @@ def locked(interface: str) -> Iterator[None]:
 def was_deleted(path: PathConfig, tunnel: TunnelConfig) -> bool:
     """Return whether something other than `tunnel down` deleted the interface.
 
-    The sign is that the rules that keep Tailscale out of the tunnel still exist, because `tunnel down` removes them.
+    `tunnel down` also removes the rules that keep Tailscale out of the tunnel. If the interface is gone but these rules
+    still exist, another program deleted the interface.
     """
     return interfaces.read_link(path.interface) is None and any(
         interfaces.has_keep_out(a.network) for a in _addresses(path, tunnel)
@@ -122,8 +123,8 @@ def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
             yield Repair(
                 f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(interfaces.add_keep_out, address.network)
             )
-        # An IPv6 address that exists with another prefix length counts as present, because the kernel would refuse to
-        # add it again.
+        # An IPv6 address counts as present even if its prefix length differs. The kernel would refuse to add the same
+        # address with a second prefix length.
         if not any(
             existing == address or (existing.version == 6 and existing.ip == address.ip) for existing in present
         ):
@@ -146,7 +147,10 @@ def _addresses(path: PathConfig, tunnel: TunnelConfig) -> Iterator[interfaces.In
 
 
 def _create(interface: str) -> None:
-    """Create a kernel WireGuard interface, or start wireguard-go if the kernel lacks it, as in many containers."""
+    """Create a kernel WireGuard interface.
+
+    If the kernel has no WireGuard, as in many containers, start wireguard-go instead.
+    """
     try:
         interfaces.add_link(interface, "wireguard")
         return

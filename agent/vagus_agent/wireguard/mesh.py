@@ -1,28 +1,39 @@
-"""Chooses the endpoint of each WireGuard peer: LAN, IPv6, direct through both routers, or a relay.
+"""Chooses the endpoint of each WireGuard peer.
 
-The WireGuard device is the source of truth, because WireGuard itself moves a peer's endpoint to wherever the last
-packet came from. Discovery pings are sent from WireGuard's own port, so they meet the same NAT mappings and firewalls
-without affecting the traffic. *Candidates* are the endpoints at which a node may be reachable.
+An *endpoint* is the address and port at which WireGuard reaches a peer. From best to worst, an endpoint is on the LAN,
+on IPv6, on IPv4 through both routers, or behind a relay. *Candidates* are the endpoints at which a node may be
+reachable.
 
-Invariants:
+This module tests an endpoint with a *ping*, which the peer's agent answers with a *pong*. Pings are sent from
+WireGuard's own port. They therefore pass the same NAT mappings and firewalls as the tunnel, but do not disturb the
+traffic. WireGuard itself changes a peer's endpoint to the source of the last packet from that peer. So the endpoint in
+use is always read from the WireGuard device.
 
-  1. An endpoint that may carry traffic is replaced only by one that has just answered two pings.
-  2. Two relays are never reached through each other, which would encapsulate a packet forever. If either end
-     of a pair is a relay, the pair is therefore relayed only after a pong, never on a guess. Pings to a relay
-     pass only through another relay that we have reached directly for longer than a pong stays valid.
-  3. Only a ping that is not a replay (`replay.py`) changes our view of a peer, and we send our candidates
-     only to the endpoint in use.
+The endpoint in use is in one of three states:
 
-The endpoint in use moves through these states:
+- Answering. Unless the endpoint is on the LAN, the two nodes search for a better endpoint from time to time. One search
+  is called a *round*. First, the nodes exchange their candidates. Then each node opens the NAT of its own router with a
+  packet that has a short TTL. Then each node pings the other node's candidates, and switches if a better candidate
+  answers.
 
-    answering ─ping unanswered─► suspect ─`_MAX_MISSES` in a row─► failed ─another endpoint answers─► answering
-        │                        (fallbacks are pinged too)      │
-        │ periodic discovery round, unless on the LAN            └─WireGuard is silent too─► guess the next
-        ▼
-    exchange candidates ─► open our router (short TTL) ─► ping theirs ─a better one answers─► answering
+- Suspect: a ping was not answered. The peer's other endpoints are now pinged too.
 
-Call `poll` after each `configure`, `observe` or `receive`, and at `deadline`. Then consume `sends`, `moves` and
-`resets`.
+- Failed: `_MAX_MISSES` pings in a row were not answered. The node switches to any other endpoint that answers. If
+  WireGuard also receives nothing, the node guesses: it tries the possible endpoints in turn, without a pong.
+
+These rules always hold:
+
+1. If the endpoint in use may still carry traffic, a new endpoint must answer two pings before it takes over.
+
+2. Two relays are never reached through each other, because a packet would then be encapsulated forever. So if either
+node of a pair is a relay, the pair is relayed only after a pong, never on a guess. Also, we ping relay A through relay
+B only if we have reached B directly for longer than `_PONG_WITHIN_S`, the time limit for a pong.
+
+3. A ping changes our state for a peer only if the ping is not a replay (see `replay.py`). We send our candidates only
+to the endpoint in use.
+
+Call `poll` after each call of `configure`, `observe` or `receive`, and at the time `deadline`. After `poll`, carry out
+and clear `sends`, `moves` and `resets`.
 """
 
 from __future__ import annotations
@@ -44,58 +55,63 @@ from vagus_protocol.probe import name_hash
 
 # Seconds between pings of the endpoint in use, for idle and busy peers. Routers forget an idle UDP flow after 30 s.
 _IDLE_S, _BUSY_S = 20.0, 1.0
-# After receiving a keepalive ping, a node postpones its own by this multiple of the ping interval. The peer's next ping
-# then arrives first, so only one end keeps pinging.
+# When a node receives a keepalive ping, the node delays its own next ping to this multiple of the ping interval. The
+# peer's next ping then arrives first, so only one of the two nodes keeps pinging.
 _BACKOFF_FACTOR: Final = 1.15
 # The number of unanswered pings after which an endpoint has failed, and the minimum seconds between those pings.
 _MAX_MISSES, _RETRY_S = 3, 0.3
-# Two thresholds for unanswered pings in a row. After `_MISSES_WITHOUT_RELAY`, no relay has helped, so the peer's public
-# addresses are pinged at once instead of in the next search for a better endpoint. After `_MISSES_OFF`, an idle peer is
-# probably powered off and is pinged only every `_OFF_S` seconds.
+# Two thresholds for unanswered pings in a row. After `_MISSES_WITHOUT_RELAY` pings, we assume that no relay can reach
+# the peer. We then ping the peer's public addresses at once, and do not wait for the next search for a better endpoint.
+# After `_MISSES_OFF` pings, an idle peer is probably powered off, so we ping it only every `_OFF_S` seconds.
 _MISSES_WITHOUT_RELAY, _MISSES_OFF, _OFF_S = 8, 30, 10.0
 _PONG_WITHIN_S: Final = 5.0
-# Seconds between attempts to find a better endpoint; the last value repeats. A failed attempt can leave a NAT entry in
-# the peer's router that occupies the port which the peer needs. Such an entry expires after 30 s of silence, so most
-# pauses are longer than that.
+# Seconds between attempts to find a better endpoint. The last value repeats. A failed attempt can leave a NAT entry in
+# the peer's router, and that entry blocks the port that the peer needs. The entry expires after 30 s without packets,
+# so most pauses are longer than 30 s.
 _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
-# The TTL of the packet that opens a hole in our own router's NAT, for each attempt in turn. The packet must expire
-# before it reaches the peer's router, where it could occupy the port that the peer needs. TTLs 3 and 4 are for homes
-# with two NAT routers in a row.
+# Each attempt starts with a packet that opens a hole in our own router's NAT. These are the TTLs of that packet, one
+# for each attempt in turn. The packet must expire before it reaches the peer's router, where it could block the port
+# that the peer needs. TTLs 3 and 4 are for homes with two NAT routers in a row.
 _TTLS: Final = (2, 2, 2, 2, 3, 4)
 _PUNCHES: Final = 2
-# A direct endpoint that fails within this many seconds of coming into use is unstable. The search for a new one then
-# keeps its long pauses instead of starting again with short ones, because each such failure interrupts traffic.
+# A direct endpoint is unstable if it fails within this many seconds after the switch to it. Normally, a change of
+# endpoint restarts the search with the short pauses of `_ROUNDS_S`. After an unstable endpoint the pauses stay long,
+# because each failure interrupts traffic.
 _STABLE_S: Final = 60.0
-# A peer counts as stalled when WireGuard has received nothing from it for `_STALLED_S` seconds, although at least
-# `_MIN_STALLS` readings of the counters showed data being sent. That leaves time for WireGuard's own recovery: it
-# expects a reply within 10 s, starts a new handshake after 15 s, and retries that after 5 s.
+# A peer is stalled when two conditions hold. WireGuard has received nothing from the peer for `_STALLED_S` seconds. In
+# that time, at least `_MIN_STALLS` readings of the byte counters showed that data was sent. The delay lets WireGuard
+# try its own recovery first: WireGuard expects a reply within 10 s, starts a new handshake after 15 s, and repeats the
+# handshake 5 s later.
 _STALLED_S, _MIN_STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
-# An endpoint that answers pings but passes no WireGuard traffic, as behind a protocol filter, is avoided for
-# `_BLOCKED_S` seconds. To rule out packet loss, `_BLOCKING_STALLS` readings of the counters in a row must show data
-# sent and none received.
+# An endpoint may answer pings but pass no WireGuard traffic, for example when a firewall filters by protocol. Such an
+# endpoint is avoided for `_BLOCKED_S` seconds. To rule out ordinary packet loss, `_BLOCKING_STALLS` readings of the
+# byte counters must first show that data was sent and nothing was received.
 _BLOCKED_S, _BLOCKING_STALLS = 3600.0, 10
-# WireGuard's session keys expire `_SESSION_S` seconds after a handshake. To force a new handshake, a peer without valid
-# keys is removed and added again, with pauses that double from `_RESET_S` up to `_RESET_MAX_S`.
+# WireGuard's session keys expire `_SESSION_S` seconds after a handshake. If a peer has no valid session keys, we remove
+# the peer and add it again, which forces a new handshake. The pause between these resets doubles from `_RESET_S` up to
+# `_RESET_MAX_S`.
 _SESSION_S, _RESET_S, _RESET_MAX_S = 180.0, 2.0, 300.0
 _MAX_RELAYS: Final = 3
-# After `_LOST_TO_FRAGMENT` full-size probes are lost in a row, relayed packets are sent in fragments. After
-# `_LOST_TO_AVOID_IPV6`, a pair that uses IPv6 endpoints stops using them.
+# Two thresholds for full-size probes lost in a row. After `_LOST_TO_FRAGMENT` losses to a relayed peer, relayed packets
+# are sent in fragments. After `_LOST_TO_AVOID_IPV6` losses to an IPv6 endpoint, the two nodes stop using IPv6
+# endpoints.
 _LOST_TO_FRAGMENT, _LOST_TO_AVOID_IPV6 = 2, 4
-# Switch to another relay only if it shortens the round trip by both this fraction and this many seconds.
+# Switch to another relay only if the round trip gets shorter by more than the fraction `_NEARER_SHARE`, and also by
+# more than `_NEARER_S` seconds.
 _NEARER_SHARE, _NEARER_S = 0.2, 0.005
-# WireGuard switches to the source of the last packet received, so packets still in flight would undo a change of
-# endpoint. A new endpoint is therefore set again every `_PIN_INTERVAL_S`, for `_PIN_TRIPS` round trips and at most
-# `_PIN_MAX_S`.
+# WireGuard changes a peer's endpoint to the source of the last packet from that peer. A late packet from the old
+# endpoint would therefore undo our switch. To prevent this, we set the new endpoint again every `_PIN_INTERVAL_S`. The
+# repetition lasts for `_PIN_TRIPS` round trips, but at most for `_PIN_MAX_S`.
 _PIN_INTERVAL_S, _PIN_TRIPS, _PIN_MAX_S = 0.01, 3, 1.0
 
 
 class MeshMember(NamedTuple):
     """The settings of one peer.
 
-    `inner` is its tunnel address. `port` is its listen port, or 0 if it takes no part in discovery and relaying.
-    `configured` holds the resolved addresses of its configured endpoint. If the peer is a relay, `aliases` gives the
-    addresses to send to in order to reach other nodes through it.
+    `inner` is the peer's address inside the tunnel. `port` is the peer's listen port, or 0 if the peer takes no part in
+    discovery and relaying. `configured` holds the resolved addresses of the peer's configured endpoint. If the peer is
+    a relay, `aliases` holds the addresses at which other nodes are reached through this relay.
     """
 
     name: str
@@ -140,15 +156,17 @@ class _MeshPeer:
     member: MeshMember
     current: Endpoint | None = None
     since: float = -inf
-    # The time since which the peer has been reachable without a relay and without interruption.
+    # The peer has been reachable without a relay from this time until now. The value is `inf` while the peer is relayed
+    # or unreachable.
     direct_since: float = inf
-    # For the current endpoint: the pings sent since the last pong, and that pong's arrival time and round trip.
+    # These fields describe the current endpoint: the number of pings since the last pong, the arrival time of the last
+    # pong, and the round-trip time of that pong.
     unanswered: int = 0
     answered_at: float = -inf
     rtt: float = 0.0
     next_ping: float = -inf
-    # Candidate endpoints: those that the peer offered, the sources of its pings with their times, and the last direct
-    # endpoint that answered.
+    # Three kinds of candidate endpoints. `offered` holds the endpoints that the peer sent to us. `ping_sources` maps
+    # the source of each recent ping to the arrival time. `last_direct` is the last direct endpoint that answered.
     offered: tuple[Endpoint, ...] = ()
     ping_sources: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
@@ -158,7 +176,7 @@ class _MeshPeer:
     pings: PingWindow = field(default_factory=PingWindow)
     # True if the peer's pongs lack the counter that reveals replayed pings, as in release 0.3.
     lacks_counter: bool = False
-    # When we last pinged the source of a ping that may be a replay.
+    # When a ping may be a replay, we check by pinging its source. This is the time of the last such check.
     challenged_at: float = -inf
     # Our own endpoint, as the peer sees it.
     observed: Endpoint | None = None
@@ -169,16 +187,17 @@ class _MeshPeer:
     punches: list[float] = field(default_factory=list)
     next_pin: float = inf
     pinned_until: float = -inf
-    # WireGuard's byte counters for the peer, and when data last arrived. While WireGuard sends but receives nothing,
-    # `stalled_since` is when that began, and `stalls` counts the readings that have shown it.
+    # `sent` and `received` are WireGuard's byte counters for the peer. `active_at` is when data last arrived. A stall
+    # means that WireGuard sends data but receives nothing. `stalled_since` is when the stall began, and `stalls` counts
+    # the readings of the counters that showed the stall.
     sent: int = 0
     received: int = 0
     active_at: float = -inf
     stalled_since: float = inf
     stalls: int = 0
     busy: bool = False
-    # The time of the last handshake as WireGuard reports it, and when to remove and re-add the peer if no new handshake
-    # happens.
+    # `handshake` is the time of the last handshake, as WireGuard reports it. If no new handshake happens before
+    # `reset_at`, the peer is removed and added again.
     handshake: int | None = None
     reset_at: float = inf
     reset_pause: float = _RESET_S
@@ -220,7 +239,8 @@ class Mesh:
         self.moves: dict[str, Endpoint] = {}
         # The peers in `moves` that must be removed and added again, which starts a handshake immediately.
         self.resets: set[str] = set()
-        # Whether packets to relays must be fragmented, because a path's MTU is too small for two WireGuard headers.
+        # Whether packets to relays must be fragmented. A relayed packet has two WireGuard headers, and may exceed the
+        # MTU.
         self.fragments_relayed = False
         self._node, self._path, self._key, self._nonce, self._cached = node, path, key, nonce, cached
         self._host = MeshHost(0)
@@ -299,9 +319,10 @@ class Mesh:
             self._ensure_session(peer, state.handshake, now)
 
     def on_full_size_loss(self, name: str, count: int, now: float) -> bool:
-        """React to the loss of `count` full-size packets in a row, by fragmenting relayed packets or by avoiding IPv6.
+        """React to the loss of `count` full-size packets in a row. Return whether anything changed.
 
-        Return whether anything changed. IPv4 needs 20 bytes less than IPv6, and often takes another route.
+        If the peer is relayed, start to fragment relayed packets. If the peer uses IPv6, avoid IPv6. IPv4 may work
+        because its header is 20 bytes shorter, and because it often takes another route.
         """
         peer = self._peers.get(name)
         if peer is None or peer.current is None or not peer.member.port:
@@ -310,7 +331,8 @@ class Mesh:
             self.fragments_relayed = True
             return True
         if self._rank(peer.current) is Rank.IPV6 and count >= _LOST_TO_AVOID_IPV6 and not peer.avoids_ipv6:
-            # We also stop answering the peer's pings over IPv6, so the peer leaves IPv6 too, whichever release it runs.
+            # We also stop answering the peer's pings over IPv6. The peer then leaves IPv6 too, even if it runs an older
+            # release.
             peer.avoids_ipv6 = True
             peer.ping_soon(now)
             peer.restart_rounds(now)
@@ -364,8 +386,9 @@ class Mesh:
         if peer.unanswered or peer.current is None:
             self._ping(peer, (candidate for candidate in self._fallbacks(peer) if candidate != peer.current), now)
         if peer.unanswered == 1:
-            # The endpoint may have gone silent because our public address changed. Ping the relays, whose replies tell
-            # us that address, so that the next search for an endpoint can offer it to the peer.
+            # The endpoint may have stopped answering because our public address changed. Ping the relays, because their
+            # pongs contain our public address. The next search for an endpoint can then offer the new address to the
+            # peer.
             for relay in self._nearest_relays(peer):
                 relay.ping_soon(now)
         elif peer.unanswered == _MISSES_WITHOUT_RELAY:
@@ -383,8 +406,8 @@ class Mesh:
     ) -> None:
         """Answer a ping that may be a replay, without revealing our addresses.
 
-        Also ping its source, because a reply proves that the peer is really there. The ping is ignored if the peer is
-        still answering at another endpoint.
+        Also send our own ping to `source`, because a pong proves that the peer is really there. Do nothing if the peer
+        still answers at another endpoint.
         """
         if source != peer.current and not peer.failed:
             return
@@ -395,8 +418,8 @@ class Mesh:
 
     def _on_ping(self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
-            # Wait a round trip before pinging the peer's endpoints. Our reply must reach the peer first, because it
-            # makes the peer open a hole in its router's NAT.
+            # Wait one round trip before pinging the peer's endpoints. Our pong must arrive first, because the peer
+            # opens a hole in its router's NAT when it receives the pong.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
         wants_candidates = ping.candidates is not None and source == peer.current
         self._pong(peer, ping, source, local, self._own_candidates() if wants_candidates else None)
@@ -409,8 +432,8 @@ class Mesh:
         elif peer.unanswered:
             peer.ping_soon(now)
         elif ping.keepalive and not peer.member.configured:
-            # The peer is sending keepalive pings, so postpone ours. A peer with a configured endpoint is pinged
-            # regardless, because its replies tell us our public address.
+            # The peer is sending keepalive pings, so postpone our own ping. We never postpone pings to a peer with a
+            # configured endpoint, because we learn our public address from that peer's pongs.
             peer.next_ping = now + _BACKOFF_FACTOR * peer.interval
 
     def _on_pong(self, peer: _MeshPeer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
@@ -432,8 +455,8 @@ class Mesh:
             peer.round_repeated = False
             self._on_candidates(peer, pong.candidates, now, punch_at=now)
         elif sent.requests_candidates:
-            # The peer withheld its endpoints because our ping could have been a replay. It is pinging us now to rule
-            # that out, so repeat the request once.
+            # We asked for the peer's endpoints, but the peer sent none because our ping could have been a replay. The
+            # peer is now pinging us to check that we are really here. Repeat the request once.
             peer.round_repeated = not peer.round_repeated
             if peer.round_repeated:
                 peer.next_round = min(peer.next_round, now + _BUSY_S)
@@ -461,8 +484,8 @@ class Mesh:
     def _is_better(self, peer: _MeshPeer, candidate: Endpoint, rtt: float) -> bool:
         if peer.current is None or peer.failed or self._rank(candidate) < self._rank(peer.current):
             return True
-        # Only the node whose name sorts first chooses among relays, and the other follows. If both chose, their
-        # measurements could disagree forever.
+        # Only the node whose name sorts first chooses the relay, and the other node follows. If both nodes chose, their
+        # measurements could favour different relays, and they would keep switching.
         return (
             peer.relayed and self._node < peer.member.name and rtt < peer.rtt - max(_NEARER_SHARE * peer.rtt, _NEARER_S)
         )
@@ -475,7 +498,8 @@ class Mesh:
         previous = None if peer.failed else peer.current
         self._set_endpoint(peer, target, now)
         peer.unanswered, peer.next_ping = 0, now
-        # Ping the previous endpoint, to learn whether it is dead or a late packet made WireGuard leave it.
+        # WireGuard changed the endpoint by itself. Either the previous endpoint is dead, or a late packet caused the
+        # change. Ping the previous endpoint to find out.
         self._ping(peer, [previous], now)
 
     def _set_endpoint(self, peer: _MeshPeer, endpoint: Endpoint | None, now: float) -> None:
@@ -491,23 +515,23 @@ class Mesh:
             if peer.blocked_until and state.endpoint is not None:
                 peer.blocked_until.pop(state.endpoint, None)
             if peer.relayed and peer.next_ping > now + _BUSY_S and not peer.unanswered and len(self._relays()) == 1:
-                # Postpone the ping. With only one relay there is nothing to choose, and the link probes keep the
-                # connection open.
+                # Postpone the ping. This node knows only one relay, so there is no better relay to find. The link
+                # probes already keep the connection open.
                 peer.next_ping = now + _IDLE_S
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
-            # Wait for a second reading that shows data sent and none received. After only one, the reply may still be
-            # on its way.
+            # Ping only after two readings of the counters show that data was sent and nothing was received. After the
+            # first reading, the reply may still be on its way.
             if peer.stalls > 1 and not peer.unanswered:
                 peer.ping_soon(now)
         peer.sent, peer.received = state.sent, state.received
 
     def _ensure_session(self, peer: _MeshPeer, handshake: int, now: float) -> None:
-        """Reset a peer that answers pings but has no WireGuard session.
+        """Remove and add again a peer that answers pings but has no WireGuard session.
 
-        If both ends start a handshake at the same time, both fail. Under traffic, both retry after exactly 5 s and
-        collide again, for minutes. A reset by one end breaks this cycle.
+        If both nodes start a handshake at the same time, both handshakes fail. While there is traffic, both nodes retry
+        after exactly 5 s, so the handshakes can keep colliding for minutes. A reset by only one node breaks this cycle.
         """
         if handshake != peer.handshake:
             peer.handshake, peer.reset_pause = handshake, _RESET_S
@@ -522,12 +546,12 @@ class Mesh:
     def _unstall(self, peer: _MeshPeer, now: float) -> None:
         """Try another endpoint for a peer that WireGuard cannot reach.
 
-        A wrong guess costs nothing, as no traffic flows.
+        A wrong guess does no harm, because no traffic gets through at the moment.
         """
         if peer.current is not None and peer.member.port and not peer.failed:
             if peer.relayed:
-                # WireGuard gets no replies through the relay either, so the direct endpoints were not the cause. Allow
-                # them again.
+                # WireGuard gets no replies through the relay either, so the blocked direct endpoints were not the
+                # cause. Unblock these endpoints.
                 peer.blocked_until.clear()
             elif peer.stalls >= _BLOCKING_STALLS and self._relayed_candidates(peer):
                 peer.blocked_until = {
@@ -536,7 +560,8 @@ class Mesh:
                 peer.blocked_until[peer.current], peer.stalled_since = now + _BLOCKED_S, inf
                 peer.ping_soon(now)
             return
-        # Without pongs, for example if the peer's agent is stopped or too old, try the possible endpoints in turn.
+        # No endpoint answers our pings, for example because the peer's agent is stopped or too old. Try the possible
+        # endpoints in turn.
         guesses = [*peer.member.configured]
         if peer.member.aliases is None and not self._host.relays:
             guesses += sorted(self._relayed_candidates(peer))
@@ -561,9 +586,9 @@ class Mesh:
             self._ping(peer, peer.member.configured, now)
 
     def _count_round(self, peer: _MeshPeer, now: float) -> None:
-        """Count an attempt to find a better endpoint, and schedule the next.
+        """Count an attempt to find a better endpoint, and schedule the next attempt.
 
-        Both ends count each attempt, whichever of them started it, so that their pauses coincide.
+        Both nodes count every attempt, no matter which node started it. The two nodes therefore pause at the same time.
         """
         if not peer.rounds or now - peer.round_at >= 2.0:
             peer.rounds += 1
@@ -586,8 +611,8 @@ class Mesh:
         anyway.
         """
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
-        # A peer on our own LAN sees only our LAN address. But if it has a public endpoint, it is behind the same
-        # router, so that address is our public address too.
+        # A peer on our own LAN sees only our LAN address. But that peer is behind the same router as we are. If the
+        # peer has a configured public address, that address is therefore our public address too.
         shared = (
             Endpoint(candidate.address, self._host.port)
             for peer in self._peers.values()
@@ -600,7 +625,7 @@ class Mesh:
 
     def _own_candidates(self) -> tuple[Endpoint, ...]:
         public = self._public_endpoints()
-        # Also offer our listen port, because a router may preserve or forward it.
+        # Also offer each address with our listen port, because a router may keep the port number or forward that port.
         addresses = [*(own.ip for own in self._host.local), *(candidate.address for candidate in public)]
         return tuple(dict.fromkeys([*public, *(Endpoint(address, self._host.port) for address in addresses)]))
 
@@ -634,8 +659,8 @@ class Mesh:
     def _fallbacks(self, peer: _MeshPeer) -> list[Endpoint]:
         direct = [*self._direct_candidates(peer), *filter(None, [peer.last_direct])]
         if peer.unanswered < _MISSES_WITHOUT_RELAY:
-            # Do not ping the peer's router yet. Unless the peer has just opened a hole in that router's NAT, our packet
-            # could occupy the port that the peer needs.
+            # Do not ping the peer's public IPv4 address yet, unless that address is configured. If the peer has not
+            # just opened a hole in its router's NAT, our packet could block the port that the peer needs.
             direct = [
                 candidate
                 for candidate in direct
@@ -652,8 +677,8 @@ class Mesh:
     def _nearest_relays(self, peer: _MeshPeer) -> list[_MeshPeer]:
         """Return the nearest relays that we reach directly.
 
-        The working relay whose name sorts first is always included, so that both ends have a relay in common and open
-        their firewalls for it.
+        The result always includes the working relay whose name sorts first. Both nodes of a pair then have one relay in
+        common, and both open their firewalls for that relay.
         """
         usable = [
             relay for relay in self._relays() if relay is not peer and relay.current is not None and not relay.relayed

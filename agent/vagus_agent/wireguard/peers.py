@@ -1,7 +1,10 @@
-"""Computes which peers a WireGuard interface should have, and the changes needed to get there.
+"""Computes which peers a WireGuard interface should have, and how they differ from the installed peers.
 
-The agent changes only the peers that it owns: those that it created, and those whose key is in its settings file. Other
-peers keep their allowed IPs. This needs care, because WireGuard assigns each network to whichever peer claimed it last.
+The agent changes only the peers that it owns. The agent owns a peer if it created the peer, or if the peer's key is in
+the agent's settings file.
+
+All other peers must keep their allowed IPs. When a network is added to one peer, WireGuard removes that network from
+any other peer. The agent therefore never adds a network that belongs to a peer that it does not own.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ class WantedPeer(NamedTuple):
 
 
 def wireguard_paths(config: Config) -> list[PathConfig]:
-    """Return the paths that may use WireGuard. Tailscale's path is excluded, because it manages its own peers."""
+    """Return the paths that may use WireGuard. Tailscale's path is excluded, because Tailscale manages its peers."""
     return [path for path in config.paths if config.tailscale is None or path.name != config.tailscale.path]
 
 
@@ -50,14 +53,14 @@ def owned_keys(
         tunnel = peer.tunnels.get(path.name)
         if tunnel is None:
             if peer.name in in_file:
-                # This peer is in the settings file without a tunnel entry, so the operator manages its WireGuard entry,
-                # even if the agent created that entry earlier.
+                # The settings file lists this peer without a `tunnels` entry for the path. The operator therefore
+                # manages the WireGuard peer by hand, even if the agent created the WireGuard peer earlier.
                 manual.update(map(ip_network, peer.addresses))
         elif peer.name in in_file or tunnel.key not in installed:
             named.add(tunnel.key)
         elif path.tunnel is not None and _without_aliases(installed[tunnel.key].allowed) == allowed_ips(peer, path):
-            # This peer is already on our interface, with exactly the allowed IPs that we would give it. Treat it as
-            # ours: the record that we created it was lost, for example because the disk was read-only.
+            # This peer is already on our interface, with exactly the allowed IPs that we would set. Assume that we
+            # created the peer and lost the record, for example because the disk was read-only.
             named.add(tunnel.key)
     return named | {key for key in previously_owned if key in installed and manual.isdisjoint(installed[key].allowed)}
 

@@ -1,13 +1,18 @@
-"""Implements the relay in the kernel: an nftables table on the tunnel's ingress hook, and a route on other nodes.
+"""Implements the relay inside the kernel, so that relaying continues when the agent stops.
 
-A node's *alias* is the address under which the relay forwards packets to it (see `endpoints.py`). A packet
+The relay node has an nftables table on the ingress hook of the tunnel interface. Every other node has a route that
+sends packets for *aliases* into the tunnel. An alias is the address at which a node is reached through this relay (see
+`endpoints.py`).
 
-    from A to alias(B)   becomes   from alias(A) to B,   and goes back into the tunnel
+To reach node B, node A sends a packet through the tunnel to B's alias. The payload is A's WireGuard packet for B, and
+the tunnel proves that A is the sender. The relay changes the source address to A's alias, and the destination to B's
+tunnel address. Then the relay sends the packet back into the tunnel.
 
-The payload is A's WireGuard packet for B, and the tunnel authenticates A. The hook runs before routing and before the
-host's firewall, so no open port, FORWARD rule or ip_forward is needed. An alias differs from its address by a constant,
-which is added to one header field and subtracted from the other. Checksums therefore stay valid, and fragments pass.
-The table remains when the agent stops.
+The ingress hook runs before routing and before the host's firewall. The relay therefore needs no open port, no FORWARD
+rule and no ip_forward.
+
+Every alias differs from its tunnel address by the same constant. The relay adds this constant to the source and
+subtracts it from the destination. The checksums therefore stay valid, and fragments can be forwarded too.
 
 Every call blocks briefly and may raise OSError.
 """
@@ -30,8 +35,8 @@ from vagus_agent.wireguard.endpoints import Aliases
 _META_PROTOCOL: Final = 1
 # Offsets in the IPv4 header.
 _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
-# How many rules the table has besides those for individual nodes: one in the base chain, and a final drop rule in each
-# of the two other chains.
+# The number of rules that do not belong to a node. The base chain has one rule, and each of the two other chains ends
+# with a drop rule.
 _FIXED_RULES: Final = 3
 
 

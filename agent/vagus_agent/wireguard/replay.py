@@ -1,7 +1,11 @@
-"""Distinguishes a peer's new discovery pings from replayed ones, without a wall clock or a file.
+"""Distinguishes a peer's new discovery pings from replayed pings, without a wall clock or a file.
 
-Each run of an agent counts its nonces upwards from a random start. A pong cannot be replayed, because it repeats our
-own nonce, so the counter in a pong is the peer's current value. A ping is fresh if its nonce continues that count.
+Every ping carries a number, the nonce. When an agent starts, it sets a counter to a random value, and then takes its
+nonces from that counter in rising order. A ping is *fresh* if its nonce is an unused number that follows the peer's
+earlier nonces.
+
+We learn the peer's current counter from a pong (the reply to one of our pings). A pong cannot be replayed, because it
+must repeat the nonce of our ping.
 """
 
 from __future__ import annotations
@@ -10,21 +14,22 @@ from enum import Enum, auto
 from math import inf
 from typing import Final
 
-# No agent sends this many pings between restarts. A nonce that differs from the peer's last known nonce by more than
-# this therefore comes from a different run of the peer's agent.
+# No agent sends this many pings between two restarts. If a nonce differs from the peer's last known nonce by more than
+# this number, the nonce comes from a different run of the peer's agent.
 _RUN_LENGTH: Final = 2**40
 # Pings that take different routes can overtake each other by this many seconds.
 _REORDER_S: Final = 5.0
-# After a peer has been silent for this many seconds, its next ping is no longer trusted to be fresh. This keeps an
-# attacker from intercepting a ping and delivering it much later. Directly connected peers hear each other at least
-# every 23 s (`_IDLE_S` × `_BACKOFF_FACTOR` in mesh.py).
+# After a peer has been silent for this many seconds, we no longer trust that its next ping is fresh. An attacker could
+# have intercepted the ping and delivered it much later. Directly connected peers hear from each other at least every 23
+# s (`_IDLE_S` × `_BACKOFF_FACTOR` in mesh.py).
 _EXPIRY_S: Final = 60.0
 
 
 class Freshness(Enum):
     FRESH = auto()
     REPLAYED = auto()
-    # The ping may or may not be a replay: it is old, one of the two agents has restarted, or the peer has been silent.
+    # We cannot decide whether the ping is a replay. The ping may come from an earlier run of the peer's agent, one of
+    # the two agents may have restarted, or the peer was silent for too long.
     UNKNOWN = auto()
 
 
@@ -32,7 +37,7 @@ class PingWindow:
     """Tracks the nonces that one peer has used since its agent started."""
 
     def __init__(self) -> None:
-        # All nonces up to `_floor` count as used. Used nonces above it are stored with their arrival time.
+        # All nonces up to `_floor` count as used. `_recent` maps each used nonce above `_floor` to its arrival time.
         self._floor: int | None = None
         self._recent: dict[int, float] = {}
         self._heard_at = -inf

@@ -1,7 +1,7 @@
-"""Manages WireGuard in the running agent, with one reconciler per path.
+"""Manages WireGuard in the running agent, with one `_Reconciler` for each path.
 
-A reconciler reads the device, lets `peers` and `mesh` decide, and writes the resulting changes. An interface that is
-missing or is not WireGuard is left alone.
+A reconciler repeats three steps. It reads the WireGuard device, gets the needed changes from `peers.py` and `mesh.py`,
+and writes the changes to the device. It does nothing while the interface is missing or is not a WireGuard interface.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from vagus_runtime.json_file import JsonFile
 log = logging.getLogger("vagus")
 
 _READ_INTERVAL_S: Final = 1.0
-# Seconds between checks of this machine's addresses and routes. The idle interval applies while this node is not a
+# Seconds between checks of this machine's addresses and routes. The longer interval applies while this node is not a
 # relay, has no faults, and gets answers from all its peers.
 _SURVEY_INTERVAL_S, _IDLE_SURVEY_INTERVAL_S = 5.0, 15.0
 # The interval and timeout, in seconds, for resolving the host name of a peer that does not answer directly.
@@ -70,7 +70,7 @@ class WireGuardService:
         }
 
     def reconfigure(self, config: Config, in_file: Collection[str]) -> None:
-        """Apply a new configuration. `config` has all peers, and `in_file` names those from the settings file."""
+        """Apply a new configuration. `config` has all peers, and `in_file` names the peers from the settings file."""
         for path in peers.wireguard_paths(config):
             self._paths[path.name].reconfigure(config, path, frozenset(in_file))
 
@@ -84,10 +84,10 @@ class WireGuardService:
             reconciler.busy = {peer for peer, carrier in carriers.items() if carrier == path}
 
     def fit_packets(self, links: Sequence[LinkMonitor], now: float) -> bool:
-        """Check that full-size packets reach each peer, and work around the links that lose them.
+        """Check that full-size packets reach each peer, and work around the links that lose such packets.
 
-        A full-size probe is scheduled whenever a peer's endpoint changes. If such probes are lost, relayed packets are
-        fragmented, or IPv6 is avoided. Return whether any link now needs to be probed sooner.
+        A full-size probe is scheduled whenever a peer's endpoint changes. If these probes are lost, the agent fragments
+        relayed packets or avoids IPv6. Return whether any link now needs to be probed sooner.
         """
         changed = False
         for link in links:
@@ -117,7 +117,7 @@ class WireGuardService:
 
 
 class _TunnelFiles:
-    """Saves, for each interface, the keys of the peers that the agent manages and each peer's last direct endpoint."""
+    """Saves two things for each interface: the keys of the peers that the agent manages, and their direct endpoints."""
 
     def __init__(self, directory: str) -> None:
         self.owned: dict[str, list[str]] = {}
@@ -149,13 +149,16 @@ class _TunnelFiles:
 
 
 class _RelayTable:
-    """Keeps the nftables table that makes this node a relay installed, and reads its counters. The methods block."""
+    """Installs and repairs the nftables table that makes this node a relay, and reads the table's counters.
+
+    All methods block.
+    """
 
     def __init__(self, path: PathConfig) -> None:
         self.carried: tuple[Relayed, ...] = ()
         self._path = path
-        # The arguments that the table was last installed with: the interface index, our address, and the nodes to relay
-        # for. None if they are unknown.
+        # The values that the last `reconcile` used for the table: the interface index, our tunnel address, and the
+        # nodes that may use the relay. None until the first `reconcile` succeeds.
         self._installed: tuple[int, IPv4Address | None, Mapping[str, IPv4Address]] | None = None
         self._read_at = -inf
         self._error: OSError | None = None
@@ -248,7 +251,8 @@ class _Reconciler:
         on_restored: Callable[[list[str]], None],
     ) -> None:
         self._on_restored = on_restored
-        # The interface's index, and those of the agent's peers that were on the interface when it was last read.
+        # `_index` is the interface index. `_present` holds the keys of the agent's peers that were on the interface at
+        # the last read.
         self._index = 0
         self._present: set[str] = set()
         self.busy: Collection[str] = ()
@@ -261,8 +265,9 @@ class _Reconciler:
         self._resolver = _EndpointResolver(self.survey_now)
         self._device: WireGuardDevice | None = None
         self._sockets: PingSockets | None = None
-        # Results of the last `_survey`. `_members` maps the key of each peer that the agent manages to its settings and
-        # allowed IPs. `_unmanaged` maps the name of every other peer to how it is reached.
+        # Results of the last `_survey`. `_members` has the peers that the agent manages, and maps each public key to
+        # the peer's settings and allowed IPs. `_unmanaged` has the other peers, and maps each name to the peer's
+        # transport (LAN, direct or relayed).
         self._members: dict[str, tuple[MeshMember, frozenset[Network]]] = {}
         self._unmanaged: dict[str, Transport] = {}
         self._overlay_sources: frozenset[Address] = frozenset()
@@ -302,7 +307,7 @@ class _Reconciler:
             while True:
                 self._wake.clear()
                 # Never read the device while a write is pending. The read could return an endpoint that `Mesh` has
-                # already replaced, which would look as if the peer had returned to its old endpoint.
+                # already replaced. `Mesh` would then assume that the peer had returned to the old endpoint.
                 with self._recording_fault("device"):
                     await self._write(await self._read(tasks) if monotonic() >= self._next_read else [])
                 await _wait_for_event(self._wake, self._next_read - monotonic())
@@ -322,14 +327,14 @@ class _Reconciler:
         self._next_read = monotonic() + (_READ_INTERVAL_S if self._has_managed_peers else _RESOLVE_INTERVAL_S)
         state = self._device = await threads.run("wireguard", partial(wireguard.read, interface))
         if state is None:
-            # Stop answering pings, because a pong would tell peers that the tunnel works.
+            # The WireGuard device is gone. Stop answering pings, or the peers would assume that the tunnel works.
             self._close()
             self.faults.clear()
             self.relay.carried = ()
             return []
         if (index := socket.if_nametoindex(interface)) != self._index:
-            # The interface was just created, so it has no peers or routes yet. Forget the old ones, or we would report
-            # that another program had removed them.
+            # The interface was just created, so it has no peers or routes yet. Forget the old peers and routes.
+            # Otherwise we would report that another program had removed them.
             self._index, self._routes, self._present, before = index, set(), set(), None
         idle = self._mesh.all_answering and not self.faults and not peers.offers_relay(self._path)
         due = monotonic() - self._surveyed_at >= (_IDLE_SURVEY_INTERVAL_S if idle else _SURVEY_INTERVAL_S)
@@ -359,8 +364,8 @@ class _Reconciler:
             return
         by_key, removals = {change.key: change for change in changes}, []
         for key, (member, _) in self._members.items():
-            # Remove and re-add peers only on an interface that vagus created. On any other, a peer may have settings
-            # that we cannot restore, such as a preshared key.
+            # Remove and re-add peers only on an interface that vagus created. On other interfaces, a peer may have
+            # settings that we cannot restore, such as a preshared key.
             if member.name in resets and self._path.tunnel is not None and key in self._device.peers:
                 removals.append(PeerChange(key, remove=True))
                 by_key[key] = PeerChange(key, self._device.peers[key].allowed, KEEPALIVE_S)
@@ -378,8 +383,8 @@ class _Reconciler:
         before = self._files.owned.get(path.interface, [])
         owned = peers.owned_keys(before, config.peers, in_file, path, state.peers) - {state.key}
         if sorted(owned) != before:
-            # Record ownership before adding the peer. After a crash, a peer that is not recorded as ours would never be
-            # removed.
+            # Save the list of our peers before adding a new peer. Otherwise, a crash could leave a peer that is not in
+            # the list, and the agent would never remove that peer.
             self._files.owned[path.interface] = sorted(owned)
             await self._files.save()
         interfaces = await threads.run("wireguard", partial(interface_addresses, ()))
@@ -488,7 +493,8 @@ class _Reconciler:
             return
         for send in sends:
             source = send.source or source_for(send.to.address, self._sockets.mark)
-            # Packets for a relay to forward must go through the tunnel, and all other packets outside every tunnel.
+            # A ping to a relayed endpoint must go through the tunnel. Every other ping must stay outside all tunnels
+            # and overlays. The source address shows which way the ping would go.
             if source is not None and (source in self._overlay_sources) == endpoints.is_alias(send.to.address):
                 self._sockets.send(send.data, source, send.to, send.ttl)
         if self._timer is not None:
@@ -518,7 +524,10 @@ class _Reconciler:
 
 
 def _apply_changes(interface: str, changes: Sequence[PeerChange]) -> None:
-    """Apply every change, even if the device rejects one, then raise the last error. A timeout aborts at once."""
+    """Apply every change, even if the device rejects some, and then raise the last error.
+
+    A timeout is raised at once.
+    """
     failed = None
     for change in changes:
         try:

@@ -1,7 +1,7 @@
 """Sends and receives discovery pings on WireGuard's UDP port.
 
-WireGuard has already bound that port, so this uses raw sockets with a BPF filter that drops all other packets. The
-sockets receive only what the host's firewall allows in.
+WireGuard has already bound that port, so this module uses raw sockets. A BPF filter on the sockets lets only the pings
+through. The host's firewall still applies to incoming pings.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ _BATCH: Final = 32
 
 
 def source_for(address: Address, mark: int) -> Address | None:
-    """Return our source address for packets to `address` with this fwmark, or None without a route. Sends nothing."""
+    """Return the source address that the kernel would use for a packet to `address` with the fwmark `mark`.
+
+    Return None if there is no route. No packet is sent.
+    """
     try:
         with socket.socket(_FAMILIES[address.version], socket.SOCK_DGRAM) as lookup:
             lookup.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
@@ -58,7 +61,8 @@ class PingSockets:
     def _open(self, version: int) -> None:
         raw = self._sockets[version] = socket.socket(_FAMILIES[version], socket.SOCK_RAW, socket.IPPROTO_UDP)
         steps = (
-            # X = IP header length. IPv6 raw sockets receive no IP header, so it is 0 there.
+            # Load the length of the IP header into the BPF register X. An IPv6 raw socket receives no IP header, so for
+            # IPv6 the length is 0.
             (0xB1 if version == 4 else 0x01, 0, 0, 0),
             (0x48, 0, 0, 2),  # load the destination port
             (0x15, 0, 3, self.port),

@@ -1,6 +1,6 @@
 """Authenticates requests and manages accounts for the web server.
 
-It runs in the event loop, and moves file writes and password hashing to threads.
+This code runs in the event loop. It uses threads to write files and to hash passwords.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from vagus_runtime.versioned_file import SaveError, compatible_path
 log = logging.getLogger("vagus.accounts")
 
 _RELOAD_INTERVAL_S: Final = 1.0
-# Seconds between saves of the sessions' last-used times. Saving every minute would wear out an SD card.
+# Seconds between saves of the time at which each session was last used. Saving every minute would wear out an SD card.
 _SAVE_INTERVAL_S: Final = 600.0
 _RETRY_S: Final = 5.0
 _CONSOLE_ACTOR: Final = "vagus-controller users"
@@ -63,7 +63,8 @@ class Identity(Struct, frozen=True, kw_only=True):
 class SignInSecrets(Struct, frozen=True, kw_only=True):
     """The two secrets that a browser stores as cookies after signing in.
 
-    One identifies the session. The other marks the browser as a known device, which has its own sign-in rate limit.
+    `session` identifies the session. `device` marks the browser as a known device, which has its own rate limit for
+    sign-in attempts.
     """
 
     session: str
@@ -71,7 +72,10 @@ class SignInSecrets(Struct, frozen=True, kw_only=True):
 
 
 class WrongCredentials(Exception):
-    """The username or the password is wrong. The message, if any, explains why an existing user may not be found."""
+    """The username or the password is wrong.
+
+    After a rollback to an older release, the exception's message explains that some users may be missing.
+    """
 
 
 class TooManyAttempts(Exception):
@@ -87,7 +91,10 @@ class AccountAudit(Protocol):
 
 
 class AccessManager:
-    """Manages users, sessions and API tokens. Call `start` first, and stay inside `running` while serving requests."""
+    """Manages users, sessions and API tokens.
+
+    Call `start` first. Then serve requests inside the `running` context manager.
+    """
 
     def __init__(
         self, http: HttpConfig, token: str, audit: AccountAudit, clock: Callable[[], float] = time.time
@@ -120,7 +127,7 @@ class AccessManager:
 
     @property
     def notes(self) -> list[str]:
-        """Return a warning if a newer release wrote the accounts file, because this release cannot use its users."""
+        """Return a warning if a newer release wrote the accounts file. This release cannot use such a file."""
         if self._file.newer_path is None:
             return []
         return [
@@ -249,8 +256,8 @@ class AccessManager:
     def on_clock_jump(self, offset_s: float, since: float = math.inf) -> None:
         """Adjust timestamps after the clock jumped by `offset_s` seconds.
 
-        All sessions are shifted, so that they keep their age. Users and tokens are shifted only if they were created at
-        or after `since`, the time from which the clock was wrong.
+        The timestamps of all sessions are shifted, so that each session keeps its age. `since` is the time at which the
+        clock became wrong. A user or token is shifted only if it was created at or after `since`.
         """
         self._sessions.shift_times(offset_s)
         self._save_requested.set()
@@ -268,8 +275,8 @@ class AccessManager:
     def authenticate_token(self, secret: str, claimed_name: str) -> Identity | None:
         """Return the identity for a bearer token, or None if the token is invalid.
 
-        The token in `http.token_file` belongs to no user. Its caller is recorded in the audit log as `claimed_name`,
-        the unverified name that the client gives itself.
+        The token in `http.token_file` belongs to no user. For that token, the audit log records `claimed_name` as the
+        caller. The client chooses `claimed_name`, and the name is not verified.
         """
         key = digest(secret)
         if secrets.compare_digest(key, self._file_token_digest):
@@ -300,7 +307,7 @@ class AccessManager:
         return None if user is None else model.lower_role(token.role, user.role)
 
     def authenticate_session(self, secret: str) -> Identity | None:
-        """Return the identity for a session cookie and mark the session as used, or return None if it is invalid."""
+        """Return the identity for a session cookie, and mark the session as used. Return None for an invalid cookie."""
         return self.authenticate_session_key(digest(secret)) if secret else None
 
     def authenticate_session_key(self, key: str) -> Identity | None:
@@ -363,7 +370,7 @@ class AccessManager:
         return secret
 
     def discard_session(self, secret: str) -> None:
-        """End a session that its browser is replacing with a new one. This is not recorded as a sign-out."""
+        """End a browser's old session when the browser signs in again. This is not recorded as a sign-out."""
         self._sessions.end(digest(secret))
 
     def sign_out(self, secret: str) -> None:
@@ -403,7 +410,7 @@ class AccessManager:
             cached = self._accounts
             self._set_accounts(new)
             self._accounts_error = ""
-        # Another process may have changed the file since we last read it. Record its changes before ours.
+        # Another process may have changed the file since our last read. Record that process's changes before ours.
         self._audit_changes(_CONSOLE_ACTOR, cached, old)
         self._audit_changes(actor, old, new)
 
@@ -435,9 +442,9 @@ class AccessManager:
         return self._accounts.require_user(name)
 
     async def change_own_password(self, caller: Identity, old: str, new: str, address: str) -> None:
-        """Change the caller's password and end their other sessions.
+        """Change the caller's password, and end all of the caller's sessions except the current one.
 
-        Also raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`.
+        Raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`, as well as the errors of `change_user`.
         """
         wait_s = self._throttle.count_attempt(caller.name, address, caller.session_key, monotonic())
         if wait_s > 0:
@@ -464,7 +471,10 @@ class AccessManager:
         await self._update_accounts(lambda accounts: model.remove_user(accounts, name), caller.actor)
 
     def tokens(self, caller: Identity) -> list[tuple[Token, float | None]]:
-        """Return tokens with their last-used times: all tokens for an operator, otherwise only the caller's own."""
+        """Return the tokens that the caller may see, each with the time of its last use.
+
+        An operator sees all tokens. Other callers see only their own tokens.
+        """
         self._reload_if_changed()
         return [
             (token, self._sessions.state.used.get(token.id))
@@ -473,7 +483,7 @@ class AccessManager:
         ]
 
     async def add_token(self, caller: Identity, name: str, role: Role, expires_in_s: float | None) -> tuple[Token, str]:
-        """Create an API token and return it with its secret, which is not stored anywhere."""
+        """Create an API token. Return the token and its secret. Only a hash of the secret is stored."""
         if model.lower_role(role, caller.role) != role:
             raise Refused(f"a {caller.role} cannot create a token with more rights than a {caller.role}")
         secret, now = model.TOKEN_PREFIX + secrets.token_urlsafe(32), self._clock()

@@ -1,6 +1,6 @@
-"""Implements `vagus-controller users`, which manages accounts on the controller's machine, even while it runs.
+"""Implements `vagus-controller users`, which manages accounts from a shell on the controller's machine.
 
-Write access to the accounts file is the only authorisation needed.
+The command also works while the controller runs. Anyone who can write to the accounts file may use the command.
 """
 
 from __future__ import annotations
@@ -68,9 +68,10 @@ def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], Non
 
 
 def _first_start_error(options: argparse.Namespace) -> str:
-    """Return an error message if the command cannot run before the accounts file exists, otherwise "".
+    """Return an error message if this command needs an existing accounts file, otherwise "".
 
-    The daemon creates the first operator only if the file is missing, so adding a viewer first would leave no operator.
+    The daemon creates the first operator only if the file is missing. If a viewer were added first, the file would
+    exist, and no operator would ever be created.
     """
     if options.what == "set-password" or options.role == "viewer":
         return "there are no users yet: start the controller once, or create an operator with `add`"
@@ -109,11 +110,11 @@ def _prompt_password(name: str) -> str:
 
 
 def _read_stdin_line() -> str:
-    """Return the first line of standard input, which may be a file in any encoding that a text editor produces."""
+    """Return the first line of standard input. The input may be a file from a text editor, for example in UTF-16."""
     data = sys.stdin.buffer.readline(text.MAX_BYTES)
     if text.has_encoding_mark(data):
-        # The input may be UTF-16, where a newline takes two bytes and `readline` stops between them. Read the rest, so
-        # that the text can be decoded.
+        # The input may be UTF-16, where a newline takes two bytes. `readline` stops between the two bytes, so read the
+        # rest of the input before decoding.
         data += sys.stdin.buffer.read(text.MAX_BYTES)
     try:
         return text.first_line(text.decode(data))

@@ -1,9 +1,10 @@
 """Reads and writes `accounts.json` and `sessions.json`.
 
-Both the daemon and `vagus-controller users` change `accounts.json`; only the daemon writes `sessions.json`. They are
-kept out of the database, so that a corrupt, full or unreachable database locks nobody out.
+Both the daemon and `vagus-controller users` change `accounts.json`. Only the daemon writes `sessions.json`. This data
+is not in the database, so users can still sign in when the database is corrupt, full or unreachable.
 
-An account change is applied under a lock to the file's current contents, and takes effect only once it is on disk.
+To change an account, a process takes a lock, reads the current file, and writes the changed file. The change takes
+effect only after it is on disk.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class AccountsFile:
         return self._accounts
 
     def remember(self, accounts: Accounts) -> Accounts:
-        """Keep `accounts` in memory as the accounts to use while the file does not exist."""
+        """Keep `accounts` in memory. `read` returns these accounts while the file does not exist."""
         self._accounts = accounts
         return accounts
 
@@ -83,7 +84,10 @@ def read_sessions(path: Path) -> SessionState:
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Hold a cross-process lock for `path`. The directory is locked, because each change replaces the file itself."""
+    """Hold a lock for `path` that works across processes.
+
+    The lock is on the directory and not on the file, because each change replaces the file.
+    """
     with open_directory(path) as directory:
         fcntl.flock(directory, fcntl.LOCK_EX)
         yield

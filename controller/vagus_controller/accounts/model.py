@@ -1,6 +1,7 @@
 """Defines `Accounts`, the immutable collection of users and API tokens.
 
-Each change is a function that returns a new `Accounts`, or raises `Refused` with advice on what to do instead.
+The functions that change accounts return a new `Accounts`. If a change is not allowed, they raise `Refused` with a
+message that explains what to do instead.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ Origin = Literal["password", "oidc", "file"]
 """How somebody came in: by a user's password, by OpenID Connect, by `http.token_file`."""
 
 FIRST_USER: Final = "operator"
-# The token in `http.token_file` belongs to no user, so API tokens that are created with it get this placeholder as
-# their owner. No user can have this name, because usernames start with a letter.
+# The token in `http.token_file` belongs to no user. When a caller uses that token to create an API token, the new token
+# gets this placeholder as its owner. No user can have this name, because usernames start with a letter.
 FILE_OWNER: Final = "-"
 MIN_PASSWORD_LENGTH: Final = 10
 MAX_PASSWORD_LENGTH: Final = 200
@@ -43,15 +44,15 @@ class User(Struct, frozen=True, kw_only=True):
 
 
 class Token(Struct, frozen=True, kw_only=True):
-    """An API token. Its effective role is the lower of `role` and its owner's current role."""
+    """An API token. A request with the token gets `role` or the owner's current role, whichever has fewer rights."""
 
     id: str
     name: str
     role: Role
     owner: str
     origin: Origin
-    # For a token that an OpenID user created: the hash of the `[http.oidc]` settings at that time. Changing those
-    # settings invalidates the token.
+    # If an OpenID user created the token, this is the hash of the `[http.oidc]` settings at that time. The token
+    # becomes invalid when these settings change.
     policy: str = ""
     digest: str
     made_at: float
@@ -75,7 +76,7 @@ class Accounts(Struct, frozen=True, kw_only=True):
 
 
 def digest(secret: str) -> str:
-    """Return the hash under which a random secret is stored. The secret has 256 bits, so a fast hash is enough."""
+    """Return the hash that is stored in place of a secret. Secrets have 256 random bits, so a fast hash is enough."""
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
 
 
@@ -171,7 +172,10 @@ def is_expired(token: Token, now: float) -> bool:
 
 
 def shift_times(accounts: Accounts, offset_s: float, since: float) -> Accounts:
-    """Shift the timestamps of users and tokens created at or after `since` by `offset_s`, after a clock correction."""
+    """Correct the timestamps of users and tokens after the clock jumped by `offset_s` seconds.
+
+    Only the users and tokens that were created at or after `since` are changed.
+    """
     tokens = [
         replace(
             entry,

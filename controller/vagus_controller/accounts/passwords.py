@@ -1,7 +1,7 @@
 """Hashes and verifies passwords with argon2, outside the event loop.
 
-Browsers that have signed in before get a thread of their own, so that a flood of guesses cannot delay them. All other
-clients queue for a second thread.
+Two threads check passwords. One thread is reserved for browsers that have signed in before, so that a flood of password
+guesses cannot delay these browsers. All other clients wait for the second thread.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ import argon2
 
 from vagus_runtime.text import normalize_typography, trimmed
 
-# The argon2 parameters that OWASP recommends: 19 MiB of memory and one core, which leaves room for the controller's
-# other work. One hash takes about 30 ms on a PC and 150 ms on a Pi 4.
+# The argon2 parameters that OWASP recommends. A hash uses 19 MiB of memory and one core, so the controller can keep
+# doing its other work. One hash takes about 30 ms on a PC and 150 ms on a Pi 4.
 _HASHER: Final = argon2.PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
 # Dummy hash for unknown users, so that checking their password takes as long as for a real user.
 _DUMMY_HASH: Final = (
@@ -30,7 +30,10 @@ class HasherBusy(Exception):
 
 
 def hash_password(password: str) -> str:
-    """Hash a password after trimming whitespace and replacing typographic quotes, which phones and pasting add."""
+    """Hash a password, after trimming whitespace and replacing typographic quotes.
+
+    Phone keyboards and copy and paste often add such characters.
+    """
     return _HASHER.hash(_normalize(normalize_typography(trimmed(password))))
 
 

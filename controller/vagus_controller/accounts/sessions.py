@@ -11,25 +11,26 @@ from msgspec import Struct
 
 from vagus_controller.accounts.model import Origin, Role
 
-# Session limits, in total and per user; the least recently used session is evicted. The per-user limit stops one user
-# from evicting the others.
+# The maximum number of sessions, in total and for each user. When a limit is exceeded, the least recently used session
+# ends. The limit for each user stops one user from pushing out the sessions of other users.
 MAX_SESSIONS: Final = 2000
 MAX_SESSIONS_PER_USER: Final = 40
-# Minimum seconds between updates of a last-used time, so that requests do not each cause a disk write.
+# Minimum seconds between updates of the time of last use. Without this limit, every request would cause a disk write.
 TOUCH_INTERVAL_S: Final = 60.0
 
 
 class BrowserSession(Struct, kw_only=True):
     """A signed-in browser session.
 
-    For an OpenID user, `role` comes from the provider's claims. For a password user, the current role is looked up
-    instead.
+    For an OpenID user, `role` comes from the provider's claims. For a user with a password, `role` is ignored, and each
+    request looks up the user's current role.
     """
 
     user: str
     origin: Origin
-    # Identifies the credentials that this session was started with: the user's `serial`, which changes with the
-    # password, or for an OpenID user the hash of the `[http.oidc]` settings. The session ends when they change.
+    # The session is valid only while this value matches the current credentials. For a user with a password, the value
+    # is the user's `serial`, which changes with the password. For an OpenID user, the value is the hash of the
+    # `[http.oidc]` settings.
     under: str
     role: Role
     made_at: float
@@ -132,9 +133,9 @@ class SessionStore:
 
 
 def _evict_oldest(table: dict[str, T], max_total: int, max_per_user: int, key: str) -> None:
-    """Evict the least recently used entries until the limits hold.
+    """Remove the least recently used entries until `table` is within both limits.
 
-    The per-user limit is applied first, to the user who owns `key`, and then the total limit.
+    First, `max_per_user` is applied to the user who owns the entry `key`. Then `max_total` is applied to all entries.
     """
     user_keys = [candidate for candidate in table if table[candidate].user == table[key].user]
     for keys, limit in ((user_keys, max_per_user), ([*table], max_total)):

@@ -1,9 +1,14 @@
-"""Rate-limits password guessing without letting an attacker lock out known browsers.
+"""Limits the rate of password guesses, without letting an attacker lock out known browsers.
 
-Each attempt takes a token from a bucket that refills over time, and a successful attempt returns it. A browser with the
-device cookie from an earlier sign-in as this user has its own bucket. All other clients use two buckets: one per
-address, and one per account, which limits guessing from many addresses. An attacker who empties an account's bucket
-therefore blocks new browsers, but not the one that the operator already uses.
+A *bucket* holds a number of allowed sign-in attempts, and refills over time. Each attempt takes one from the bucket. A
+successful attempt is put back.
+
+A browser is *known* if it has the device cookie from an earlier sign-in as the same user. Each known browser has its
+own bucket. Every other attempt uses two buckets: the bucket of the client's address, and the bucket of the account. The
+account's bucket limits an attacker who guesses from many addresses.
+
+An attacker who empties an account's bucket therefore blocks only new browsers. The browser that the user already uses
+can still sign in.
 """
 
 from __future__ import annotations
@@ -17,7 +22,10 @@ _MAX_BUCKETS: Final = 10_000
 
 
 class TokenBuckets:
-    """One token bucket per key. Each holds `burst` attempts, and regains one every `refill_s` seconds."""
+    """Keeps one token bucket for each key.
+
+    A full bucket allows `burst` attempts. A bucket regains one attempt every `refill_s` seconds.
+    """
 
     def __init__(self, burst: float, refill_s: float) -> None:
         self._burst = burst
@@ -77,7 +85,8 @@ class SignInThrottle:
 class FailedSignIns:
     """Summarises failed sign-ins, so that password guessing cannot flood the ledger (the audit log).
 
-    The first failure is recorded at once. After that, there is at most one entry a minute, with a count.
+    The first failure is recorded at once. After that, at most one entry is recorded each minute. Each entry states the
+    number of failures since the previous entry.
     """
 
     _REPORT_INTERVAL_S: Final = 60.0

@@ -47,8 +47,8 @@ from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
 _MAX_CONNECTIONS: Final = 300
-# The size limit for request headers is high, because browsers do not separate cookies by port. A browser also sends us
-# the cookies of every other web server on this host, and may hold up to 180 cookies of 4 kB each.
+# The size limit for request headers is high, because browsers do not separate cookies by port. A browser therefore also
+# sends us the cookies of every other web server on this host. There can be up to 180 cookies of 4 kB each.
 _MAX_HEADER_BYTES: Final = 800 * 1024
 # Default response headers, which a route may override.
 _DEFAULT_HEADERS: Final = {
@@ -83,8 +83,8 @@ def create_app(
 ) -> Litestar:
     """Build the Litestar application.
 
-    /healthz shows the results of `problems`, which returns what stops the controller from working, and of `notes`,
-    which returns less serious warnings.
+    `problems` returns the errors that stop the controller from working. `notes` returns less serious warnings. The
+    /healthz route shows both lists.
     """
     site = SiteOrigin(http.url)
     oidc = _oidc_routes(access, site, http, clock)
@@ -115,7 +115,7 @@ def create_app(
         exception_handlers=EXCEPTION_HANDLERS,
         before_send=[_add_headers],
         request_max_body_size=MAX_BODY_BYTES,
-        # Static files and the stream are excluded, because they are already compressed once for all clients.
+        # Static files and the stream of changes are excluded. Their own routes compress the data once for all clients.
         compression_config=CompressionConfig("gzip", gzip_compress_level=4, exclude=["^/static/", "^/api/v1/stream$"]),
         logging_config=None,
         state=State({"changes": changes}),

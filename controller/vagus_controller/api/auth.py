@@ -31,8 +31,8 @@ SESSION_COOKIE: Final = "vagus_session"
 # Cookie that identifies a browser that has signed in before; see `accounts/throttle.py`.
 DEVICE_COOKIE: Final = "vagus_device"
 DEVICE_COOKIE_MAX_AGE_S: Final = 400 * 86400
-# This header proves that a request comes from the vagus page. A browser would send it cross-site only after a CORS
-# preflight, which is never granted.
+# This header proves that a request comes from the vagus page. A page on another site can send a custom header only
+# after a successful CORS preflight, and this server never approves a preflight.
 PAGE_HEADER: Final = "x-vagus-request"
 ACTOR_HEADER: Final = "x-vagus-who"
 MIN_TOKEN_LENGTH: Final = 16
@@ -70,7 +70,7 @@ def load_token(file: str) -> str:
 
 
 class SiteOrigin:
-    """Knows the page's external URL, and uses it for cross-site checks and for the Secure flag of cookies."""
+    """Uses the web page's external URL to detect cross-site requests and to set the Secure flag of cookies."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -86,10 +86,11 @@ class SiteOrigin:
         return request.url.scheme == "https" or (self._secure and request.headers.get("host") == self._host)
 
     def is_cross_site(self, headers: Headers) -> bool:
-        """Return whether the browser's headers show that a page on another site sent the request.
+        """Return whether the request came from a page on another site, according to the browser's headers.
 
-        Browsers send no Sec-Fetch-Site header over plain HTTP, so the Origin header is checked instead. The origin
-        "null" is accepted, because the page's referrer policy makes its own forms send that value.
+        Over plain HTTP, browsers send no Sec-Fetch-Site header, so the Origin header is checked instead. The origin
+        "null" counts as the same site. Browsers send "null" for our own forms, because our referrer policy is
+        `no-referrer`.
         """
         site = headers.get("sec-fetch-site")
         if site is not None:
@@ -100,8 +101,8 @@ class SiteOrigin:
     def make_cookie(self, request: ApiRequest, key: str, value: str, max_age: int | None, path: str = "/") -> Cookie:
         """Build an HttpOnly cookie with SameSite=Lax.
 
-        Lax keeps the session when the user follows a link from a chat or an email, or returns from an OpenID provider.
-        Requests that change something need more than the cookie; see `AuthMiddleware`.
+        With Lax, the user stays signed in after following a link from a chat or an email, and after returning from an
+        OpenID provider. The cookie alone does not authorise a request that changes something (see `AuthMiddleware`).
         """
         return Cookie(
             key=key,
@@ -115,17 +116,17 @@ class SiteOrigin:
 
 
 def get_cookies(headers: Headers, key: str) -> list[str]:
-    """Return all values of the cookie `key`. There can be several, because a parent domain can set it too.
+    """Return all values of the cookie `key`. There can be several, because a parent domain can set the same cookie.
 
-    The header is split by hand: other programs' cookies may be malformed, and `http.cookies` stops at the first bad
-    one.
+    This function parses the header itself. Other programs' cookies may be malformed, and `http.cookies` would stop at
+    the first malformed cookie.
     """
     pairs = (pair.partition("=") for line in headers.getall("cookie", []) for pair in line.split(";"))
     return [value.strip(' "') for name, _, value in pairs if name.strip() == key][:_MAX_COOKIES]
 
 
 def get_cookie(headers: Headers, key: str) -> str:
-    """Return the value of the cookie `key` that has the longest path, or "" if there is none."""
+    """Return the first value of the cookie `key`, or "". Browsers send the cookie with the longest path first."""
     return next(iter(get_cookies(headers, key)), "")
 
 
@@ -148,7 +149,8 @@ def can_see_accounts(request: ApiRequest) -> bool:
 def require_manager(request: ApiRequest) -> Identity:
     """Return the caller's identity, or fail with 403 if the caller uses an API token.
 
-    A leaked API token must not be able to create access that outlasts its revocation.
+    Otherwise, an attacker with a leaked API token could create a user or another token. The attacker would then keep
+    access after the leaked token is revoked.
     """
     caller = get_identity(request)
     if caller.via == "token":
@@ -168,10 +170,11 @@ def _claimed_name(headers: Headers) -> str:
 
 
 class AuthMiddleware:
-    """Authenticates each request to a non-public route, and checks that the caller may make it.
+    """Authenticates each request to a non-public route, and checks that the caller may make the request.
 
-    It stores three values in the request state: `identity`, the caller; `who`, the caller's name for the ledger; and
-    `still`, a function with which long-running responses check that the caller is still signed in with the same role.
+    The middleware stores three values in the request state. `identity` is the caller. `who` is the caller's name for
+    the audit log. `still()` returns whether the caller is still signed in with the same role. Long-running responses
+    call `still()` repeatedly.
     """
 
     def __init__(self, access: AccessManager, site: SiteOrigin) -> None:

@@ -102,12 +102,12 @@ def _provided_fields(data: ChannelChangeAsk) -> dict[str, Any]:
 
 
 async def _validate_channel(channel: Channel) -> Channel:
-    """Validate a channel as the settings file does, and return it in canonical form.
+    """Validate a channel with the same checks as a channel in the settings file. Return it in canonical form.
 
-    The checks run in a thread, because Apprise is slow to load.
+    The checks run in a thread, because the notification library Apprise is slow to load.
     """
     channel = replace(channel, url=trimmed(channel.url))
-    # Check for file references first, because Apprise opens some files as soon as it loads the URL.
+    # First check whether the URL refers to a local file. Apprise opens some such files as soon as it parses the URL.
     if await asyncio.to_thread(reads_files, channel.url):
         raise Refused(f"url: {LOCAL_FILE_ERROR}")
     if errors := await asyncio.to_thread(validation_errors, channel):

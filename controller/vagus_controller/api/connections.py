@@ -1,8 +1,11 @@
 """Accepts a web server's connections, and stops idle and slow clients from using up all connection slots.
 
-A full server never refuses a new connection. Instead it finds the client address with the most anonymous connections,
-and drops the one that has waited longest. A connection counts as soon as it is accepted, so the limit also covers
-unfinished TLS handshakes, which uvicorn's own listener does not see.
+A full server never refuses a new connection. Instead, the server drops an existing connection, normally one that is not
+authenticated. The server picks the client address with the most such connections, and drops the connection that has
+waited longest.
+
+A connection counts towards the limit as soon as it is accepted. The limit therefore also covers unfinished TLS
+handshakes, which uvicorn's own listener does not see.
 """
 
 from __future__ import annotations
@@ -18,10 +21,10 @@ from typing import Any, Final
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-# Seconds that an unauthenticated client has to finish the TLS handshake and send the request headers. It then gets the
-# same time again to send the body and read the response.
+# An unauthenticated client has this many seconds to finish the TLS handshake and send the request headers. The client
+# then has the same time again to send the body and read the response.
 REQUEST_TIMEOUT_S: Final = 20.0
-# Milliseconds after which any client that stops accepting data is disconnected.
+# A client that accepts no data for this many milliseconds is disconnected, even if it is authenticated.
 _STALL_TIMEOUT_MS: Final = 120_000
 # Requests can be large, because browsers also send the cookies of other web servers on this host. To bound memory, only
 # a few requests above this size may be open at once.
@@ -51,14 +54,15 @@ class HttpConnection:
 def mark_authenticated(scope: Any) -> None:
     """Mark the request's connection as authenticated.
 
-    It then has no time limit, so streams and downloads can last, and a full server drops anonymous clients first.
+    An authenticated connection has no time limit, so streams and downloads can run for a long time. A full server
+    normally drops unauthenticated connections first.
     """
     if connection := scope.get("state", {}).get(_STATE_KEY):
         connection.authenticated = True
 
 
 def track_requests(application: Any) -> Any:
-    """Wrap an ASGI application so that each request resets its connection's timer and byte count."""
+    """Wrap an ASGI application. Each new request then resets the timeout and the byte count of its connection."""
 
     async def tracked(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "http":
@@ -81,7 +85,7 @@ class _CountingProtocol(H11Protocol):
 
 
 class ConnectionAcceptor:
-    """Accepts at most `limit` connections for a uvicorn server that was started without sockets."""
+    """Accepts connections for a uvicorn server that has no listening socket. At most `limit` are open at once."""
 
     def __init__(self, server: Any, limit: int) -> None:
         self._server = server
@@ -114,7 +118,7 @@ class ConnectionAcceptor:
             server.config, server.server_state, {**server.lifespan.state, _STATE_KEY: connection}
         )
         protocol.on_data = lambda size: self._on_data(connection, size)
-        # asyncio closes the socket after a failed handshake.
+        # No cleanup is needed on an error, because asyncio closes the socket after a failed TLS handshake.
         with suppress(OSError):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALL_TIMEOUT_MS)
             await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, client, ssl=tls)
@@ -139,8 +143,8 @@ class ConnectionAcceptor:
     def _make_room(self, connections: list[HttpConnection], limit: int) -> None:
         if len(connections) < limit:
             return
-        # If authenticated connections fill more than half of the slots, drop one of them instead of an anonymous one.
-        # Every new client starts out anonymous, so it needs room to authenticate.
+        # If authenticated connections fill more than half of the slots, drop an authenticated connection. Every new
+        # client is unauthenticated at first, so some slots must stay available for such clients.
         crowded = sum(connection.authenticated for connection in connections) > limit // 2
         candidates = [connection for connection in connections if connection.authenticated == crowded]
         count_by_source = Counter(connection.source for connection in candidates)
@@ -149,7 +153,7 @@ class ConnectionAcceptor:
         )
 
     def _drop(self, connection: HttpConnection) -> None:
-        """Shut down a connection's socket. The transport owns the socket, and closes it when it sees EOF."""
+        """Shut down a connection's socket without closing it. The asyncio transport closes the socket on EOF."""
         self._open.remove(connection)
         with suppress(OSError):
             connection.socket.shutdown(socket.SHUT_RDWR)
