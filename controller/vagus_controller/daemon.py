@@ -1,9 +1,10 @@
 """Runs the controller: connects its engine to the event loop, the broker, the store, the web server and systemd.
 
-    MQTT ─► engine ─► MQTT, ledger, events, notifications, page
+The engine receives MQTT messages. It produces MQTT messages, ledger entries, events, notifications and updates for the
+web page.
 
-Everything runs in one event loop. A single call reads a link event from the socket and publishes the resulting
-`Desired` messages for both nodes.
+Everything runs in one event loop. When an agent reports a change in a link, a single callback handles the whole
+reaction. The callback reads the report from the socket, and publishes the new `Desired` messages for both nodes.
 """
 
 from __future__ import annotations
@@ -69,17 +70,18 @@ from vagus_runtime.sdnotify import Notifier
 log = logging.getLogger("vagus")
 
 HOME_ASSISTANT_INTERVAL_S: Final = 5.0
-# Seconds between updates of the status line in `systemctl status`. Building that line examines every faulty pair, which
-# is too slow to do on every tick.
+# Seconds between updates of the status line in `systemctl status`. To build the line, the controller examines every
+# faulty pair. That is too slow to do on every tick.
 _STATUS_INTERVAL_S: Final = 2.0
-# Removing a node restarts the controller. It first waits this many seconds, so that all clients learn of the removal.
+# The controller restarts after a node is removed. The restart is delayed by this many seconds, so that all clients
+# learn of the removal first.
 _RESTART_DELAY_S: Final = 3.0
 
 
 def run(file: Path, config: Config, fleet_key: bytes) -> int:
     """Run the controller until SIGTERM or SIGINT, and return the exit code.
 
-    `file` is the settings file from which `config` was loaded. SIGHUP reloads it.
+    `file` is the settings file from which `config` was loaded. SIGHUP reloads the file.
     """
     memory.use_single_heap()
     try:
@@ -95,7 +97,11 @@ def run(file: Path, config: Config, fleet_key: bytes) -> int:
 
 
 class _DaemonOutbox(EventLog):
-    """Carries out the engine's side effects: history goes to the event log, and the rest to the controller's parts."""
+    """Carries out the engine's side effects.
+
+    The base class `EventLog` records the history. This class passes all other output to the broker session, the saved
+    state, the live views and the notification service.
+    """
 
     def __init__(self, store: HistoryStore, feed: ChangeFeed, controller: Controller) -> None:
         super().__init__(store, feed.publish, controller.clock)
@@ -240,8 +246,8 @@ class Controller:
         for signum in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(signum, self._stop.set)
         loop.add_signal_handler(signal.SIGHUP, self._reload_requested.set)
-        # Have more threads than there can be database readers, so that readers stuck on a hanging disk cannot use them
-        # all.
+        # Database readers can get stuck when the disk hangs. The pool has more threads than there can be readers, so
+        # that some threads always stay free for other work.
         loop.set_default_executor(ThreadPoolExecutor(4 * MAX_READERS))
         self._store.start()
         self.clock.start()
@@ -316,7 +322,10 @@ class Controller:
         return access
 
     async def _serve(self, accounts: asyncio.Future[AccessManager]) -> None:
-        """Serve the web page and API once the accounts are loaded. A hanging disk can delay this, but not failover."""
+        """Serve the web page and the API once the accounts are loaded.
+
+        If the disk hangs, the web server starts late. Failover does not wait for the accounts, and keeps working.
+        """
         if not accounts.done():
             log.error("%s: the disk is not responding; nobody can sign in until it recovers", self.config.http.accounts)
         access = await accounts
@@ -344,14 +353,14 @@ class Controller:
         await serve(app, http)
 
     async def _settle_loop(self) -> None:
-        """After each connect, wait for all retained messages before allowing the engine to publish."""
+        """After each connection to the broker, wait for all retained messages. Then allow the engine to publish."""
         while True:
             await self.broker.barrier()
             self._engine.on_settled(monotonic())
             await asyncio.sleep(TICK_S / 5)
 
     async def _home_assistant_loop(self) -> None:
-        """Update Home Assistant every few seconds; doing so on every tick would be too slow with a hundred nodes."""
+        """Update Home Assistant every few seconds. With a hundred nodes, an update on every tick would be too slow."""
         while True:
             await self.broker.barrier()
             if self._engine.leadership.leads and not self._home_assistant.idle:
@@ -397,7 +406,7 @@ class Controller:
             self._notifier.ready()
 
     def _apply_config(self, config: Config) -> None:
-        """Apply `config`, even if it is unchanged, because the files that it refers to may have changed."""
+        """Apply `config`. Do so even if `config` is unchanged, because it names files that may have changed."""
         if config.drill != self.config.drill:
             self._schedule = DrillSchedule(config.drill.schedule) if config.drill.schedule else None
         self.config = config

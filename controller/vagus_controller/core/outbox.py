@@ -11,15 +11,16 @@ from vagus_controller.models.records import LedgerEntry, Severity
 
 
 class Outbox(Protocol):
-    """The side effects of the controller's core. Every method must return at once, without calling into the core.
+    """The side effects of the controller's core. Every method must return at once, and must not call the core.
 
     `incidents.manager.IncidentOutbox` adds the methods for incidents and notifications.
     """
 
     def publish(self, topic: str, payload: bytes) -> None:
-        """Publish a retained message at QoS 1.
+        """Publish a retained MQTT message at QoS 1.
 
-        It may be lost while there is no session; the core republishes it after reconnecting.
+        The message may be lost while the controller is not connected to the broker. The core publishes the message
+        again after reconnecting.
         """
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = ...) -> None:
@@ -29,7 +30,7 @@ class Outbox(Protocol):
         """Record each notice as an event in the history."""
 
     def warn(self, who: str, text: str) -> None:
-        """Warn about bad input. Callers may repeat a warning very often; it need only be recorded once a minute."""
+        """Warn about bad input. Callers may repeat a warning very often, so recording it once a minute is enough."""
 
     def decision(
         self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = ...
@@ -40,7 +41,7 @@ class Outbox(Protocol):
         """Update a ledger entry with the outcome of its decision."""
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        """Report the detectors' current judgements of nodes, links and the quorum. Some may be unchanged."""
+        """Report the detectors' current verdicts on nodes, links and the quorum. Some verdicts may be unchanged."""
 
     def save(self) -> None:
         """Write the engine's state (`Engine.dump_state`) to disk, after a change that must survive a restart."""

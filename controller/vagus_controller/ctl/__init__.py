@@ -9,7 +9,7 @@ try:
 except ModuleNotFoundError as error:
     extras.exit_missing("vagusctl", "controller", error)
 except KeyboardInterrupt:
-    # Importing the libraries is slow on a Raspberry Pi, so Ctrl-C may arrive here.
+    # The import takes a while on a Raspberry Pi, so the user may press Ctrl-C during the import.
     sys.exit(130)
 
 __all__ = ["main"]

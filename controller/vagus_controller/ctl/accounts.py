@@ -28,7 +28,7 @@ class Role(StrEnum):
 
 
 class UserRow(Struct):
-    """The fields of a user in the API's response that vagusctl displays."""
+    """One user in the API's response. Only the fields that vagusctl displays are listed."""
 
     name: str
     role: str
@@ -184,7 +184,7 @@ def _prompt_new_password(name: str) -> str:
 
 
 def read_secret(prompt: str) -> str:
-    """Read a secret from a hidden prompt, or from the first line of standard input if that is not a terminal."""
+    """Prompt for a secret without showing it. If standard input is not a terminal, read its first line instead."""
     if sys.stdin.isatty():
         return getpass.getpass(f"{prompt}: ")
     try:

@@ -18,17 +18,19 @@ from vagus_runtime import tls
 
 # Request timeout in seconds. It is generous, because the controller's machine may be heavily overloaded.
 _TIMEOUT_S: Final = 10.0
-# Time limit for a whole response. Without it, a response that trickles in would never time out.
+# Time limit in seconds for a whole response. Without this limit, a response that arrives very slowly would never time
+# out.
 _TOTAL_TIMEOUT_S: Final = 60.0
 # Read timeout for the event stream, on which the controller sends something every 3 s.
 _STREAM_READ_TIMEOUT_S: Final = 10.0
 
-# How the controller's error message starts when a 404 is about an unknown URL path, not an unknown node or pair.
+# The controller answers 404 both for an unknown URL path and for an unknown node or pair. For an unknown URL path, the
+# error message starts with this text.
 _UNKNOWN_ROUTE_PREFIX: Final = "nothing is served here"
 
 _WRONG_SERVER_HINT: Final = "is this a vagus controller, or is a proxy or sign-in page in the way?"
-# These status codes come from a proxy in front of the controller, unless the body is the controller's own JSON error.
-# The controller can send 503 itself.
+# These status codes usually come from a proxy in front of the controller. The controller can also send 503, but then
+# the body is the controller's own JSON error.
 _PROXY_STATUSES: Final = (502, 503, 504)
 
 EXIT_FAILED: Final = 1
@@ -70,8 +72,8 @@ class ApiClient:
                 timeout=timeout_s,
                 # Ignore proxy settings in the environment, because the controller is on the local network.
                 trust_env=False,
-                # Skip loading CA certificates for plain HTTP, because loading them takes a tenth of a command's run
-                # time. This is safe because redirects are not followed.
+                # Do not load the CA certificates for plain HTTP. Loading them takes a tenth of a command's run time.
+                # This is safe because the client does not follow redirects.
                 verify=not url.startswith("http://"),
             )
         except httpx.InvalidURL as error:

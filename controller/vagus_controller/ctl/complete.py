@@ -1,6 +1,7 @@
-"""Shell completion with names from the controller. If the controller does not answer quickly, it offers nothing.
+"""Shell completion for vagusctl, with names that are fetched from the controller.
 
-Some shells evaluate completions, so only names made of safe characters are offered.
+If the controller does not answer quickly, no names are offered. Some shells evaluate a completion as shell code, so a
+name is offered only if all its characters are safe.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class Completions:
         return _matching(incomplete, ((pair.name, "") for pair in self._fetch(context, "/links", _PairSummary)))
 
     def paths(self, context: typer.Context, incomplete: str) -> list[Completion]:
-        """Complete the paths of the pairs already on the command line, or of all pairs if there are none."""
+        """Complete path names. If the command line already names pairs, offer only the paths of these pairs."""
         pairs = self._fetch(context, "/links", _PairSummary)
         named = set(context.params.get("pairs") or ())
         chosen = [pair for pair in pairs if pair.name in named] or pairs

@@ -1,7 +1,7 @@
 """Lays out tables for a terminal of any width.
 
-The least important columns are dropped first. A name is kept whole for as long as possible, on a line of its own if it
-does not fit beside the other columns.
+When a table is too wide, the least important columns are dropped first. If the name in the first column still does not
+fit beside the other columns, the name gets its own line. A name is split across lines only as a last resort.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from rich.text import Text
 
 _GAP: Final = 2
 _INDENT: Final = 2
-# A column of sentences needs at least this many characters of width. With less, its text goes beneath the row.
+# A column of sentences must be at least this many characters wide. If there is less room, the column's text is printed
+# beneath the row.
 _MIN_READABLE_WIDTH: Final = 24
 _MIN_COLUMN_WIDTH: Final = 8
 # The positions at which a pair's name may be split across lines.
@@ -28,8 +29,8 @@ _PAIR_NAME: Final = re.compile(r"(\S+ )?\S+--\S+$")
 class TableColumn(NamedTuple):
     """A table column.
 
-    When space is short, the column with the highest `drop_order` is dropped first; 0 means never. `wraps` marks a
-    column of sentences that may span several lines.
+    When space is short, the column with the highest `drop_order` is dropped first. A column with `drop_order` 0 is
+    never dropped. `wraps` is true for a column of sentences, which may span several lines.
     """
 
     title: str
@@ -51,7 +52,10 @@ class TableLayout(NamedTuple):
 
 
 def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Sequence[Text]], empty: Text) -> None:
-    """Print a table, or `empty` if there are no rows. Each row has a cell for every column, shown or not."""
+    """Print a table, or the message `empty` if there are no rows.
+
+    Each row must have a cell for every column, including the columns that are dropped for lack of space.
+    """
     rows = list(rows)
     if not rows:
         console.print(empty)
@@ -141,7 +145,7 @@ def _wrap_text(console: Console, sentence: Text, width: int) -> list[Text]:
 
 
 def _wrap_name(console: Console, name: Text, width: int) -> list[Text]:
-    """Wrap a name at its separators, and split within a part only if that part is too long."""
+    """Wrap a name at its separators. A part between two separators is split only if it is wider than `width`."""
     lines: list[Text] = []
     for part in name.divide([match.start() for match in _BREAK_POINT.finditer(name.plain) if match.start()]):
         if lines and lines[-1].cell_len + part.cell_len <= width:

@@ -1,6 +1,7 @@
-"""Renders the links section of `vagusctl watch`: one row per pair and one column per path, worst first.
+"""Renders the links section of `vagusctl watch`.
 
-If there are too many pairs to list, a site-by-site matrix is shown above them.
+The section has one row per pair, with the worst pair first, and one column per path. If there are too many pairs to
+list, a matrix above the rows summarises the pairs between every two sites.
 """
 
 from __future__ import annotations
@@ -76,7 +77,10 @@ def render_links(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
 
 
 def _fit_layout(pairs: tuple[PairView, ...], title_width: int, width: int) -> _LinksLayout:
-    """Fit the columns into `width`: the pair's name, its status, then as many paths as fit, primary first."""
+    """Choose the columns that fit into `width`.
+
+    The pair's name and status always get a column. The remaining space goes to the paths, primary path first.
+    """
     longest = max((len(pair.name) for pair in pairs), default=0)
     name_width = min(max(longest, title_width), _MAX_NAME_WIDTH, max(width // 3, 8))
     paths = tuple(dict.fromkeys(path.path for pair in pairs for path in pair.paths))
@@ -107,9 +111,10 @@ def _pair_row(pair: PairView, age: float, severity: Severity, layout: _LinksLayo
 
 
 def _path_cell(pair: PairView, path: PathView, width: int, symbols: Symbols) -> Text:
-    """Render one path's cell: whether it carries traffic, its severity symbol, state, round-trip time and loss.
+    """Render the cell for one path of a pair.
 
-    If space is short, the state is truncated first, because the severity symbol already shows whether all is well.
+    The cell shows whether the path carries traffic, a severity symbol, the state, the round-trip time and the loss. If
+    space is short, the state is truncated first, because the symbol already shows whether the path is healthy.
     """
     senders = pair.observed.count(path.path)
     mark = (symbols.proven if path.proven else symbols.unproven, symbols.one_way, symbols.traffic)[senders]
@@ -128,7 +133,7 @@ def _path_cell(pair: PairView, path: PathView, width: int, symbols: Symbols) -> 
 
 
 def _path_label(path: PathView, room: int) -> str:
-    """Return the link's state, or its transport (LAN, direct or relay) if it is healthy."""
+    """Return the transport (LAN, direct or relay) of a healthy link, and the state of any other link."""
     if path.verdict.severity is not Severity.OK or not path.transport:
         return path.verdict.state.replace("-", " ")
     label = transport(path)
@@ -174,9 +179,10 @@ class _SiteCell(NamedTuple):
 def _site_summary(
     fleet: FleetView, severities: Mapping[str, Severity], room: int, width: int, symbols: Symbols
 ) -> list[Text]:
-    """Summarise the pairs between every two sites: the worst severity, and how many are impaired or moved.
+    """Summarise the pairs between every two sites.
 
-    The result is a matrix if one fits, and otherwise a list of the worst combinations of sites.
+    Each summary shows the worst severity, and the number of pairs that are impaired or moved. The result is a matrix if
+    a matrix fits. Otherwise the result lists the combinations of sites that have the worst problems.
     """
     site_of = {node.name: node.site or "no site" for node in fleet.nodes}
     between: dict[tuple[str, str], list[Severity]] = {}

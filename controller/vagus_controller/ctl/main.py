@@ -73,7 +73,7 @@ _EPILOG: Final = (
 _PAUSE_RANGE: Final = f"{MIN_PAUSE_S:.0f} s to {MAX_PAUSE_S / 86_400:.0f} days"
 _CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
-# The base class of all usage errors. Typer does not export it, so it is taken from the public `BadParameter`.
+# The base class of all usage errors. Typer does not export this class, so look it up as the parent of `BadParameter`.
 _USAGE_ERROR: Final = typer.BadParameter.__mro__[1]
 
 app = typer.Typer(
@@ -153,7 +153,7 @@ PairArgument = Annotated[
 
 def main() -> None:
     for name in ("stdout", "stderr"):
-        # The caller may have closed this stream. The command should still run.
+        # The program that started vagusctl may have closed this stream. The command should still run.
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115
         # Print "?" for characters that the terminal cannot encode, instead of crashing.

@@ -20,7 +20,8 @@ _MAX_SHOWN: Final = 8
 def warn(client: ApiClient, scope: str, targets: Sequence[str], *, may_prompt: bool) -> None:
     """Print the warnings for the selected pairs to stderr. `scope` is "pair", "node", "site" or "fleet".
 
-    In a terminal, the user must confirm a move that would reset an open session. Scripts are never asked.
+    If the move would reset an open session, ask the user to confirm. The question is asked only in a terminal, so it
+    never blocks a script.
     """
     warnings = _select_warnings(decode(client.request("GET", "/fleet"), FleetView), scope, targets)
     warnings.sort(key=lambda warning: warning.code != UnprotectedCode.TAILSCALE_SESSION)

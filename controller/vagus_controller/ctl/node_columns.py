@@ -25,12 +25,12 @@ Cell = Text | str
 class NodeColumn(NamedTuple):
     """A column of the node tables.
 
-    The column appears in `vagusctl nodes` if `drop_order` is set. A narrow terminal drops the column with the highest
-    `drop_order` first, and never one with 0. An `optional` column is left out of that table if no node has a value for
-    it.
+    The column appears in `vagusctl nodes` if `drop_order` is set. In a narrow terminal, the column with the highest
+    `drop_order` is dropped first. A column with `drop_order` 0 is never dropped. An `optional` column is left out if no
+    node has a value for the column.
 
     The column appears in `vagusctl watch` if `watch_width` is set and the terminal is at least `watch_from` characters
-    wide. On that screen, `with_symbol` prefixes the cell with the symbol of the node's severity.
+    wide. If `with_symbol` is true, each cell in `vagusctl watch` starts with the symbol for the node's severity.
     """
 
     title: str
@@ -142,10 +142,10 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
 
 
 def _note(node: NodeView) -> str:
-    """Return the text of the "note" column: the node's problems.
+    """Return the text of the "note" column, which lists the node's problems.
 
-    The node's condition in a word or two comes first, unless the node is healthy or the "state" column already shows
-    it.
+    The text starts with a short label for the node's condition. The label is left out if the node is healthy, or if the
+    "state" column already shows the same label.
     """
     label = node_label(node)
     is_shown = node_severity(node) is Severity.OK or label == node.liveness.state

@@ -92,7 +92,8 @@ def nodes_export(
 
 
 def as_inventory(node: AddedView) -> str:
-    # Imported here because it loads the controller's settings module, which would slow down every other command.
+    # Import here and not at the top of the file. This import loads the controller's settings module, which would slow
+    # down every other command.
     from vagus_controller.joining.settings import TUNNEL_PORT, nat_port
 
     host, _, port = node.endpoint.rpartition(":")

@@ -42,9 +42,10 @@ def parse_duration(text: str, option: str) -> float:
 
 
 def parse_number(text: str | None, option: str, units: dict[str, float]) -> float | None:
-    """Parse a number such as "1.5", "1,5" or "90 %", and divide it by the entry in `units` for its unit.
+    """Parse a number with an optional unit, such as "1.5", "1,5" or "90 %".
 
-    Raise `CtlError` if it is invalid or ambiguous.
+    `units` maps each allowed unit to a divisor, and the result is the number divided by that divisor. Raise `CtlError`
+    if the text is invalid, or ambiguous like "1,000".
     """
     if text is None:
         return None

@@ -1,7 +1,7 @@
 """Reads the severities and status labels that the controller assigns to nodes and pairs.
 
-A controller of release 0.3 or earlier does not send these fields, so each function falls back to an estimate from the
-findings that such a controller does send. Do not add rules here: they belong in `views/severity.py`.
+A controller of release 0.3 or earlier does not send these fields. For such a controller, each function estimates the
+value from the other data in the response. Do not add new severity rules here. They belong in `views/severity.py`.
 """
 
 from __future__ import annotations

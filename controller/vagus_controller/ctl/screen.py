@@ -1,7 +1,8 @@
-"""Draws the screen of `vagusctl watch`: the content of the fleet page, fitted to the terminal.
+"""Draws the screen of `vagusctl watch`, which shows the same content as the web page's fleet view.
 
-This module does no I/O. It takes the watch state, the terminal size and two clock values, and returns lines with the
-most urgent information first. The sections share the remaining space, and each shows a count of what did not fit.
+This module does no I/O. Its inputs are the `WatchState`, the terminal size, the monotonic time and the Unix time. Its
+output is the lines of the screen, with the most urgent information first. The sections for links, nodes and events
+share the space below the summary. Each section shows how many of its items did not fit.
 """
 
 from __future__ import annotations
@@ -23,19 +24,21 @@ from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import EventEntry, FleetView, QuorumView
 
-# Seconds without a message before the data is marked as stale. The controller sends at least every 3 s.
+# The data is marked as stale after this many seconds without a message. The controller sends a message at least every 3
+# s.
 STALE_AFTER_S: Final = 6.0
-# Warn if an etcd read takes this many seconds. That is etcd's whole heartbeat interval (100 ms), so a disk this slow
-# causes leader elections.
+# Warn if an etcd read takes this many seconds. The value equals etcd's heartbeat interval (100 ms). A disk that is this
+# slow causes leader elections.
 _SLOW_READ_S: Final = 0.1
 _BUSY_DISK_SHARE: Final = 0.9
 _SUMMARY_LINES: Final = 2
-# The number of incidents and pauses shown grows with the terminal: one more per this many lines of height.
+# A taller terminal shows more incidents and pauses. Each constant is the number of lines of height needed to show one
+# more.
 _LINES_PER_INCIDENT: Final = 8
 _LINES_PER_PAUSE: Final = 12
-# A terminal with at least this many lines also shows what is fine, such as healthy etcd members.
+# A terminal with at least this many lines also shows healthy items, such as etcd members without a problem.
 _TALL_HEIGHT: Final = 32
-# Free screen lines are handed to the sections in turns. This is how many lines each section gets per turn.
+# The sections take turns to claim free screen lines. These are the numbers of lines that each section gets per turn.
 _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 
@@ -201,7 +204,7 @@ def _section_lines(
     state: WatchState, fleet: FleetView, width: int, room: int, now: float, at: float, symbols: Symbols
 ) -> list[Text]:
     wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(state.entries), 1)]
-    # Show only as many sections as have room for a heading and three lines.
+    # Each section needs four lines: a heading and three rows. Leave out the sections that do not fit.
     count = max(min(len(wants), room // 4), 0)
     allocated = allocate_lines(room - count, wants[:count], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
     lines: list[Text] = []
@@ -215,7 +218,10 @@ def _section_lines(
 
 
 def allocate_lines(room: int, wants: Sequence[int], steps: Sequence[int]) -> list[int]:
-    """Deal out `room` lines to the sections in turns. Section i gets `steps[i]` per turn, up to `wants[i]` in total."""
+    """Divide `room` lines among the sections, and return the number of lines for each section.
+
+    The sections take turns. Section i gets `steps[i]` lines per turn, until it has `wants[i]` lines.
+    """
     allocated = [0] * len(wants)
     while room > 0 and allocated != list(wants):
         for index, (want, step) in enumerate(zip(wants, steps, strict=False)):
@@ -254,6 +260,9 @@ def _entry_line(entry: HistoryEntry, at: float, symbols: Symbols) -> Text:
 
 
 def _wrap_lines(content: str, width: int, max_lines: int) -> list[str]:
-    """Wrap text into at most `max_lines` lines. The last line holds all remaining text, for the caller to truncate."""
+    """Wrap text into at most `max_lines` lines.
+
+    The last line holds all the remaining text, so the caller must truncate that line.
+    """
     lines = wrap(content, max(width, 8)) or [""]
     return [*lines[: max_lines - 1], " ".join(lines[max_lines - 1 :])] if len(lines) > max_lines else lines

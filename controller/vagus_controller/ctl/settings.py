@@ -23,7 +23,7 @@ _CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 
 class VersionRow(Struct):
-    """The fields of a settings version in the API's response that vagusctl displays."""
+    """One version of the settings in the API's response. Only the fields that vagusctl displays are listed."""
 
     number: int
     at: float
@@ -168,7 +168,11 @@ def thresholds_list(context: typer.Context, json: Json = False) -> None:
 
 
 def _option_per_limit(command: Callable[..., None]) -> Callable[..., None]:
-    """Replace the command's `**typed` parameter with one option per threshold, since Typer reads the signature."""
+    """Give the command one option for each threshold in `LIMITS`.
+
+    Typer builds a command's options from its signature. This decorator therefore replaces the `**typed` parameter in
+    the signature with one parameter per threshold.
+    """
     *parameters, _ = inspect.signature(command, eval_str=True).parameters.values()
     for limit in LIMITS:
         default = f" Default: {limit.default * limit.factor:g}." if limit.default else ""

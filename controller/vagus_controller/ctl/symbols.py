@@ -1,4 +1,4 @@
-"""Building blocks for the `vagusctl watch` screen: symbols that are distinct without colour, and rows of cells."""
+"""Symbols and row helpers for the `vagusctl watch` screen. The symbols can be distinguished without colour."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from vagus_controller.models.records import Severity, rank, worst
 class Symbols(NamedTuple):
     """The single-character symbols on the screen.
 
-    `traffic` marks a path that both ends use, and `one_way` a path that only one end uses. A path that carries no
-    traffic is marked `proven` if recent tests show that it works, and `unproven` otherwise.
+    `traffic` marks a path that both nodes use. `one_way` marks a path that only one node uses. A path without traffic
+    gets the `proven` symbol if recent tests show that the path works. Otherwise the path gets the `unproven` symbol.
     """
 
     severity: Mapping[Severity, str]

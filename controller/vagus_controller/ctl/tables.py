@@ -107,7 +107,10 @@ def format_time(at: float) -> str:
 
 
 def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Sequence[Text | str]], empty: str) -> None:
-    """Print a table, or `empty` if there are no rows. Each row has a cell for every column, shown or not."""
+    """Print a table, or the message `empty` if there are no rows.
+
+    Each row must have a cell for every column, including the columns that are dropped for lack of space.
+    """
     cells = [[text(cell) if isinstance(cell, str) else cell for cell in row] for row in rows]
     grid.table(console, columns, cells, text(empty))
 
@@ -177,7 +180,8 @@ def _reason_with_evidence(verdict: VerdictView) -> str:
 def print_links(console: Console, pairs: Sequence[PairView], *, skip_urgent: bool = False) -> None:
     """Print the table of links, followed by one line of explanation per problem.
 
-    Set `skip_urgent` to leave out the explanations of warnings and critical problems, if they were already printed.
+    `skip_urgent` leaves out the explanations of warnings and critical problems. Set it if the caller has already
+    printed these explanations.
     """
     columns = (
         *(
@@ -224,7 +228,7 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 
 
 def worst_measurement(path: PathView, field: str) -> float | None:
-    """Return the higher of the two values that a link's ends measured for `field`, or None if neither has one."""
+    """Return the higher of the values that the link's two nodes measured for `field`, or None if there is no value."""
     links = [end.link for end in path.ends if end.link is not None]
     # A dead link has no round-trip time, although its agents still report the last one.
     if field == "rtt_s" and any(link.state == "down" for link in links):
@@ -277,7 +281,11 @@ def print_quorum(console: Console, view: QuorumView) -> None:
 
 
 def empty_message(message: str, about: str | None) -> str:
-    """Return the message for an empty table. With a name filter, add a hint, since a typo gives the same result."""
+    """Return the message for an empty table.
+
+    `about` is the name by which the user filtered the table, if any. A mistyped name also gives an empty table, so the
+    message then explains how to list the valid names.
+    """
     return f"{message} about {about}; `vagusctl nodes` and `links` list the names" if about else message
 
 

@@ -18,8 +18,9 @@ from vagus_controller.upgrade import health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _POLL_INTERVAL_S: Final = 2.0
-# An upgrade counts as stalled once the node has been missing from the controller's list of upgradable nodes for this
-# many seconds. A node polls for upgrade commands every 10 s, and drops off that list a minute after its last poll.
+# An upgrade counts as stalled when the node has been missing for this many seconds from the controller's list of
+# upgradable nodes. A node polls the controller for upgrade commands every 10 s. The controller removes the node from
+# the list one minute after its last poll.
 _STALL_TIMEOUT_S: Final = 30.0
 _ORDER_TIMEOUT_S: Final = 3600.0
 _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
@@ -114,7 +115,7 @@ class RolloutRunner:
     def _plan_upgrade(
         self, names: list[str], states: dict[str, State], snapshot: health_gate.ApiSnapshot, version: str
     ) -> tuple[list[str], list[str]]:
-        """Return the nodes to upgrade in order, and the outdated nodes that do not accept remote upgrades."""
+        """Return two lists: the nodes to upgrade, in order, and the outdated nodes that refuse remote upgrades."""
         if not version:
             raise CtlError("the controller offers no release: it needs [join]; see docs/maintenance.md#upgrade")
         if snapshot["fleet"]["version"] != version:
@@ -134,8 +135,7 @@ class RolloutRunner:
     def _plan_rollback(self, names: list[str], states: dict[str, State]) -> tuple[list[str], list[str]]:
         """Return the nodes to roll back, and the nodes that must be skipped.
 
-        A machine that runs a controller is skipped, because the release that it would return to may not support remote
-        upgrades.
+        A machine that runs a controller is skipped, because its previous release may not support remote upgrades.
         """
         skipped = [name for name in names if name not in states or states[name].controller]
         eligible = [name for name in names if name not in skipped]
@@ -223,8 +223,8 @@ class RolloutRunner:
     def _resend_order(self, name: str, order: Order) -> None:
         """Send the upgrade command again.
 
-        Errors other than a rejected token are ignored, because a restarted controller refuses commands for a node until
-        that node has polled it.
+        After a restart, the controller refuses commands for a node until the node has polled the controller again. This
+        method therefore ignores all errors except a rejected token.
         """
         try:
             self._client.request("POST", "/upgrades", {"node": name, "id": order.id, "action": order.action})

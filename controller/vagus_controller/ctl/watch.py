@@ -32,18 +32,20 @@ _MESSAGE_TYPES: Final[dict[str, type[FleetView | FleetChange | HistoryEntry]]] =
     "ledger": LedgerEntry,
 }
 _INITIAL_ENTRIES: Final = 100
-# Three intervals in seconds: between redraws while new data arrives, between redraws that only update the displayed
-# ages, and between checks of the terminal's size.
+# The screen is redrawn every `_REDRAW_INTERVAL_S` seconds while new data arrives. Without new data, it is redrawn every
+# `_AGE_REFRESH_S` seconds to update the displayed ages. The terminal's size is checked every `_POLL_INTERVAL_S`
+# seconds.
 _REDRAW_INTERVAL_S: Final = 0.5
 _AGE_REFRESH_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.1
 
 
 def stream_messages(client: ApiClient, last_id: str, *, has_connected: bool) -> Iterator[ServerSentEvent | CtlError]:
-    """Yield the stream's messages across reconnects, and a `CtlError` each time the connection breaks.
+    """Yield the messages of the event stream. When the connection breaks, yield a `CtlError` and reconnect.
 
-    Raise `CtlError` if the token is refused, or if the controller has never answered, which suggests a wrong address
-    and not a restart. `has_connected` is true if it has answered before.
+    Raise `CtlError` instead if the token is refused, or if the controller has never answered. A controller that has
+    never answered is probably not restarting: the address is more likely wrong. `has_connected` is true if the
+    controller has answered an earlier request.
     """
     failures = 0
     while True:

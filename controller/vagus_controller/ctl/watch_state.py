@@ -1,4 +1,7 @@
-"""The state behind `vagusctl watch`, built from the event stream. It does no I/O, and all times are monotonic."""
+"""The data that `vagusctl watch` displays, built from the controller's event stream.
+
+This module does no I/O. All times are monotonic.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +28,8 @@ class WatchState(Struct, frozen=True, kw_only=True):
     """
 
     fleet: FleetView | None = None
-    # When the fleet-wide fields, each node and each pair were last updated. The screen adds the time since then to the
-    # ages that the controller sent.
+    # The times of the last update: `head_at` for the fleet-wide fields, `nodes_at` for each node and `pairs_at` for
+    # each pair. The controller sends the age of its data. The screen adds the time since the last update to that age.
     head_at: float = 0.0
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}
@@ -56,7 +59,7 @@ def with_entries(state: WatchState, entries: Iterable[HistoryEntry]) -> WatchSta
 
 
 def apply_change(fleet: FleetView, change: FleetChange) -> FleetView:
-    """Apply an incremental change to the fleet view, reproducing the controller's full view."""
+    """Apply an incremental change to the fleet view. The result equals the controller's own full view."""
     nodes = {node.name: node for node in fleet.nodes} | {node.name: node for node in change.nodes}
     pairs = {pair.name: pair for pair in fleet.pairs} | {pair.name: pair for pair in change.pairs}
     for name in change.gone_nodes:

@@ -1,21 +1,28 @@
-"""Turns the detectors' bad verdicts into incidents: one per cause, containing all of its consequences.
+"""Opens and closes incidents. An incident holds one cause, such as a dead node, and all of its consequences.
 
-A bad verdict is tracked as a "trouble" (`scopes.py`). An active trouble belongs to exactly one incident, which
-`correlation.py` chooses.
+The detectors judge each node, each link and the etcd quorum. Each judgement is a verdict. A bad verdict starts a
+`Trouble` (`scopes.py`), which is the record of one ongoing problem. Every active problem belongs to exactly one
+incident. `correlation.py` chooses the incident.
 
-A cause is often detected later than its consequences: a node is silent for 10 s before it counts as down, and its links
-are dead for 9 of those seconds. An incident is therefore announced (gets an ID) only after `SETTLE_S`, and only after
-each node involved has either reported again or been judged silent. While the controller itself has lost contact with
-the fleet, it announces only that problem.
+A cause is often detected later than its consequences. For example, a silent node counts as down after 10 s, but its
+links count as dead 9 s earlier. A new incident therefore stays hidden at first. The incident is "announced" (gets an ID
+and becomes visible) when both of these are true:
 
-An incident ends when all its troubles have been over for the hold time, `HOLD_S`. If the same cause returns within
-`REOPEN_S`, the incident reopens and its hold time doubles. A load spike that harms neither etcd nor a link reuses its
-incident for as long as it recurs.
+  - `SETTLE_S` seconds have passed.
+  - Each node involved has sent a new report or has been judged silent. This wait ends after `MAX_SETTLE_S` seconds.
 
-A consequence that outlasts its cause, such as a link that stays dead after its node is back, gets its own incident.
+When the controller has lost contact with the fleet, the controller announces only that loss of contact.
 
-A lost quorum is the exception to these delays, because the remaining members report it directly. It is announced even
-while the controller has lost contact, and waits only to learn whether members with overdue reports are dead.
+A lost quorum is handled faster, because the remaining etcd members report the loss directly. A lost quorum is announced
+even when the controller has lost contact. If the reports of some members are overdue, the announcement waits up to
+`_VERDICT_WAIT_S` seconds to learn whether those members are dead.
+
+An incident ends when all its problems have been over for the hold time, `HOLD_S`. If the same cause returns within
+`REOPEN_S` seconds, the incident reopens and its hold time doubles. A recurring load spike reuses its earlier incident,
+if the spike harms neither etcd nor a link.
+
+A consequence can last longer than its cause. For example, a link may stay dead after its node is back. Such a
+consequence gets its own incident.
 """
 
 from __future__ import annotations
@@ -40,8 +47,8 @@ from vagus_protocol.metrics import SENSORS
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
-# Maximum seconds that announcing an incident waits for the next report of a node involved. The limit is needed because
-# a node on a metered connection may report only every 5 minutes.
+# A new incident is announced after the nodes involved have reported again, but waits at most this many seconds. The
+# limit is needed because a node on a metered connection may report only every 5 minutes.
 MAX_SETTLE_S: Final = 30.0
 # Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
 # minutes before the agents do.
@@ -52,15 +59,17 @@ _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
 MAX_HOLD_S: Final = 900.0
 REOPEN_S: Final = 900.0
-# After a controller restart, wait this many seconds before believing that a slowly measured problem is over. etcd's
-# leader changes are counted over five minutes, and a high temperature is reported only after four.
+# Some problems take minutes to measure: etcd's leader changes are counted over five minutes, and a high temperature is
+# reported after four minutes. After a controller restart, such a problem therefore stays open for at least this many
+# seconds.
 _CHURN_S: Final = 300.0
-# Seconds that a consequence may outlast its cause before it gets its own incident, since tunnels recover one by one.
-# The longer `_LINGERS_S` applies to packet loss and load, which are measured over a minute.
+# When a cause ends, its consequences get this many seconds to end too, because tunnels recover one by one. A
+# consequence that lasts longer gets its own incident. Packet loss and load are measured over a minute, so they get the
+# longer `_LINGERS_S`.
 _OUTLASTS_S: Final = 30.0
 _LINGERS_S: Final = 120.0
-# A problem that began after its incident's cause had ended may be a briefly flapping path. It gets its own incident
-# only after this many seconds.
+# A new problem can join an incident whose cause has already ended. The problem may be only a short flap of a path, so
+# it must last this many seconds before it gets its own incident.
 _FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
 # A problem that returns more than this many seconds after it ended counts as a new problem.
@@ -71,8 +80,8 @@ _MAX_ENDED: Final = 200
 _MAX_SHOWN: Final = 1000
 _ACTION_WAITS_S: Final = 10.0
 _MAX_ACTIONS: Final = 10_000
-# Maximum number of new problems assigned to incidents per tick, at about 50 µs each. The limit keeps ticks short when a
-# network fails and thousands begin at once.
+# One tick assigns at most this many new problems to incidents. Each problem takes about 50 µs. When a network fails,
+# thousands of problems begin at once, and the limit keeps each tick short.
 _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
@@ -112,11 +121,11 @@ class _SavedIncident(msgspec.Struct):
 
 
 class Incidents:
-    """Opens, updates and closes incidents as verdicts arrive.
+    """Opens, updates and closes incidents as the detectors' verdicts arrive.
 
-    `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes with a voting etcd member, and
-    `missing()` returns those that are outside the quorum. `unfit()` maps each pair whose backup path failed its last
-    drill (a rehearsed failover) to the reason.
+    `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
+    `missing()` returns the etcd nodes that are outside the quorum. `unfit()` returns the pairs whose backup path failed
+    its last drill (a rehearsed failover), with the reason for each failure.
     """
 
     def __init__(
@@ -137,9 +146,9 @@ class Incidents:
         # ID → ended incident, oldest first
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
-        # After a restart, detectors that measure over minutes report "good" until they have enough data, which would
-        # end the restored problems too early. `_unconfirmed` holds those problems. Their "good" results wait in
-        # `_deferred` until `_CHURN_S` seconds after `_restored_at`.
+        # Some detectors measure over minutes. After a restart, they report "good" until they have enough data. Such a
+        # result must not end a problem that was restored from disk. `_unconfirmed` holds these restored problems.
+        # `_deferred` holds their "good" results until `_CHURN_S` seconds after `_restored_at`.
         self._unconfirmed: set[Key] = set()
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
@@ -160,7 +169,7 @@ class Incidents:
             self._pending[(verdict.kind, verdict.subject)] = verdict
 
     def on_action(self, entry: LedgerEntry, now: float) -> None:
-        """Queue a decision from the ledger, such as a move, for the timeline of the incident that it concerns."""
+        """Queue a ledger entry about a pair, such as a move. A later tick adds the entry to an incident's timeline."""
         if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MAX_ACTIONS:
             self._actions.append((now, entry))
 
@@ -247,7 +256,10 @@ class Incidents:
                 self._correlation.on_cause_found(trouble, now, at)
 
     def _explain_links_again(self, node: str) -> None:
-        """Refresh the incidents about the node's links, because their explanation may name an OOM kill of Tailscale."""
+        """Mark the incidents about the node's links as changed, so that their text is written again.
+
+        The text may mention that the kernel killed Tailscale on this node for lack of memory.
+        """
         for incident in self._correlation.live.values():
             if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
                 incident.changed = True
@@ -261,7 +273,10 @@ class Incidents:
             incident.add_step("verdict", heading, key[1], line, Severity.OK, at)
 
     def _check_stuck_pairs(self, new_troubles: list[Trouble], now: float, at: float) -> None:
-        """Report a problem for each pair that cannot fail over or failed its last rehearsal. No detector does this."""
+        """Start or end a problem for each pair that cannot fail over, or that failed its last failover drill.
+
+        No detector reports these two problems, so this method creates the verdicts itself.
+        """
         stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
         unfit = {"--".join(pair): failure for pair, failure in self._unfit().items()}
         for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
@@ -302,9 +317,10 @@ class Incidents:
     # --- announcing and closing incidents ----------------------------------------------------------------------------
 
     def _review(self, now: float, at: float) -> None:
-        """Move problems that have outlasted their cause to other incidents.
+        """Find the problems that continue after their cause has ended, and move them to other incidents.
 
-        Announced incidents are checked every `_REVIEW_S`, and those about to be announced on every tick.
+        An announced incident is checked every `_REVIEW_S` seconds. An incident that is about to be announced is checked
+        on every tick.
         """
         due = now >= self._review_at
         if due:
@@ -335,7 +351,10 @@ class Incidents:
                     incident.quiet_since = incident.recovered_at()
 
     def _end_removed_nodes(self, incident: Incident, now: float, at: float) -> None:
-        """End the problems restored from disk whose node has left the fleet, because no detector will ever end them."""
+        """End each problem that was restored from disk if its node has left the fleet.
+
+        No detector watches a removed node, so the problem would otherwise stay open forever.
+        """
         if now - self._restored_at < MAX_SETTLE_S:
             return
         for trouble in incident.active_troubles():
@@ -389,27 +408,32 @@ class Incidents:
         if age_s < SETTLE_S:
             return False
         if incident.quiet_since is not None:
-            # The incident is already over. Announce it only if vagus moved traffic for it, however short it was.
+            # The incident ended before it was announced. If vagus moved traffic because of the incident, announce the
+            # incident anyway.
             return incident.acted
         if incident.severity not in _ALERTING:
             wait = _INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
         if incident.cause.kind == "controller":
-            # The controller briefly loses contact with the fleet whenever it or the broker starts. Count only the time
-            # since the latest loss of contact, so that several short ones do not add up to an alert.
+            # The controller loses contact with the fleet for a moment whenever the controller or the broker starts.
+            # Several short losses must not add up to an alert, so count only the time since the latest loss.
             return now - max(trouble.detected_at for trouble in incident.active_troubles()) >= MAX_SETTLE_S
         max_wait_s = MAX_SETTLE_S if incident.lost_quorum() is None else _VERDICT_WAIT_S
         return age_s >= max_wait_s or not self._awaits_reports(incident)
 
     def _awaits_installation(self, incident: Incident, now: float) -> bool:
-        """Return whether the incident concerns only nodes that have never reported, or only just began to."""
+        """Return whether the incident is only about nodes that have never reported, or whose first report is recent."""
         nodes = (self._fleet.nodes.get(subject) if kind == "liveness" else None for kind, subject in incident.troubles)
         return all(
             node is not None and (node.first_seen is None or now - node.first_seen < MAX_SETTLE_S) for node in nodes
         )
 
     def _awaits_reports(self, incident: Incident) -> bool:
-        """Return whether a node involved has neither reported since the incident began nor been judged silent."""
+        """Return whether the incident still waits for news from one of its nodes.
+
+        The wait for a node ends when the node sends a report after the incident began, or when the node is judged
+        silent.
+        """
         nodes: set[str] = set()
         for (kind, subject), trouble in incident.troubles.items():
             if kind in ("link", "stuck"):
@@ -427,7 +451,10 @@ class Incidents:
         return False
 
     def _is_undecided(self, incident: Incident, now: float) -> bool:
-        """Return whether etcd has just lost its quorum, and a member whose reports are late may turn out to be dead."""
+        """Return whether etcd has just lost its quorum and the reports of an etcd member are late.
+
+        That member may soon be judged dead, which would explain the lost quorum.
+        """
         quorum = incident.lost_quorum()
         return (
             quorum is not None
@@ -592,9 +619,10 @@ class Incidents:
         return incident
 
     def shift_time(self, by_s: float, since: float) -> list[int]:
-        """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected.
+        """Correct the incidents' timestamps after the wall clock has jumped by `by_s` seconds.
 
-        Return the IDs of the affected incidents. The next tick reports them as changed.
+        Only timestamps at or after `since` change. Return the IDs of all announced incidents. The next tick reports
+        these incidents as changed.
         """
         incidents = [*self._correlation.live.values(), *self._ended.values()]
         for incident in incidents:
@@ -628,9 +656,10 @@ class Incidents:
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def unannounced(self) -> frozenset[IncidentCause]:
-        """Return the causes of incidents for which vagus has moved traffic, but which are not announced yet.
+        """Return the causes of the incidents that made vagus move traffic but are not announced yet.
 
-        Operators are notified of such an incident however short it was, so it has to survive a restart.
+        Operators must be notified of such an incident even if it was very short. The incident must therefore be saved,
+        so that it survives a restart.
         """
         return frozenset(
             incident.cause for incident in self._correlation.live.values() if incident.acted and not incident.record.id
@@ -650,7 +679,7 @@ class Incidents:
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now
-        # Continue after the highest restored ID, which may never have been written to the history database.
+        # New IDs must be greater than every restored ID. The history database may not contain the highest restored ID.
         self._last_id = max((entry.kept.id for entry in entries), default=0)
         for entry in entries:
             incident = Incident(entry.kept.cause, now - entry.age_s, entry.kept.at)
@@ -693,7 +722,10 @@ class Incidents:
 
 
 def _facts_differ(old: Facts, new: Facts) -> bool:
-    """Return whether a verdict's `new` facts would change the incident's text. Changed measurements do not count."""
+    """Return whether a verdict's `new` facts would change the incident's text.
+
+    A change in a measured value alone does not count.
+    """
     if causes := spikes.causes(new, include_all=True):
         return set(causes) != set(spikes.causes(old, include_all=True))
     if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _title_facts(old) != _title_facts(new):
@@ -720,10 +752,10 @@ def _grace_s(trouble: Trouble) -> float:
 
 
 def _hold_s(incident: Incident) -> float:
-    """Return how long an incident must have no active problems before it closes.
+    """Return how many seconds an incident must be free of active problems before the incident closes.
 
-    The time doubles with each reopening, to reduce notifications. Recurrences of a harmless load spike do not count,
-    because they send no notifications.
+    The time doubles whenever the incident reopens, so that fewer notifications are sent. The time does not double when
+    a harmless load spike returns, because such a spike sends no notification.
     """
     return min(HOLD_S * 2.0 ** min(incident.record.reopened - incident.record.recurred, 10), MAX_HOLD_S)
 
@@ -734,9 +766,9 @@ def _is_recurrence(incident: Incident, past: Incident) -> bool:
 
 
 def _was_only_unknown(incident: Incident) -> bool:
-    """Return whether the incident only ever had "unknown" states, as happens while agents start.
+    """Return whether all of the incident's problems have the state "unknown", as happens while agents start.
 
-    Such an incident is dropped at once, so that a later problem is not blamed on it.
+    When such an incident ends, it is dropped at once. Otherwise it could be taken for the cause of a later problem.
     """
     return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
 

@@ -1,9 +1,10 @@
-"""Connects incident tracking to the notification policy, and decides when their state is saved.
+"""Connects the incident tracker to the notification policy, and decides when to save the state of both.
 
-    verdicts, ledger entries ─► `Incidents` ─► `NotificationPolicy` ─► outbox
+`Incidents` turns the detectors' verdicts and the ledger entries into incidents. `NotificationPolicy` turns changed
+incidents into notifications. `IncidentManager` passes the notifications to the outbox.
 
-The engine owns one `IncidentManager`. Like the rest of the core, it does no I/O: `now` is monotonic time, `wall` is
-Unix time, and all output goes through the outbox.
+The engine owns one `IncidentManager`. Like the rest of the core, the manager does no I/O and sends all output through
+the outbox. In its methods, `now` is monotonic time and `wall` is Unix time.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import IncidentView
 from vagus_protocol.json_text import from_json
 
-# Minor changes to incidents are saved and published at most once in this many seconds, because a large incident amounts
-# to 60 kB each time.
+# Minor changes to incidents are saved and published at most once in this many seconds. Each save of a large incident
+# writes about 60 kB.
 _SAVE_INTERVAL_S: Final = 2.0
 
 
@@ -41,7 +42,7 @@ class IncidentOutbox(Outbox, Protocol):
         """Return the queued notifications that their channels have not accepted yet."""
 
     def save_incidents(self, state: bytes) -> None:
-        """Write `state` to disk. The next run passes it to `IncidentManager.restore`."""
+        """Write `state` to disk. After a restart, these bytes are passed to `IncidentManager.restore`."""
 
 
 class _SavedIncidentState(msgspec.Struct):
@@ -59,11 +60,11 @@ class IncidentManager:
         self._outbox = outbox
         # The incidents that changed since the last save, by ID.
         self._changed: dict[int, IncidentView] = {}
-        # incident ID → its significant fields (see `_significant_fields`) when it was last published
+        # Maps an incident ID to the result of `_significant_fields` at the time when the incident was last published.
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
-        # The leadership term (epoch) and the not yet announced incidents, as of the last tick. A change to either
-        # triggers a save.
+        # Two values from the last tick: the epoch (leadership term), and the incidents that were not announced yet. The
+        # state is saved when either value changes.
         self._pending: tuple[object, ...] = ()
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
@@ -145,5 +146,5 @@ class IncidentManager:
 
 
 def _significant_fields(view: IncidentView) -> tuple[object, ...]:
-    """Return the incident's fields that matter enough for a change to be saved and published at once."""
+    """Return the incident's most important fields. A change in one of these fields is saved and published at once."""
     return (view.state, view.severity, view.title, view.did, view.acknowledged_by, len(view.notes))

@@ -1,27 +1,33 @@
-"""Decides which channel is notified of which incident, and when. Each event sends one notification per channel.
+"""Decides when each notification channel is notified about each incident.
 
-| the incident | the channel | notification |
-| --- | --- | --- |
-| is open | subscribes to it and was not notified yet | began |
-| is more severe than notified, or has a new loss | subscribes to it | worse |
-| reopened, or the same loss happened again | was notified that it ended | back |
-| has gained or lost a fault for some time | was notified of it | update |
-| continues and is not acknowledged | was last notified `repeat_s` ago | lasts |
-| has ended or was resolved | was notified of it | over, with its duration |
+A "fault" is one ongoing problem inside an incident. A "loss" is a very serious fault: a lost etcd quorum, a dead node,
+traffic that cannot fail over, or the controller's loss of contact with the fleet.
 
-A "loss" is a lost etcd quorum, a dead node, traffic that cannot fail over, or the controller losing contact. Every loss
-is notified, regardless of earlier notifications. A lost quorum is sent at once to every channel that subscribes to
-quorum incidents; other losses that happen together are sent together.
+Each event sends one notification per channel. A channel can receive these kinds of notification about an incident:
+
+  - "began": The incident is open. The channel subscribes to the incident and has not been notified yet.
+  - "worse": The incident has become more severe since the last notification, or has a new loss.
+  - "back": The incident has reopened after an "over" notification, or the same loss has happened again.
+  - "update": A fault has appeared or ended since the last notification, and this change has lasted for some time.
+  - "lasts": The incident is still open and not acknowledged. The last notification was `repeat_s` seconds ago.
+  - "over": The incident has ended, or an operator has resolved it. The notification includes the duration.
+
+Every new loss causes a notification, even if the channel already knows the incident. A lost quorum is sent at once to
+every channel that subscribes to quorum incidents. When other losses happen together, they share one notification.
 
 The rules in `suppression.py` can hold a notification back, for example during quiet hours and maintenance windows.
 
-Invariant: once the fleet is stable, the last notification about each subject is true. Each channel's record of an
-incident therefore holds the faults that were reported, and any lasting difference from the current faults is sent.
+Once the fleet is stable, the last notification about each node or link must be true. The policy therefore records which
+faults it has reported to each channel. When the current faults differ from this record for long enough, the policy
+sends an update.
 
-A standby controller makes the same decisions as the leader, and assumes that the leader sent the notifications. It
-sends only what no other controller can: its own problems, and updates to incidents that it reported itself. After a
-takeover, it sends the notifications of the last `_RESEND_WINDOW_S` seconds. After `_CONFIRM_S` seconds it confirms the
-open incidents, and sends a summary that closes the incidents that only the previous leader knew of.
+A standby controller makes the same decisions as the leader, but assumes that the leader sends the notifications. The
+standby sends only two things that no other controller can send: notifications about its own problems, and updates to
+incidents that the standby itself reported.
+
+When a standby becomes the leader, it sends the notifications of the last `_RESEND_WINDOW_S` seconds. `_CONFIRM_S`
+seconds later, the new leader sends a "lasts" notification for the open incidents. The new leader also sends a summary.
+The summary closes any incident that only the previous leader knew about.
 """
 
 from __future__ import annotations
@@ -49,30 +55,31 @@ from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
 # After a takeover, notifications younger than this are sent again, because the old leader may have died before sending
 # them. A duplicate is better than a lost notification.
 _RESEND_WINDOW_S: Final = 30.0
-# Seconds to remember what a channel was sent about an ended incident, in case the incident reopens.
+# When an incident ends, the record of its notifications is kept for this many seconds, in case the incident reopens.
 _REMEMBER_S: Final = 86_400.0
 # A lost quorum, dead node or other loss that recurs within this many seconds is not notified again.
 _SAME_LOSS_S: Final = 30.0
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
 _QUORUM: Final = ""
-# Seconds that a change must last before an update is sent. `_NEW_FAULT_DELAY_S` applies to a new fault, and
-# `_RECOVERY_DELAY_S` to a recovery or a fault that is measured over minutes. `_RECOVERY_DELAY_S` doubles with each
-# update, up to `MAX_HOLD_S`, so that the short recoveries of a flapping link are soon no longer reported.
+# A change must last for some seconds before an update is sent. A new fault must last `_NEW_FAULT_DELAY_S`. A recovery,
+# or a fault that is measured over minutes, must last `_RECOVERY_DELAY_S`. This second delay doubles with each update,
+# up to `MAX_HOLD_S`. The short recoveries of a flapping link therefore soon stop causing updates.
 _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _CONFIRM_S: Final = 300.0
-# A special key among the faults in `_differs_since`. It records that the incident as a whole is now less severe than
-# its last notification said.
+# A special key in `_differs_since`, where the other keys are faults. This key means that the whole incident has become
+# less severe since its last notification.
 _MILDER: Final = ""
 
 
 class Notification(Struct, frozen=True, kw_only=True):
     """One notification for one channel.
 
-    `incident` is 0 for a test or a summary. `quorum_lost` is true if this is the first notification of a lost etcd
-    quorum. `at` is the Unix time, used to show a delivery delay. `cause`, `faults` (with the state of each) and
-    `recovered` repeat the content as structured data.
+    `incident` is the incident's ID, or 0 for a test or a summary. `quorum_lost` is true for the first notification
+    about a lost etcd quorum. `at` is the Unix time at which the notification was created, so that a late delivery can
+    be shown. `cause`, `faults` and `recovered` repeat the text as structured data. `faults` maps each fault to its
+    state.
     """
 
     channel: str
@@ -89,12 +96,16 @@ class Notification(Struct, frozen=True, kw_only=True):
 
 
 class _SentRecord(Struct, kw_only=True):
-    """What a channel was last sent about an incident. `at` is a monotonic time, and is saved as an age."""
+    """The last notification that one channel was sent about one incident.
+
+    `at` is the monotonic time of the notification. In the saved state, `at` holds the notification's age in seconds
+    instead.
+    """
 
     severity: Severity
     at: float
     over: bool = False
-    # Maps each reported fault to its state at the time. None if release 0.2 saved this record.
+    # Maps each reported fault to the state that was reported. The value is None in records saved by release 0.2.
     faults: dict[str, str] | None = None
     title: str = ""
     updates: int = 0
@@ -107,9 +118,10 @@ class _SentRecord(Struct, kw_only=True):
 class NotificationState(Struct, kw_only=True):
     """The notification state that is saved across restarts.
 
-    `sent` holds (channel, incident ID, what was sent). Despite its name, `quorum` covers every outage that was
-    notified, such as a dead node: it maps `_loss_key` to the seconds since the outage was last seen. `ended` holds the
-    incidents whose recovery notification is still delayed. The other fields mirror attributes of `NotificationPolicy`.
+    `sent` holds tuples of (channel, incident ID, last notification). Despite its name, `quorum` covers every kind of
+    reported outage, such as a dead node. Its keys come from `_loss_key`, and each value is the number of seconds since
+    the outage was last seen. `ended` holds the ended incidents whose "over" notification has not been sent yet. The
+    other fields are copies of attributes of `NotificationPolicy`.
     """
 
     sent: list[tuple[str, int, _SentRecord]] = msgspec.field(name="told", default=[])
@@ -132,25 +144,26 @@ class NotificationPolicy:
         self._site_of = site_of
         self._fleet = fleet
         self._url = url.rstrip("/")
-        # The open incidents, and ended ones whose recovery has not been notified yet.
+        # The open incidents, and the ended incidents whose "over" notification has not been sent yet.
         self._incidents: dict[int, IncidentReport] = {}
         self._sent: dict[tuple[str, int], _SentRecord] = {}
-        # When each loss that a channel was notified of (a lost quorum, a dead node and so on) was last seen in any
-        # incident. `_loss_key` builds the keys.
+        # For each reported loss (such as a lost quorum or a dead node): the time at which the loss was last seen in any
+        # incident. Each channel has its own entries. `_loss_key` builds the keys.
         self._loss_seen_at: dict[str, float] = {}
-        # (channel, incident) → when the incident became worse than its last notification said
+        # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
         self._worse_since: dict[tuple[str, int], float] = {}
-        # (channel, incident) → each fault that has changed since the last notification → when it changed
+        # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
+        # change.
         self._differs_since: dict[tuple[str, int], dict[str, float]] = {}
         # active fault → the ID of its incident
         self._active_faults: dict[str, int] = {}
         # Recent notifications that this standby controller assumes the leader has sent, with their times.
         self._assumed: dict[tuple[str, int], tuple[float, Notification]] = {}
-        # channel → the time at which to send it a summary of all open incidents
+        # Maps a channel to the time at which the channel is due a summary of all open incidents.
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
         self._leads_since = math.inf
-        # The last epoch (a leader's term of office) in which this controller led; None if unknown.
+        # The last epoch (leadership term) in which this controller was the leader, or None if that is unknown.
         self.epoch: int | None = 0
 
     def reconfigure(self, settings: config.NotifyConfig) -> None:
@@ -254,7 +267,11 @@ class NotificationPolicy:
     def _notify(
         self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
     ) -> Notification | None:
-        """Record the incident's state as sent. Return the notification if this controller is the one to send it."""
+        """Record that the channel has been notified of the incident's current state.
+
+        Return the notification if this controller must send it. Return None if the leader is assumed to send it, or if
+        it reports a recovery and the channel has turned recoveries off.
+        """
         key = (channel.name, view.id)
         sent = self._sent.setdefault(key, _SentRecord(severity=view.severity, at=now, over=True, ours=False))
         previous, faults = sent.faults or {}, _reported_faults(view)
@@ -297,10 +314,10 @@ class NotificationPolicy:
         return None
 
     def _is_still_active(self, channel: str, fault: str, *, closing: bool) -> bool:
-        """Return whether the channel should still regard the fault as active.
+        """Return whether the fault is still active from the channel's point of view.
 
-        When an incident is `closing`, its fault stays active only if another incident has also reported it to the
-        channel.
+        `closing` is true if the fault's incident is ending. The fault then stays active only if the channel has also
+        been notified of the fault as part of another incident.
         """
         if fault not in self._active_faults or not closing:
             return fault in self._active_faults
@@ -330,7 +347,7 @@ class NotificationPolicy:
         return "lasts" if confirms or 0 < channel.repeat_s <= now - sent.at else None
 
     def _is_outdated(self, channel: str, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool) -> bool:
-        """Return whether the incident has differed from the last notification for long enough to send an update."""
+        """Return whether an update is due, because the incident changed after its last notification and stayed so."""
         previous = self._differs_since.pop((channel, view.id), {})
         if sent.faults is None:
             sent.faults = _reported_faults(view)
@@ -363,8 +380,8 @@ class NotificationPolicy:
     ) -> NotificationKind | None:
         lost = [loss for loss in _losses(view) if not self._was_notified_of(channel, loss, now)]
         if view.acknowledged_by:
-            # Once an operator has acknowledged the incident, do not report the same node going down again. A lost
-            # quorum or lost traffic is reported every time.
+            # An operator has acknowledged the incident, so do not notify again when the same node goes down again. A
+            # lost quorum, and a pair that cannot fail over, are still notified every time.
             lost = [
                 loss
                 for loss in lost
@@ -399,9 +416,13 @@ class NotificationPolicy:
     # --- takeovers and cleanup ---------------------------------------------------------------------------------------
 
     def _take_over(self, epoch: int, now: float) -> list[Notification]:
-        """Return the recent notifications that the previous leader may not have sent before it died."""
+        """Return the recent notifications that this controller left to the previous leader.
+
+        The previous leader may have died before sending them.
+        """
         if self.epoch is not None and epoch > self.epoch + 1:
-            # Another controller has led since this one last did, or this controller's saved state was lost.
+            # The epoch has grown by more than one. Either another controller was the leader in between, or this
+            # controller has lost its saved state.
             self._summaries = {channel.name: now + _CONFIRM_S for channel in self._channels}
             for sent in self._sent.values():
                 sent.unconfirmed = True
@@ -441,7 +462,7 @@ class NotificationPolicy:
         return notifications
 
     def _merge(self, incident_id: int, into: int | None) -> None:
-        """Transfer the notification records of a merged incident to the incident that absorbed it."""
+        """When one incident is merged into another, move its records of sent notifications to the other incident."""
         del self._incidents[incident_id]
         for channel in self._channels:
             self._assumed.pop((channel.name, incident_id), None)
@@ -474,8 +495,9 @@ class NotificationPolicy:
     def snapshot(self, now: float, *, final: bool = True) -> NotificationState:
         """Return the notification state to save.
 
-        If `final` is false, more notifications may be sent afterwards. A controller that starts from such a state,
-        after a crash or from a backup, therefore sends every channel a summary.
+        `final` is false if the controller keeps running, and may send more notifications after this save. The saved
+        state may then be outdated when it is restored, after a crash or from a backup. A controller that restores such
+        a state therefore sends a summary to every channel.
         """
         sent = [
             (channel, incident, msgspec.structs.replace(sent, at=now - sent.at))
@@ -520,19 +542,19 @@ def _reported_faults(view: IncidentReport) -> dict[str, str]:
 
 
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, now: float) -> bool:
-    """Return whether a recent notification's title already covers this link fault.
+    """Return whether the title of a recent notification already describes this link fault.
 
-    The last links of a failed network are often detected late, and need no update of their own.
+    When a whole network fails, some of its dead links are often detected late. These links need no separate update.
     """
     recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
     return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
 
 
 def _losses(view: IncidentReport) -> list[str]:
-    """Return the incident's current outages, which are always notified.
+    """Return the incident's current losses, which are the faults that always cause a notification.
 
-    These are a lost quorum (`_QUORUM`), dead nodes, pairs ("a--b") that cannot fail over, the controller's loss of
-    contact with the fleet, and the results of `_etcd_losses`.
+    The losses are: a lost quorum (`_QUORUM`), dead nodes, pairs ("a--b") that cannot fail over, the controller's loss
+    of contact with the fleet, and the results of `_etcd_losses`.
     """
     if view.state != "open":
         return []
@@ -546,7 +568,10 @@ def _losses(view: IncidentReport) -> list[str]:
 
 
 def _etcd_losses(view: IncidentReport) -> list[str]:
-    """Return etcd's write-blocking alarms and OOM-killed members, which are too urgent to wait for an update."""
+    """Return the etcd alarms that block writes, and the etcd members that were killed for lack of memory.
+
+    These problems are too urgent to wait for a delayed "update" notification.
+    """
     return [
         f"etcd:{lost}"
         for fault in view.faults.values()

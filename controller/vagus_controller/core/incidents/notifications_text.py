@@ -159,9 +159,10 @@ def impact(view: IncidentReport) -> str:
 
 
 def _impact_of_move(links: Sequence[IncidentFault]) -> str:
-    """Describe the impact of dead paths that the traffic has already left.
+    """Describe the impact of an incident in which vagus has already moved the traffic off the dead paths.
 
-    The text says that no traffic is lost only if the agents have checked that all traffic survives a move.
+    Some connections may not survive a move. The text claims "no traffic is lost" only if the agents have checked that
+    all traffic survives.
     """
     nodes = sorted(
         {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
@@ -209,7 +210,7 @@ def remedy(view: IncidentReport) -> str:
         return "follow `vagusctl why quorum`, and leave working members running"
     if view.cause.kind == "load":
         return f"reduce load on {join_limited(_subjects(active, 'load', 'spike')) or target}"
-    # For all other causes, the detector's reason already ends with advice on how to fix the problem.
+    # For all other causes, the detector's `reason` text already ends with advice on how to fix the problem.
     return f"fix {cause.subject}: {cause.reason}" if cause is not None else ""
 
 

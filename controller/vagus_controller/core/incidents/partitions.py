@@ -1,8 +1,8 @@
-"""Detects network partitions: dead links between groups of nodes that match no node, site or other scope.
+"""Detects network partitions, in which the fleet has split into groups that cannot reach each other.
 
-In a partition every node keeps some links, so no node or site has lost nearly all of them. The working links reveal the
-groups instead: nodes that still reach each other form a group. If the dead links of two or more pairs run between
-groups, the network between the groups has failed, and not a node.
+In a partition, every node keeps some working links. No node or site has lost nearly all of its links, so `scopes.py`
+finds no common cause. This module looks at the working links instead: nodes that still reach each other form a group.
+If two or more pairs have dead links between such groups, the cause is the network between the groups, and not a node.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_lin
 def find_partitions(
     fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], bool]
 ) -> list[tuple[IncidentCause, list[Key]]]:
-    """Return each network partition as a cause with scope "apart", together with the dead links that it explains.
+    """Return each network partition as a cause with the scope "apart", together with the dead links that it explains.
 
-    Partitions across all paths come first, then those on a single path. `carries(pair, path)` returns whether the pair
-    is connected over `path`, or over any path if `path` is empty.
+    Partitions that affect all paths come first. Partitions that affect a single path follow. `carries(pair, path)`
+    returns whether the pair is connected over `path`. An empty `path` means any path.
     """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:
@@ -45,9 +45,10 @@ def find_partitions(
 def _split_groups(
     fleet: Fleet, dead: set[Pair], path: str, carries: Callable[[Pair, str], bool]
 ) -> list[tuple[list[list[str]], list[Pair]]]:
-    """For each connected set of dead pairs, return the groups of nodes that it separates and the pairs between them.
+    """Return the partitions that the `dead` pairs form.
 
-    The smallest group comes first.
+    Dead pairs that share nodes are examined together. Each result has two parts: the groups of nodes that still reach
+    each other (smallest group first), and the dead pairs between these groups.
     """
     splits = []
     for nodes in _connected_components({node for pair in dead for node in pair}, dead):

@@ -1,4 +1,4 @@
-"""The facts about an incident that notifications and timelines are made from."""
+"""Data types that describe an incident. Notifications and timelines are built from these types."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", 
 
 
 class IncidentFault(Struct, frozen=True, gc=False):
-    """An ongoing problem of one node, link or the quorum, with the details that notifications need.
+    """An ongoing problem of one node, one link or the quorum, with the details that notifications need.
 
-    `grade` is its simplified state (`Trouble.grade`) combined with its problem codes. `lingers` is true if it is
-    measured over minutes and therefore clears slowly. `in_use` is true for a link that carries traffic. `implied` is
-    true if the fault is too obvious to list, like the links of a dead node. `began` is a monotonic time.
+    `grade` combines the problem's simplified state (`Trouble.grade`) with its problem codes. `lingers` is true if the
+    problem is measured over minutes and therefore clears slowly. `in_use` is true for a link that carries traffic.
+    `implied` is true if the problem is too obvious to list, like a dead link of a dead node. `began` is a monotonic
+    time.
     """
 
     kind: str
@@ -49,7 +50,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
 
 class ResponseCounts(NamedTuple):
-    """How many pairs got each kind of response from vagus during an incident. `moved` is keyed by their new path."""
+    """Counts the pairs of an incident by what vagus did with them. `moved` maps each new path to a number of pairs."""
 
     moved: dict[str, int]
     on_trial: int

@@ -1,18 +1,35 @@
-"""Uses the fleet's topology to find problems that share a cause.
+"""Finds problems that have a common cause, by looking at where in the fleet the problems are.
 
-A "trouble" is an ongoing problem of one node, link or the etcd quorum. A "scope" is a set of things that can fail
-together, such as all links of a node over one path, or all nodes of a site. Troubles that began within `SIMULTANEOUS_S`
-of each other share a cause if they cover nearly all of a scope. If several scopes qualify, the one with the most
-troubles is the cause, and the smallest scope wins a tie. Troubles belong to these scopes:
+When Tailscale dies on one node, all overlay links of that node die together. This module recognises such patterns. It
+uses two terms:
 
-    link a--b/overlay   →  every path between a and b; the overlay of a, of b, of either site, of the fleet, and
-                           between the two sites; and the same over every path. A relayed link also belongs to its relay
-    node                →  its site
-    load of a node      →  its site; the fleet
+  - A `Trouble` is an ongoing problem of one node, one link or the etcd quorum.
+  - A "scope" is a set of links or nodes that can fail together, such as all nodes of a site.
 
-For sites and the fleet, only links that leave a site count, because a LAN may keep working while the links between
-cities are dead. Old troubles, and those that another trouble explains (the links of a dead node), count neither for nor
-against a shared cause. Dead links that share no scope may still form a partition (`partitions.py`).
+A scope has failed when nearly all of its links or nodes have a problem. The problems must have begun within
+`SIMULTANEOUS_S` seconds of each other. The failed scope is then their common cause. If several scopes have failed, the
+scope with the most problems is chosen. In a tie, the smallest scope is chosen.
+
+Each problem belongs to several scopes. A problem of the overlay link between nodes a and b belongs to these scopes:
+
+  - The links between a and b, over all paths.
+  - The overlay links of node a. The overlay links of node b are another scope.
+  - The overlay links of a's site. The overlay links of b's site are another scope.
+  - The overlay links between the two sites.
+  - The overlay links of the whole fleet.
+  - The overlay links of the relay node, if the link is relayed.
+
+Each of these overlay scopes also exists in a second form, which contains the links over all paths.
+
+A node that stops reporting belongs to the scope of its site. A load spike belongs to two scopes: the node's site, and
+the whole fleet.
+
+The link scopes of a site and of the fleet count only links between different sites. The reason is that a LAN may keep
+working while the links between cities are dead.
+
+Two kinds of problem count neither for nor against a common cause: old problems, and problems that already have an
+explanation, such as the dead links of a dead node. Dead links that share no scope may still form a network partition
+(`partitions.py`).
 """
 
 from __future__ import annotations
@@ -26,11 +43,11 @@ from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import CauseView, Severity
 
-# Problems that begin within this many seconds count as simultaneous. The window is long because the peers of a failed
-# tunnel lose it one by one, as their session keys expire (after 3 minutes for WireGuard).
+# Problems that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
+# the peers one by one. Each peer loses the tunnel when its session key expires, which takes 3 minutes for WireGuard.
 SIMULTANEOUS_S: Final = 300.0
-# The fraction of a scope (such as all links of a site) that must be faulty for the scope to count as failed. It is
-# below 1 so that a single surviving link does not split one incident into a hundred.
+# A scope (such as all links of a site) counts as failed when this fraction of it has problems. The value is below 1,
+# because otherwise a single working link would split one incident into a hundred incidents.
 MIN_SCOPE_SHARE: Final = 0.8
 _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
@@ -74,12 +91,14 @@ CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 
 
 class Trouble:
-    """A problem of one node, link or the quorum, tracked from its first bad verdict to its end.
+    """A problem of one node, one link or the quorum, from the first bad verdict until the problem ends.
 
-    All times are monotonic. `started_at` is when the problem started, `detected_at` is when it was detected, and
-    `ended_at` is when it ended, or None while it is active. For quorum troubles, `previous_detected_at` is when the
-    previous state was detected. `scopes` lists all scopes that the trouble belongs to, and `counted` those in which it
-    counts as evidence that the whole scope has failed.
+    All times are monotonic. `started_at` is when the problem started, and `detected_at` is when it was detected.
+    `ended_at` is when it ended, or None while it is active. For a quorum problem, `previous_detected_at` is when the
+    quorum's previous state was detected.
+
+    `scopes` lists all scopes that contain the problem. `counted` lists only the scopes in which the problem is evidence
+    that the whole scope has failed.
     """
 
     __slots__ = (
@@ -130,12 +149,12 @@ class Trouble:
 
     @property
     def lingers(self) -> bool:
-        """Whether the problem is measured over minutes, and therefore outlasts its cause for a while."""
+        """Whether the problem is measured over minutes, and so stays visible for a while after its cause ends."""
         return self.key[0] in ("load", "machine") or self.grade in ("impaired", "churning")
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """The nodes whose failure would explain this problem."""
+        """The nodes that could cause this problem by failing."""
         kind, subject = self.key
         if kind in ("link", "stuck"):
             return (*parse_link(subject)[0], *self.relays)
@@ -156,7 +175,8 @@ def grade(kind: str, state: str) -> str:
 def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     """Classify a detector's result as "bad", "good" or "unsure".
 
-    "unsure" means that data is missing or it is too early to tell. It neither begins nor ends a problem.
+    "unsure" means that data is missing, or that it is too early to judge. An "unsure" result neither starts nor ends a
+    problem.
     """
     state = verdict.state
     if verdict.kind == "controller":
@@ -180,7 +200,7 @@ def parse_link(subject: str) -> tuple[Pair, str]:
 
 
 def own_cause(key: Key) -> IncidentCause:
-    """Return the cause for a problem that is unrelated to any other, and so gets an incident of its own."""
+    """Return the cause to use when a problem is unrelated to all other problems, and so gets its own incident."""
     kind, subject = key
     if kind == "link":
         pair, _, path = subject.partition("/")
@@ -234,7 +254,10 @@ class Scopes:
         trouble.counted = ()
 
     def mark_explained(self, trouble: Trouble) -> None:
-        """Stop counting the problem as evidence of a wider outage, because it is old or another problem explains it."""
+        """Stop counting the problem as evidence of a wider outage.
+
+        Call this when the problem has become old, or when another problem explains it.
+        """
         for scope in trouble.scopes:
             fresh = self._fresh.get(scope)
             if fresh is not None:
@@ -245,18 +268,19 @@ class Scopes:
     def expire(self, now: float) -> None:
         while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
-            # Skip a problem that was detected again after this entry was queued, because it no longer counts as old.
+            # A problem may have been detected again after this entry was queued. Such a problem is not old, so skip it.
             if trouble.detected_at <= at:
                 self.mark_explained(trouble)
 
     def has_failed(self, scope: IncidentCause) -> bool:
-        """Return whether the scope (such as a site's links) has several problems that cover nearly all of it."""
+        """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
         return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
-        """Return whether one incident's problems cover nearly all of the scope. `own` is the number of those problems.
+        """Return whether the problems of one incident cover nearly all of the scope.
 
-        The parts of the scope that other causes explain are ignored.
+        `own` is the number of problems that the incident has in the scope. Links and nodes whose problems have other
+        causes do not count towards the size of the scope.
         """
         return own >= MIN_SCOPE_SHARE * (self._size(scope) - (self._counts[scope] - own))
 
@@ -265,7 +289,7 @@ class Scopes:
         return list(self._fresh.get(scope, ()))
 
     def cause(self, trouble: Trouble) -> IncidentCause | None:
-        """Return the failed scope, such as a site, that explains this problem and others like it, or None."""
+        """Return the failed scope (such as a site) that is the common cause of this problem and others, or None."""
         candidates = [
             (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
             for scope in trouble.scopes
@@ -276,8 +300,8 @@ class Scopes:
         best = max(candidates)
         same = [candidate for candidate in candidates if candidate[:3] == best[:3]]
         if best[3].scope == "site" and len(same) > 1:
-            # If the sites at both ends of the link explain the problem equally well, blame the fleet instead of picking
-            # one.
+            # The sites at both ends of the link explain the problem equally well. Choose the whole fleet as the cause,
+            # instead of picking one of the two sites.
             wider = [candidate for candidate in candidates if candidate[0] == best[0] and candidate[3].scope == "fleet"]
             return max(wider, default=best)[3]
         return best[3]
@@ -285,7 +309,10 @@ class Scopes:
     # --- topology ----------------------------------------------------------------------------------------------------
 
     def _scopes(self, trouble: Trouble) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
-        """Return all scopes that the problem belongs to, and those whose failure it is evidence for."""
+        """Return two tuples: all scopes that contain the problem, and the scopes in which the problem is counted.
+
+        A counted problem is evidence that the whole scope has failed.
+        """
         kind, subject = trouble.key
         nodes = self._fleet.nodes
         if kind == "link":
@@ -352,5 +379,8 @@ class Scopes:
 
 
 def _crosses_sites(sites: set[str]) -> bool:
-    """Return whether a link between these sites leaves a site. An unknown site counts as a different one."""
+    """Return whether a link connects two different sites, given the `sites` of its two nodes.
+
+    A node without a site ("") counts as being in a different site.
+    """
     return len(sites) > 1 or "" in sites

@@ -1,6 +1,7 @@
-"""Keeps quiet about recurring load spikes, such as a nightly backup.
+"""Prevents repeated notifications about load spikes that recur, such as a nightly backup.
 
-Each channel is notified only the first time that a given cause produces a spike on a given node.
+A channel is notified the first time that a cause, such as a process, produces a spike on a node. Later spikes with the
+same cause on the same node are "routine", and are not notified.
 """
 
 from __future__ import annotations
@@ -11,10 +12,10 @@ from typing import Final, NamedTuple
 from vagus_controller.core.detect.verdict import Facts, LoadFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 
-# A spike's cause is forgotten after this long without recurring. It is long enough to cover monthly jobs.
+# The cause of a spike is forgotten when it has not been seen for this many seconds. 35 days covers monthly jobs.
 RECURS_S: Final = 35 * 86_400.0
-# A spike with a known cause is still reported if it lasts this many times as long as the longest one reported so far,
-# and at least `_MIN_LONG_SPIKE_S`.
+# A spike with a known cause is still reported if the spike is unusually long. It must last `_DURATION_FACTOR` times as
+# long as the longest spike reported so far, and at least `_MIN_LONG_SPIKE_S` seconds.
 _DURATION_FACTOR: Final = 3.0
 _MIN_LONG_SPIKE_S: Final = 1800.0
 _MAX_KNOWN: Final = 10_000
@@ -22,7 +23,7 @@ _UNNAMED: Final = ("cpu",)
 
 
 class KnownSpike(NamedTuple):
-    """The saved form of one spike cause that a channel was notified of."""
+    """A cause of load spikes on one node that has been reported to one channel, in the form that is saved to disk."""
 
     channel: str
     node: str
@@ -40,14 +41,15 @@ def causes(facts: Facts, *, include_all: bool = False) -> tuple[str, ...]:
     if include_all:
         return (*kinds, *processes)
     if kinds[:1] in (["steal"], ["memory"], ["blocked"], ["undervoltage"]):
-        # With these causes, the busiest process is a victim and not the culprit.
+        # These causes slow down all processes, so the busiest process did not cause the spike.
         return (kinds[0],)
     return tuple(processes[:1] or kinds[:1])
 
 
 class Spikes:
     def __init__(self, known: Iterable[KnownSpike] = (), now: float = 0.0) -> None:
-        # (channel, node, cause) → (time last seen, duration of the longest notified spike), oldest first
+        # Maps (channel, node, cause) to (time last seen, duration of the longest reported spike). The oldest entry
+        # comes first.
         self._known = {
             (spike.channel, spike.node, spike.cause): (now - spike.age_s, spike.longest_s) for spike in known
         }
@@ -60,8 +62,9 @@ class Spikes:
         keys = [(channel, fault.subject, cause) for cause in fault_causes]
         known = [self._known[key] for key in keys if key in self._known]
         if fault_causes == _UNNAMED:
-            # CPU load that no process explains may be a backlog of work from earlier in this spike. Treat it as known
-            # if a known cause has been seen since the spike began.
+            # The CPU is busy, but no single process is responsible. The node may be catching up on work that piled up
+            # earlier in this spike. So if a known cause was seen on this node during the spike, treat the CPU load as
+            # known too.
             of_node = (entry for key, entry in self._known.items() if key[:2] == (channel, fault.subject))
             known += [entry for entry in of_node if entry[0] >= fault.began]
         # After a controller restart, a spike has no cause until the node reports again.
@@ -71,10 +74,11 @@ class Spikes:
         )
 
     def observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
-        """Record that a spike's causes were seen.
+        """Record that the causes of a spike were seen now.
 
-        Only a spike that the channel was notified of adds a new cause or raises the longest known duration. Otherwise a
-        new or longer spike could come to count as routine without anyone having heard of it.
+        `notified` is true if the channel was notified of this spike. Only then can the spike add a new cause, or raise
+        the longest known duration. Otherwise a new or longer spike could become routine although nobody was ever
+        notified of it.
         """
         for fault in report.faults.values():
             for cause in _causes(fault, include_all=notified):
@@ -91,5 +95,8 @@ class Spikes:
 
 
 def _causes(fault: IncidentFault, *, include_all: bool = False) -> tuple[str, ...]:
-    """Return the causes of a load spike. Heat from a spike counts as a cause too, because it recurs with the spike."""
+    """Return the causes of a load spike.
+
+    A hardware problem, such as overheating, also counts as a cause, because the problem returns with each spike.
+    """
     return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, include_all=include_all)

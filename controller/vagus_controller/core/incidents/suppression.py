@@ -1,8 +1,8 @@
-"""Suppression rules: the checks that hold back a notification that is due.
+"""Rules that hold back a notification, for example during quiet hours or a maintenance window.
 
-`suppression_reason` applies `RULES` in order and stops at the first one that matches. A suppressed notification is not
-recorded as sent. It is due again on the next tick, and is sent as soon as no rule matches, unless it is out of date by
-then.
+`suppression_reason` applies `RULES` in order and stops at the first rule that matches. A notification that is held back
+is not recorded as sent, so the next tick tries again. The notification is sent as soon as no rule matches, unless it
+has become outdated by then.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ class Suppression(StrEnum):
 
 
 class DueNotification(Struct, frozen=True, kw_only=True):
-    """The inputs to the rules: a notification that is due for one channel, and its circumstances.
+    """The input to the rules: a notification that is due for one channel, and the settings that may hold it back.
 
-    For an update or a recovery, `severity` is the one that the channel was last sent. `routine_spike` is true for a
-    harmless load spike of a kind that the channel already knows (see `spikes.py`). `wall` is Unix time, or None if it
-    is unknown.
+    `severity` is normally the incident's severity. For an update or a recovery, `severity` is taken from the channel's
+    previous notification. `routine_spike` is true for a harmless load spike whose cause was reported to the channel
+    before (see `spikes.py`). `wall` is the Unix time, or None if the time is unknown.
     """
 
     channel: config.Channel
@@ -50,7 +50,7 @@ def _is_routine_spike(due: DueNotification) -> bool:
 
 
 def _in_quiet_hours(due: DueNotification) -> bool:
-    """Return whether the channel has quiet hours now that apply to this notification's severity."""
+    """Return whether the channel is in its quiet hours now, and the notification's severity is not exempt from them."""
     return due.severity not in due.channel.quiet_severities and bool(due.quiet_hours.covering("", "", due.wall))
 
 
@@ -78,7 +78,7 @@ def suppression_reason(due: DueNotification) -> Suppression | None:
 
 
 def affected_nodes(incident: IncidentReport) -> list[str]:
-    """Return the nodes that the incident's cause names. The list is empty if the cause is a site or the fleet."""
+    """Return the nodes at which the incident's cause is located. The list is empty for a whole site or the fleet."""
     scope, target = incident.cause.scope, incident.cause.target
     if scope in ("sites", "apart"):
         return sorted(

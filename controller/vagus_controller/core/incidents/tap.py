@@ -1,4 +1,4 @@
-"""Feeds the core's verdicts and ledger entries to the incident tracker on their way to the outbox."""
+"""Gives the incident tracker a copy of every verdict and ledger entry that the core sends to the outbox."""
 
 from __future__ import annotations
 

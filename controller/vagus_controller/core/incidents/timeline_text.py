@@ -33,7 +33,7 @@ def event(kind: IncidentEvent, who: str, detail: str, duration_s: float) -> str:
 
 
 def recovery(kind: str, ending: Verdict | Ending) -> tuple[str, str]:
-    """Describe a recovery. Return the heading under which similar entries are grouped, and the entry's own text."""
+    """Return two texts for a recovery in the timeline: a heading that groups similar entries, and the entry's text."""
     return f"{kind} recovered", _ENDINGS[ending] if isinstance(ending, Ending) else f"{ending.state}: {ending.reason}"
 
 
@@ -70,5 +70,5 @@ def notified(channel: str, title: str) -> str:
 
 
 def ledger_reason(incident_id: int, title: str, note: str) -> str:
-    """Return the reason that the ledger gives for an operator's action on an incident."""
+    """Return the text for the `reason` field of the ledger entry that records an operator's action on an incident."""
     return f"incident {incident_id} ({title})" + (f": {note}" if note else "")

@@ -1,4 +1,4 @@
-"""Why a controller leads or stands by."""
+"""Data types that record why a controller is the leader or a standby."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ class RoleCause(Enum):
 class RoleReason(NamedTuple):
     """The reason for a controller's current role.
 
-    `who` is the other controller or the node involved. `theirs` is the epoch (leadership term) that it reported, and
-    `ours` is this controller's.
+    `who` is the other controller or the node involved. `theirs` is the epoch (leadership term) that `who` reported.
+    `ours` is this controller's epoch.
     """
 
     why: RoleCause

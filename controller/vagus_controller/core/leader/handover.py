@@ -1,10 +1,10 @@
-"""Hands pauses, the running plan or drill, and the member list from one leader to the next.
+"""Passes the pauses, the running plan or drill, and the member list from one leader to the next.
 
-The leader publishes this state in one retained message, called the standing orders (see `orders.py`). Every other
-controller updates its own state from the newest orders.
+The leader publishes this "handover state" in one retained MQTT message. The code calls that message the orders (see
+`orders.py`). Every other controller copies the newest handover state.
 
-A new leader continues the rest of a plan unless a pause covers it, and aborts a drill. It reports any work that cannot
-continue.
+A new leader continues an unfinished plan, unless the remaining pairs are paused. A new leader always aborts an
+unfinished drill. Work that cannot continue is recorded in the ledger.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder
 
 
 class InheritedWork(Struct, frozen=True, kw_only=True):
-    """The plan and drill that a previous run or another leader had in progress."""
+    """The plan and the drill that were in progress under another leader, or before this controller restarted."""
 
     plan: PlanOrder | None = None
     drill: DrillOrder | None = None
@@ -48,10 +48,10 @@ _NO_WORK = InheritedWork()
 
 
 class Handover:
-    """Publishes the state that the next leader needs (the "orders"), and applies the state that others publish.
+    """Publishes the state that the next leader needs (the "orders"), and applies the orders of other controllers.
 
-    `invalidate_old_orders()` sends a node a new `Desired` message. That message refers to the current orders, so that a
-    later leader can recognise all earlier ones as outdated.
+    `invalidate_old_orders()` sends a new `Desired` message to one node. The message contains the version of the current
+    orders. A later leader reads that version, and so knows that all earlier orders are outdated.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Handover:
         self._rosters = rosters
         self._outbox = outbox
         self._invalidate_old_orders = invalidate_old_orders
-        # The previous leader's unfinished plan and drill, or None once this controller has taken them over.
+        # The previous leader's unfinished plan and drill. The value becomes None when this controller takes them over.
         self._inherited: InheritedWork | None = None
         # `windows` holds the maintenance windows to publish for the next leader, and is set from outside this class.
         # `_inherited_windows` holds the previous leader's windows until `pop_windows` is called.
@@ -82,8 +82,8 @@ class Handover:
         # Newer handover state from another controller that arrived while this one was leading.
         self._newer: Orders | None = None
         self._overwritten = False
-        # True if a published pause, maintenance window, plan or drill has ended, and `invalidate_old_orders` has not
-        # been called since. Until then, a later leader could mistake the older state for the current one.
+        # True if a published pause, maintenance window, plan or drill has ended, but `invalidate_old_orders` has not
+        # been called yet. Until that call, a later leader could mistake the older handover state for the current state.
         self._ended = False
 
     # --- publishing the handover state -------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ class Handover:
         return OrdersContent(tuple(self._pauses.active), plan, drill, self._rosters.members, self.windows)
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
-        """Return the previous leader's name and maintenance windows, for adoption. Later calls return None."""
+        """Return the previous leader's name and maintenance windows once. Later calls return None."""
         others, self._inherited_windows = self._inherited_windows, None
         return others
 
@@ -135,7 +135,8 @@ class Handover:
     def on_orders(self, controller: str, payload: bytes, now: float) -> None:
         """Handle handover state that arrives from the broker.
 
-        The newest state wins. If this controller's retained message was overwritten, `tick` publishes it again.
+        The newest state wins. If someone has overwritten this controller's retained message, `tick` publishes the
+        message again.
         """
         is_own = controller == self._order_log.controller
         if is_own and payload == self._order_log.payload:
@@ -175,7 +176,10 @@ class Handover:
     # --- changes of leadership ---------------------------------------------------------------------------------------
 
     def step_down(self, reason: str, now: float) -> None:
-        """Stop leading, and keep the running plan or drill for the next leader, which may be this controller again."""
+        """Stop leading, and keep the running plan or drill for the next leader.
+
+        The next leader may be this controller again.
+        """
         content = self._content
         self._inherited = InheritedWork(plan=content.plan, drill=content.drill)
         self._plans.abandon(reason, now)
@@ -185,7 +189,8 @@ class Handover:
     def inherit(self, newest_term: Term, now: float) -> InheritedWork:
         """Start leading: publish the handover state under the new epoch, and return the previous leader's work.
 
-        `newest_term` is the newest (epoch, generation) of handover state that any node's `Desired` message refers to.
+        Each `Desired` message contains the (epoch, generation) of the handover state that was current when the message
+        was sent. `newest_term` is the newest of these values.
         """
         if self._newer is not None:
             self.adopt(self._newer, now)
@@ -196,9 +201,11 @@ class Handover:
         return self._inherited or _NO_WORK
 
     def _validate_inherited(self, inherited: InheritedWork, newest_term: Term, now: float) -> None:
-        """Record the previous leader's pauses in the ledger, or discard its pauses and plan if they are outdated.
+        """Check whether the handover state from the previous leader is still current.
 
-        They are outdated if another controller has led since, or if an old handover message was published again.
+        If the state is current, record its pauses in the ledger. If the state is outdated, discard its pauses and its
+        plan. The state is outdated if another controller has led in the meantime, or if someone has published an old
+        handover message again.
         """
         if self._order_log.term >= newest_term:
             for pause in self._pauses.active:
@@ -213,7 +220,7 @@ class Handover:
         self._inherited = _NO_WORK
 
     def resume_plan(self, fleet: Fleet, failover: FailoverPolicy, now: float) -> None:
-        """Continue the previous leader's plan. It stops before its next stage if a pair still to be moved is paused."""
+        """Continue the previous leader's plan. If one of the remaining pairs is paused, stop before the next stage."""
         plan = (self._inherited or _NO_WORK).plan
         if plan is not None and not plan.steps:
             self._plans.give_up(plan, text.PLAN_TOO_LARGE, plan.done)

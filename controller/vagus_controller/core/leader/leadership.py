@@ -1,15 +1,21 @@
-"""Leader election: decides which controller leads, and under which epoch.
+"""Leader election: decides which controller is the leader, and in which epoch.
 
-An epoch is a leadership term and also the fencing token: an agent accepts a `Desired` message only if its (epoch,
-generation) is greater than the last one that it accepted. The election uses the controllers' retained presence (online
-or offline) messages, the retained `Desired` messages, and the epochs that agents report as accepted.
+An epoch is the number of a leadership term. The generation numbers the messages within one epoch. An agent accepts a
+`Desired` message only if its (epoch, generation) is greater than in the last accepted message. Agents therefore ignore
+an old leader: the epoch works as a fencing token.
 
-A controller leads under an epoch greater than any that it has seen. If it sees another leader with a greater epoch, it
-stands by until that leader is gone. If two leaders have the same epoch, the greater session ID wins.
+The election has three inputs: the controllers' retained presence messages (online or offline), the retained `Desired`
+messages, and the epochs that the agents report as accepted. The rules are:
 
-A retained presence message with this controller's name but another session ID is left over from before a restart, so
-the controller does not wait for that session. A live one with the same name comes from a "twin": a second controller
-that was given that name by mistake. A twin is treated like any other controller.
+  - A new leader chooses an epoch that is greater than every epoch it has seen.
+  - A leader that sees another leader with a greater epoch becomes a standby, until the other leader is gone.
+  - If two leaders have the same epoch, the leader with the greater session ID wins.
+
+A controller gets a new session ID whenever it starts. After a restart, the controller may find a retained presence
+message with its own name and its old session ID. The controller does not wait for that old session.
+
+A live presence message with this controller's name and another session ID comes from a "twin". A twin is a second
+controller that was given the same name by mistake. A twin is treated like any other controller.
 """
 
 from __future__ import annotations
@@ -21,10 +27,11 @@ from vagus_controller.core.leader import text
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_protocol.messages import ControllerPresence
 
-# Epochs grow by one per change of leader, so a larger value in an unsigned message is an error or an attack. Choosing
-# an epoch above it could exhaust the number range, after which agents would accept no more assignments.
+# The epoch grows by one with each change of leader. An epoch above this limit in an unsigned message is therefore an
+# error or an attack, and is ignored. Otherwise the next leader would choose an even higher epoch and could run out of
+# numbers. The agents would then accept no more assignments.
 MAX_PLAUSIBLE_EPOCH = 2**62
-# Seconds that a leader must be gone before a standby takes over. This is longer than a broker takes to restart.
+# A standby takes over when the leader has been gone for this many seconds. A broker restart takes less time.
 TAKEOVER_S = 5.0
 
 
@@ -49,8 +56,8 @@ class Leadership:
         self.grounds = RoleReason(RoleCause.STARTING)
         self._max_epoch = 0
         self._others: dict[str, ControllerPresence] = {}
-        # The controllers that have announced themselves since this one connected to the broker. The others are known
-        # only from retained messages, which may be out of date.
+        # The controllers that have sent a live presence message since this controller connected to the broker. All
+        # other controllers are known only from retained messages, which may be out of date.
         self._fresh: set[str] = set()
         self._vacant_since: float | None = None
 
@@ -73,7 +80,10 @@ class Leadership:
             self.record_epoch(epoch)
 
     def new_session(self) -> None:
-        """Distrust earlier presence messages after a reconnect: a restarted broker may show a dead leader as online."""
+        """Stop trusting the presence messages from before a reconnect.
+
+        A restarted broker may still show a dead leader as online.
+        """
         self._fresh.clear()
 
     def on_presence(self, presence: ControllerPresence, *, fresh: bool = True) -> RoleChange | None:
@@ -92,14 +102,16 @@ class Leadership:
         if (presence.epoch, presence.session) > (self.epoch, self.session):
             return self._stand_by(RoleReason(RoleCause.OUTRANKED, presence.controller, presence.epoch, self.epoch))
         if presence.epoch == self.epoch:
-            # Start a new epoch, so that the other leader's assignments cannot be confused with this one's.
+            # Both leaders have the same epoch. Start a new epoch, so that agents cannot confuse the messages of the
+            # two.
             return self._lead(RoleReason(RoleCause.COLLISION, presence.controller, self.epoch))
         return None
 
     def demote_twin(self) -> None:
-        """If a second controller has the same name as this one, assume that it does not lead until it says so again.
+        """If a second controller (a twin) has this controller's name, stop counting the twin as the leader.
 
-        That controller has just been told that this one is running, and will answer if it leads.
+        The caller publishes this controller's presence right afterwards. If the twin really is the leader, the twin
+        answers with a new presence message, and counts as the leader again.
         """
         twin = self._others.get(self.name)
         if twin is not None:
@@ -115,11 +127,11 @@ class Leadership:
         return self._lead(RoleReason(RoleCause.ORPHANED_EPOCH, theirs=accepted_epoch))
 
     def on_shared_epoch(self, node: str) -> RoleChange | None:
-        """Start a new epoch (leadership term), because `node` obeys another controller process in the current one."""
+        """Start a new epoch (leadership term), because `node` follows another controller with the same epoch."""
         return self._lead(RoleReason(RoleCause.SHARED_EPOCH, node, self.epoch)) if self.leads else None
 
     def tick(self, now: float, connected: bool) -> RoleChange | None:
-        """Take the lead if no controller has it. Call this only after all retained messages have arrived."""
+        """Become the leader if there is no leader. Call this only after all retained messages have arrived."""
         if self.leads or not connected:
             self._vacant_since = None
             return None
@@ -131,8 +143,8 @@ class Leadership:
         if self._vacant_since is None:
             self._vacant_since = now
         others = [other for name, other in self._others.items() if name != self.name or self._has_twin()]
-        # Each standby waits longer the more controllers have a higher session ID. Otherwise two standbys would take
-        # over at the same moment.
+        # Two standbys must not take over at the same moment. Each standby therefore waits an extra `TAKEOVER_S` for
+        # every online controller that has a higher session ID.
         ahead = sum(other.online and other.session > self.session for other in others)
         if others and now - self._vacant_since < TAKEOVER_S * (1 + ahead):
             return None

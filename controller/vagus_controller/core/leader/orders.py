@@ -1,19 +1,24 @@
-"""The standing orders: the state that a leader publishes for its successor.
+"""Builds, signs and ranks the "orders": the state that a leader publishes for the next leader.
 
-They hold the pauses, the maintenance windows set on the web page, the running plan or drill, and the fleet's members.
+The orders hold the pauses, the maintenance windows set on the web page, the running plan or drill, and the fleet's
+members.
 
-The leader publishes one retained message, signed with a key that only controllers have. Someone who controls the broker
-can withhold it, or replay an old one to a controller that has not seen a newer one, but cannot forge one. All orders,
-from any controller or from disk, are ranked by (epoch, generation), and the newest win. Each `Desired` message names
-the orders that were current when it was sent, and a new `Desired` message is sent whenever something in the orders
-ends. A controller can therefore recognise older orders as outdated, and ignores them.
+The leader publishes the orders as one retained MQTT message. The message is signed with a key that only controllers
+have, so an attacker who controls the broker cannot forge orders. The attacker can still withhold the message, or replay
+old orders to a controller that has not seen newer orders.
 
-Orders are published before the actions that they describe: a plan's next stage before its trials, and a plan's stop
-before its rollback. A controller that dies between two messages therefore leaves either a plan that can continue, or no
-plan.
+Orders have a version, which is their (epoch, generation). The newest version wins, whether it comes from another
+controller or from disk. Each `Desired` message contains the version of the orders that were current when the message
+was sent. Whenever a pause, window, plan or drill ends, the leader sends a new `Desired` message. A controller can
+therefore recognise older orders as outdated, and ignores them.
 
-A pause is published as its remaining time, and republished every `REFRESH_S`. A new controller may therefore keep a
-pause up to `REFRESH_S` too long, but never ends it early.
+The leader publishes the orders first and acts afterwards. For example, the orders show a plan's next stage before the
+moves of that stage start. They show that a plan has stopped before its moves are rolled back. If the leader dies
+between two messages, the next leader finds either a plan that can continue, or no plan.
+
+For each pause, the orders hold the remaining time. The leader publishes the orders again every `REFRESH_S` seconds
+while a pause is active. A new leader may therefore keep a pause up to `REFRESH_S` seconds too long, but never ends a
+pause early.
 """
 
 from __future__ import annotations
@@ -51,10 +56,11 @@ class OrdersContent(NamedTuple):
 
 
 class OrderLog:
-    """Tracks the newest handover state (standing orders) that this controller has published or received.
+    """Tracks the newest handover state (the "orders") that this controller has published or received.
 
-    `is_own` is true if this run of the controller published the newest orders. `published` and `payload` hold the last
-    orders that this run published; `payload` is b"" until the first ones of an epoch.
+    `is_own` is true if this controller process published the newest orders. `published` is the content that this
+    process last published, and `payload` is the signed message. In a new epoch, `payload` is b"" until the first orders
+    are published.
     """
 
     def __init__(self, fleet: str, controller: str, session: str, fleet_key: bytes) -> None:
@@ -79,7 +85,7 @@ class OrderLog:
         self.payload, self._published_at = b"", _NEVER
 
     def renew(self, content: OrdersContent, now: float) -> bytes | None:
-        """Return the signed handover state to publish, or None if the published one is up to date."""
+        """Return the signed handover state to publish, or None if the last published state is still up to date."""
         stale = bool(content.pauses) and now - self._published_at >= REFRESH_S
         if self.payload and content == self.published and not stale:
             return None

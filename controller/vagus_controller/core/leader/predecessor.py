@@ -1,9 +1,11 @@
-"""Recovers the paths that the previous leader assigned, from its retained and signed `Desired` messages.
+"""Recovers the paths that the previous leader assigned, by reading its retained and signed `Desired` messages.
 
-These messages contain more than the agents report: who chose a path, and whether the move is still being verified. A
-pair that an agent has since moved on its own is not inherited, because the agent's report is newer. A message that is
-older than the one its node has accepted is ignored too: it was replayed, by mistake or in an attack, or the broker lost
-the newest one.
+These messages hold two facts that the agents do not report: who chose a path, and whether the move is still being
+verified. The messages are ignored in two cases:
+
+  - An agent has since moved the pair by itself. The agent's report is then newer than the message.
+  - The node has already accepted a newer message. Either the old message was replayed (by mistake or in an attack),
+    or the broker has lost the newer message.
 """
 
 from __future__ import annotations
@@ -32,11 +34,11 @@ class Predecessor:
         return max(((desired.epoch, desired.orders) for desired in self._desired.values()), default=(0, 0))
 
     def clear(self) -> None:
-        """Discard the predecessor's messages once this controller leads and sends its own."""
+        """Discard the previous leader's messages. Call this when this controller leads and sends its own messages."""
         self._desired.clear()
 
     def inherit(self, fleet: Fleet, failover: FailoverPolicy, now: float) -> set[Pair]:
-        """Take over the paths that the previous leader assigned, and return the pairs concerned."""
+        """Take over the paths that the previous leader assigned. Return the pairs whose path was taken over."""
         newest: dict[Pair, tuple[Term, Assignment]] = {}
         for node, desired in self._desired.items():
             if _is_outdated(fleet, desired):
@@ -61,12 +63,13 @@ class Predecessor:
 
 
 def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[str], now: float) -> Intent | None:
-    """Convert a path that the previous leader assigned to an `Intent`, this controller's record of a pair's path.
+    """Convert a path that the previous leader assigned into an `Intent` (this controller's record of a pair's path).
 
-    Return None if the pair is simply on its primary path by default.
+    Return None if the pair uses its primary path by default. Such a pair needs no record.
     """
     is_primary = assignment.path == paths[0]
-    # Controllers of older releases do not send the origin (who chose the path), so assume an automatic move.
+    # The origin records who chose the path. Older controllers do not send the origin, so it arrives as "default". If
+    # such a pair is not on its primary path, assume that the move was automatic.
     origin: Origin = "auto" if assignment.origin == "default" and not is_primary else assignment.origin
     same = previous is not None and previous.path == assignment.path
     if not assignment.trial:
@@ -80,8 +83,9 @@ def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[st
         )
     if previous is not None and same and previous.trial_from:
         return previous
-    # Work out the path to return to if the move cannot be verified. In a drill (a rehearsed failover) that is always
-    # the primary path, even while the drill is moving back to it.
+    # The move is still being verified. If verification fails, the pair must return to a path, and `source` is that
+    # path. In a drill (a rehearsed failover), `source` is always the primary path. This is also true for the drill's
+    # second move, which goes back to the primary path.
     source = Intent(
         path=paths[0]
         if assignment.drill

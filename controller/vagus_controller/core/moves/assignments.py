@@ -1,4 +1,7 @@
-"""Builds each node's signed `Desired` message, and tracks when it must be resent and whether it was answered."""
+"""Builds the signed `Desired` message that assigns a node its path to each peer.
+
+The module also tracks whether a node needs a new message, and whether the node has answered the last message.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +22,8 @@ Term = tuple[int, int]
 class SentDesired(NamedTuple):
     """The latest `Desired` message sent to a node.
 
-    `assignments` maps each peer to four values: the path, who chose it, whether the move is still on trial, and whether
-    the agent may fail over by itself. `term` is the message's (epoch, generation).
+    `assignments` maps each peer to four values: the path, who chose the path, whether the move is still being verified,
+    and whether the agent may fail over by itself. `term` is the message's (epoch, generation).
     """
 
     payload: bytes
@@ -58,8 +61,9 @@ class Assignments:
     ) -> tuple[SentDesired, bool] | None:
         """Build the node's `Desired` message from the paths assigned to its pairs.
 
-        Return the message and whether it is new, or None if there is nothing to send. `orders` is the generation of the
-        published handover state (`leader/orders.py`). `force` forces a new message even if nothing changed.
+        Return the message and whether the message is new. Return None if there is nothing to send. `orders` is the
+        version number of the state published for the next leader (`leader/orders.py`). If `force` is true, a new
+        message is built even if nothing has changed.
         """
         state = fleet.nodes.get(node)
         if state is None or state.presence is None:
@@ -115,10 +119,11 @@ class Assignments:
         return sent is None or accepted >= sent.term or refused == sent.term
 
     def is_contested(self, observed: Observed, epoch: int) -> bool:
-        """Return whether the node follows another controller under the same `epoch`, and so ignores this one.
+        """Return whether the node ignores this controller, because it follows another controller with the same `epoch`.
 
-        An epoch (leadership term) can be used twice if both the controller and the broker forgot it, or if the
-        controller was cut off.
+        Two controllers can end up with the same epoch (leadership term) in two ways. A controller and the broker may
+        both have lost their record of the epoch. Or a controller was cut off, and did not see that the epoch was in
+        use.
         """
         sent = self.sent.get(observed.node)
         if sent is None or not observed.epoch == sent.term[0] == epoch:

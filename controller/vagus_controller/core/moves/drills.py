@@ -1,12 +1,15 @@
-"""Drills: verified rehearsals of a pair's failover and failback.
+"""Runs drills. A drill rehearses a failover: it moves a pair to its standby path and back.
 
-A drill handles one pair at a time, in two legs. "Out" moves the pair to the standby, which both ends verify and then
-watch. "Back" moves it to the primary path again. Both legs measure how long traffic is interrupted. Only the way back
-is confirmed, so if the controller dies during a drill, the agents return on their own. Any problem ends the drill and
-sends the pair back at once, unless its primary path has died in the meantime.
+A drill handles one pair at a time, with two moves. The "out" move takes the pair to the standby path, where both nodes
+verify the path and then watch it for a few seconds. The "back" move returns the pair to the primary path. Both moves
+measure how long traffic is interrupted.
 
-An operator's request calls `start`, and the clock calls `tick`. `watch` is called whenever something may have changed,
-and `Plans` calls `on_action` for every action in a drill's plan.
+The controller confirms only the "back" move. If the controller dies during a drill, the agents therefore return to the
+primary path by themselves. Any problem ends the drill and sends the pair back at once. The exception is a primary path
+that has died during the drill: the pair then stays on the standby path.
+
+`start` is called when an operator requests a drill. `tick` is called at regular intervals. `watch` is called whenever
+the fleet's state may have changed. `Plans` calls `on_action` for every action in a drill's plan.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ PairState = Literal["waits", "out", "back", "ok", "aborted", "skipped", "not beg
 
 @dataclass(slots=True)
 class _PairProgress:
-    """The progress of one pair in a drill. `origin` says who had chosen the pair's path before the drill."""
+    """The progress of one pair in a drill. `origin` records who chose the pair's path before the drill."""
 
     path: str = ""
     primary: str = ""
@@ -67,7 +70,8 @@ class _PairProgress:
     unfit: bool = False
     # A problem seen on the primary path while the pair's traffic was on the standby.
     primary_problem: LinkStatus | None = None
-    # The open connections that tailscaled itself handled (such as Tailscale SSH) when the pair moved.
+    # The connections that were open when the pair moved and that tailscaled itself handles, such as Tailscale SSH. The
+    # move resets these connections.
     sessions: Sequence[UnprotectedAt] = ()
 
 
@@ -163,7 +167,7 @@ class Drills:
         return drill if drill is not None and not drill.finished else None
 
     def _advance(self, drill: _DrillRun, now: float) -> None:
-        """Start the next pair that can be drilled, or finish the drill."""
+        """Start the drill of the next suitable pair. If no pair is left, finish the drill."""
         for pair, progress in drill.pairs.items():
             if progress.state != "waits":
                 continue
@@ -250,7 +254,7 @@ class Drills:
         return self._failing_link(pair, both, now)
 
     def _standby(self, pair: Pair, now: float) -> str:
-        """Return the pair's first proven standby path, or its first standby if none is proven."""
+        """Return the pair's first standby path that is proven to carry real traffic, or else its first standby path."""
         paths = self._fleet.paths_of(pair)[1:]
         return next((path for path in paths if not self._failover.limitation(self._fleet, pair, path, now)), paths[0])
 
@@ -275,8 +279,8 @@ class Drills:
             return
         standby_problem = self._failing_link(pair, (progress.path,), now)
         if primary_problem and not standby_problem and not primary_problem.unusable:
-            # The primary path may be about to fail, so do not send traffic back to it yet. The wait ends at the latest
-            # when the move to the standby times out.
+            # The primary path may be about to fail, so do not send the traffic back yet. This wait cannot last forever,
+            # because the move to the standby path has a timeout.
             progress.primary_problem = primary_problem
             return
         problem = primary_problem or progress.primary_problem or standby_problem or self._fleet_problem(now, pair)
@@ -307,7 +311,7 @@ class Drills:
         )
 
     def revert_inherited(self, order: DrillOrder | None, now: float) -> None:
-        """On becoming leader, roll back every pair that any controller left in the middle of a drill.
+        """Roll back every pair that an earlier leader left in the middle of a drill. Call this on becoming the leader.
 
         `order` describes the drill that the previous leader was running, if any. That drill is recorded as aborted.
         """
@@ -414,7 +418,10 @@ class Drills:
         self.last[pair] = LastDrill(at=self._situation(now).wall or 0.0, ok=ok, words=message, gap_s=gap_s, unfit=unfit)
 
     def unfit(self) -> dict[Pair, str]:
-        """Return the pairs whose standby failed its last drill, with the reasons. Their failover would fail too."""
+        """Return the pairs whose standby path failed its last drill, with the reasons.
+
+        A real failover of these pairs would fail too.
+        """
         return {pair: last.words for pair, last in self.last.items() if last.unfit and self._fleet.has(pair)}
 
     def _finish(self, drill: _DrillRun, stopped: str) -> None:
@@ -460,7 +467,10 @@ class Drills:
         )
 
     def shift_time(self, by_s: float, since: float) -> None:
-        """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected."""
+        """Correct the drills' timestamps after the wall clock has jumped by `by_s` seconds.
+
+        Only timestamps at or after `since` change.
+        """
         for pair, last in self.last.items():
             if last.at >= since:
                 self.last[pair] = replace(last, at=last.at + by_s)

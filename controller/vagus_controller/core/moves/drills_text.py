@@ -1,4 +1,4 @@
-"""Text that explains why a drill was refused or aborted, and reports its result."""
+"""Text about drills: why a drill was refused or aborted, and what its result was."""
 
 from __future__ import annotations
 
@@ -87,14 +87,17 @@ def series(pairs: int, reason: str) -> str:
 
 
 def way_out(path: str, reason: str) -> tuple[str, str]:
-    """Return two texts that explain a drill's move to the standby: one for the ledger, one for the pair's path."""
+    """Return two texts that explain a drill's move to the standby path.
+
+    The first text is for the ledger. The second text is stored as the reason for the pair's new path.
+    """
     return f"to {path} for {HOLD_S:.0f} s, and back: {reason}", f"a drill: {reason}"
 
 
 def leg(action: SendBack | Confirm | RollBack) -> str:
-    """Describe how a drill's move to the standby, or its move back, ended.
+    """Describe how one of a drill's two moves ended: the move to the standby path, or the move back.
 
-    The text for a successful move back is written to be appended to the text for the move to the standby.
+    The text for a successful move back starts with "; ", because the caller appends it to the text for the first move.
     """
     step, back = action.step, action.plan.drill == "back"
     match action:
@@ -110,7 +113,7 @@ def leg(action: SendBack | Confirm | RollBack) -> str:
 
 
 def sessions_reset(sessions: Sequence[UnprotectedAt]) -> str:
-    """Return the suffix for a drill's result that lists the open sessions it reset, or "" if there were none."""
+    """Return text that lists the sessions that a drill reset, for appending to the drill's result; "" if none."""
     return f"; the move reset {unprotected_text.sessions(sessions)}" if sessions else ""
 
 

@@ -1,4 +1,4 @@
-"""Data types for the results of trials, plans and drills. `plans_text.py` and `drills_text.py` render them."""
+"""Data types for the results of moves, plans and drills. `plans_text.py` and `drills_text.py` turn them into text."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ class Unproven(NamedTuple):
     standby: bool
 
 
-# `DrillBlocker` is a reason why no drill may run, and `Unfit` is a reason why one pair is skipped. A `LinkStatus` here
-# describes a failing link.
+# A `DrillBlocker` is a reason why no drill may run at all. An `Unfit` is a reason why a drill skips one pair. When the
+# reason is a `LinkStatus`, that link is failing.
 DrillBlocker = OtherDrill | PlanSummary | Blind | WeakQuorum | Pause | UnhealthyNodes | OnBackup
 Unfit = OnePath | OpenSessions | Guard | Unproven | LinkStatus

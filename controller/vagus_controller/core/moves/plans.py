@@ -1,10 +1,16 @@
-"""Carries out plans by turning the executor's actions into assigned paths, `Desired` messages and ledger entries.
+"""Carries out plans. A plan moves one or more pairs to another path.
 
-Every step runs in this order: update the policy's assigned paths; publish the state for the next leader if a multi-pair
-plan continues or ends; send one `Desired` message to each affected node; write the ledger.
+The `Executor` (`transaction.py`) decides what happens next in a plan, and returns actions. This module applies the
+actions, always in this order:
 
-Trials and rollbacks are published in the same call that causes them. Confirmations are batched in `flush`, because
-agents wait several seconds for them and there may be thousands at once.
+  1. Update the assigned paths in the failover policy.
+  2. Publish the state for the next leader, if a plan with several pairs continues or ends.
+  3. Send one `Desired` message to each affected node.
+  4. Write to the ledger.
+
+New moves and rollbacks are sent to the nodes at once. Confirmations are collected, and `flush` sends them together.
+There may be thousands of confirmations at once, and a short delay is safe because agents wait several seconds for a
+confirmation.
 """
 
 from __future__ import annotations
@@ -50,9 +56,9 @@ _MAX_INHERITED: Final = 10
 class Plans:
     """Starts plans and applies their actions.
 
-    `publish_desired(node)` publishes the node's `Desired` message if it changed, and returns its (epoch, generation),
-    or None if it cannot be sent. `publish_orders(now)` publishes the state for the next leader (`leader/orders.py`) if
-    it changed.
+    `publish_desired(node)` publishes the node's `Desired` message if the message has changed. It returns the message's
+    (epoch, generation), or None if the message cannot be sent. `publish_orders(now)` publishes the state for the next
+    leader (`leader/orders.py`) if that state has changed.
     """
 
     def __init__(
@@ -69,16 +75,17 @@ class Plans:
         self._publish_desired = publish_desired
         self._publish_orders = publish_orders
         self._outbox = outbox
-        # Called for each action of a drill, because drills write their own ledger entries. It returns the follow-up
-        # actions.
+        # Called for each action of a drill, because drills write their own ledger entries. The callback returns the
+        # actions that must follow.
         self.on_drill: Callable[[Action, float], list[Action]] = lambda _action, _now: []
-        # pair whose move is still being verified → its ledger entry
+        # The ledger entry of each move that is still being verified, by pair.
         self._entries: dict[Pair, LedgerEntry] = {}
-        # ID of an operator's multi-step plan → its ledger entry
+        # The ledger entry of each running plan that has several steps, by plan ID.
         self._plan_entries: dict[int, LedgerEntry] = {}
         # The pairs whose move has been verified, but whose nodes have not been sent the confirmation yet.
         self._unsent: set[Pair] = set()
-        # How many automatic plans have failed in a row, and until when and why new ones are therefore delayed.
+        # After an automatic plan fails, new automatic plans must wait (a cool-down). These fields hold the number of
+        # failures in a row, the time at which the wait ends, and the reason for the wait.
         self._failure_streak = 0
         self._cooldown_until = 0.0
         self._cooldown_reason = ""
@@ -86,9 +93,9 @@ class Plans:
         self._inherited: deque[PlanView] = deque(maxlen=_MAX_INHERITED)
 
     def busy(self, now: float) -> PlanSummary | CoolDown | None:
-        """Return what keeps a non-urgent automatic plan from starting, or None.
+        """Return the reason why a non-urgent automatic plan cannot start now, or None.
 
-        That is either a running plan, or the waiting time (cool-down) after a failed one.
+        The reason is either a running plan, or the waiting time (cool-down) after a failed plan.
         """
         if self.executor.busy or now >= self._cooldown_until:
             return self.executor.busy
@@ -118,7 +125,7 @@ class Plans:
                 self._record_decision(decision, "vagus", outcome="")
 
     def start_manual(self, plan: MovePlan, now: float) -> LedgerEntry | None:
-        """Start an operator's plan, and return the ledger entry of the plan or of its only step."""
+        """Start an operator's plan, and return its ledger entry. A plan with one step uses the entry of that step."""
         if len(plan.steps) > 1:
             entry = self._outbox.decision(
                 plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
@@ -137,7 +144,10 @@ class Plans:
         self._apply(self.executor.cancel(pair, reason, now), now)
 
     def watch(self, fleet: Fleet, pairs: Iterable[Pair], now: float) -> None:
-        """Fail the unconfirmed moves whose new path has become unusable, unless their old path is dead."""
+        """Mark an unconfirmed move as failed if its new path has become unusable.
+
+        A move whose old path is dead is left alone, because the pair has no path to return to.
+        """
         for pair in pairs:
             plan = self.executor.on_trial(pair)
             if plan is None or plan.drill or plan.force:
@@ -148,13 +158,16 @@ class Plans:
                 self._apply(self.executor.fail(pair, f"{step.path} {failure(tried)[0]}", now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
-        """Continue verifying the moves that were left unconfirmed by a previous leader or a restart, one plan each."""
+        """Continue verifying the moves that were left unconfirmed by a change of leader or a restart.
+
+        Each move gets its own plan.
+        """
         plans = [self._plan(((trial,),), urgent=True, resumed=True) for trial in trials]
         if plans:
             self._start(plans, now)
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> None:
-        """Stop a plan before its next stage if `covers` is true for any pair that the plan has yet to move."""
+        """Stop a plan before its next stage if `covers(pair)` is true for any pair that is still waiting to move."""
         self._apply(self.executor.halt(covers, reason, now), now)
 
     @property
@@ -164,7 +177,11 @@ class Plans:
         return plan_order(run) if run is not None else None
 
     def resume_inherited(self, order: PlanOrder, remaining: Unfinished, paused: Pause | None, now: float) -> None:
-        """Continue a plan after a takeover or restart. `paused` is a pause on a pair that has yet to move, if any."""
+        """Continue a plan after a change of leader or a restart.
+
+        `paused` is a pause that applies to one of the waiting pairs, or None. With a pause, the plan stops before it
+        moves the waiting pairs.
+        """
         stages = tuple(stage for stage in (remaining.on_trial, remaining.waiting) if stage)
         if stages == (remaining.waiting,) and not remaining.moved:
             stages = split_into_stages(remaining.waiting)
@@ -212,7 +229,7 @@ class Plans:
         )
 
     def abandon(self, reason: str, now: float) -> None:
-        """Drop all trials and plans without finishing them, because this controller has stopped leading."""
+        """Drop all running moves and plans without finishing them, because this controller is no longer the leader."""
         for entry in self._entries.values():
             self._outbox.outcome(entry, text.trial_left(reason))
         self._entries.clear()
@@ -230,8 +247,8 @@ class Plans:
     def _start(self, plans: list[MovePlan], now: float) -> None:
         unconfirmed = [step.pair for plan in plans for step in plan.steps if step.pair in self._unsent]
         for node in sorted({node for pair in unconfirmed for node in pair}):
-            # First send the confirmation of the previous move. Otherwise, if the new move failed, the agent would roll
-            # back to the path from before the previous one.
+            # First send the confirmation of the pair's previous move. Without it, a failure of the new move would make
+            # the agent undo both moves.
             self._publish_desired(node)
         self._apply([action for plan in plans for action in self.executor.start(plan, now)], now)
 
@@ -245,7 +262,7 @@ class Plans:
         self.flush()
 
     def flush(self) -> None:
-        """Send the nodes the pending confirmations of moves that were verified."""
+        """Send the collected confirmations of verified moves to the nodes."""
         if not self._unsent:
             return
         for node in sorted({node for pair in self._unsent for node in pair}):
@@ -313,14 +330,14 @@ class Plans:
             self._record_finish(action)
 
     def _update_cooldown(self, action: Finished, failed: bool, now: float) -> None:
-        """Delay further automatic plans after one has failed, or reset the backoff after a successful one."""
+        """Delay the next automatic plans after a failed plan. After a successful plan, reset the failure count."""
         if action.plan.urgent or not action.plan.automatic:
             return
         if not failed:
             self._failure_streak = self._failure_streak if action.stopped else 0
             return
-        # Without a cool-down, a new plan would start at once and try the failing move on the next pair, and so on
-        # through all of them.
+        # Without this delay, a new plan would start at once and try the same failing move on the next pair. Every pair
+        # would be disturbed in turn.
         self._failure_streak += 1
         self._cooldown_until = now + retry_s(self._failure_streak)
         self._cooldown_reason = action.stopped

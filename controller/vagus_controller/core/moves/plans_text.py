@@ -20,7 +20,7 @@ from vagus_controller.core.moves.facts import (
 from vagus_controller.models.phrases import limit_lines
 from vagus_protocol.messages import PlanOrder
 
-# The reason recorded for a move or drill whose operator gave none.
+# The reason that is recorded when an operator requests a move or drill without giving a reason.
 DEFAULT_REASON: Final = "requested"
 ON_TRIAL: Final = "on trial at both ends"
 MOVED_OTHERWISE: Final = "another move superseded it"
@@ -34,7 +34,10 @@ _SKIP_REASONS: Final = {
 
 
 def outcome(step: Decision, facts: TrialOutcome | None) -> str:
-    """Describe how the verification of a move ended. `facts` is None if the move was confirmed before that."""
+    """Describe how the verification of a move ended.
+
+    `facts` is None if the move was confirmed before its verification had ended.
+    """
     match facts:
         case TrialVerified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"

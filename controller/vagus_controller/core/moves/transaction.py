@@ -1,19 +1,28 @@
-"""Runs every move as a transaction: trial, verification at both ends, then confirmation or rollback.
+"""Runs every move as a transaction: both nodes test the new path, and then the move is confirmed or rolled back.
 
-A plan has stages, a stage has steps, and a step moves one pair from `was` to `path`. All steps of a stage go on trial
-together. A trial ends when both ends have verified the path with their own packets, when one end fails to, or when it
-times out. If all trials of a stage succeed, the stage is confirmed and the next one begins. Otherwise the stage is
-rolled back and the plan stops, so that a problem with the first pair (the canary) affects no other pair. Agents roll
-back on their own if no confirmation arrives, but with a longer timeout.
+A plan consists of stages, and a stage consists of steps. A step moves one pair from the path `was` to the path `path`.
+The two nodes of a pair are its "ends". A "trial" is the time in which both ends use the new path and verify it with
+their own packets. A trial is over when both ends have verified the path, when one end reports a failure, or when the
+trial times out.
 
-A pair whose old path is dead has nothing to return to. For such a pair, verification by one end is enough, and a failed
-service check is only reported. No pair is rolled back onto a dead path while an end reports that the new path works.
+The trials of one stage start together. If all of them succeed, the stage is confirmed and the next stage begins.
+Otherwise the stage is rolled back and the plan stops. A problem with the first pair (the canary) therefore affects no
+other pair. If no confirmation arrives, the agents roll back by themselves. Their timeout is longer than
+`TRIAL_TIMEOUT_S`.
 
-Invariants: a pair is in at most one trial; each trial is either confirmed or rolled back within `MAX_TRIAL_S`; no stage
-goes on trial before the earlier stages are confirmed.
+If a pair's old path is dead, a rollback would not help. For such a pair, verification by one end is enough. A failed
+service check is reported, but does not fail the move. A pair is never rolled back to a dead path while one end reports
+that the new path works.
 
-A drill consists of two plans. The "out" trial is watched for `HOLD_S` and then sent back instead of confirmed. The
-"back" trial tests the original path.
+These rules always hold:
+
+  - A pair is in at most one trial.
+  - Each trial is confirmed or rolled back within `MAX_TRIAL_S` seconds.
+  - A stage starts only after all earlier stages are confirmed.
+
+A drill (a rehearsed failover) consists of two plans. The "out" plan moves the pair to the standby path and watches it
+for `HOLD_S` seconds. This move is never confirmed: the pair is sent back instead. The "back" plan then verifies the
+original path.
 """
 
 from __future__ import annotations
@@ -40,33 +49,35 @@ from vagus_controller.core.moves.facts import (
 )
 from vagus_protocol.messages import Observed, ObservedState
 
-# Seconds that both nodes have to verify a move (a "trial"). This is shorter than the timeout after which agents roll
-# back by themselves, so that they learn the result first.
+# Both nodes must verify a move within this many seconds. Agents have a longer timeout, after which they roll back by
+# themselves. The controller's decision therefore reaches the agents first.
 TRIAL_TIMEOUT_S: Final = 5.0
 # Seconds to wait for verification if the old path is dead and neither node has answered. This is longer than the
 # timeout after which agents roll back by themselves.
 MAX_TRIAL_S: Final = 12.0
-# A drill stays on the standby for `HOLD_S` after verification, so that the agents can finish measuring the interruption
-# of traffic. `MAX_DRILL_S` limits the total time on the standby, so that the agents are sent back before they roll back
-# on their own.
+# After verification, a drill stays on the standby path for `HOLD_S` seconds. The agents use this time to finish
+# measuring how long traffic was interrupted. The total time on the standby path is at most `MAX_DRILL_S` seconds. The
+# controller must send the pair back before the agents roll back by themselves.
 HOLD_S: Final = 5.0
 MAX_DRILL_S: Final = 8.0
 # The number of finished plans to keep. Urgent plans are counted separately, because a major outage creates hundreds.
 _MAX_FINISHED_PLANS: Final = 30
-# Seconds for which a plan taken over from a previous leader waits for the checks before a move to pass. After a
-# takeover, the nodes must first report and the controller must confirm its own connection.
+# Each move must pass some checks before it starts. Right after a takeover, these checks fail until the nodes have
+# reported and the controller has confirmed its own connection. A plan from the previous leader therefore waits up to
+# this many seconds for the checks to pass.
 RESUME_TIMEOUT_S: Final = 30.0
 
 StepState = Literal["waits", "on trial", "confirmed", "rolled back", "refused", "not begun", "taken out"]
 
 
 class MovePlan(Struct, frozen=True, kw_only=True):
-    """A sequence of stages that move pairs, and who requested it.
+    """A sequence of stages that move pairs. `who` requested the plan.
 
-    `urgent` plans skip the checks before a move, because the old path is unusable or the traffic is moving anyway.
-    `force` means that an operator overrides those checks. `resumed` is true if the plan began before a takeover or
-    restart, and `before` counts the pairs that it had moved by then. If the plan is part of a drill, `drill` is "out"
-    or "back".
+    Each move must normally pass some checks before it starts. An `urgent` plan skips the checks, because the old path
+    is unusable or the traffic is moving anyway. `force` means that an operator has chosen to skip the checks.
+
+    `resumed` is true if the plan began before a takeover or restart. `before` is the number of pairs that were moved
+    before that point. If the plan is part of a drill, `drill` is "out" or "back".
     """
 
     id: int
@@ -141,7 +152,7 @@ class RollBack(Struct, frozen=True):
 
 
 class Refuse(Struct, frozen=True):
-    """Action: record that the step will not start, because a check before the move failed."""
+    """Action: record that the step will not start, because the step failed one of the checks that precede a move."""
 
     plan: MovePlan
     step: Decision
@@ -168,7 +179,7 @@ class Checks(Protocol):
         """Return whether the path that the step leaves is dead."""
 
     def silent(self, node: str, now: float) -> bool:
-        """Return whether the node has stopped reporting, so that a trial should not wait for its answer."""
+        """Return whether the node has stopped reporting. A move does not wait for the answer of a silent node."""
 
 
 @dataclass(slots=True)
@@ -176,7 +187,7 @@ class _TrialEnd:
     """One node's progress in verifying a move.
 
     `awaited` is true if this node is expected to answer. `term` is the (epoch, generation) of the message that asked
-    the node to move, or None if it could not be sent. Answers to older messages are ignored.
+    the node to move, or None if the message could not be sent. Answers to older messages are ignored.
     """
 
     node: str
@@ -237,9 +248,10 @@ class _TrialEnd:
 
 @dataclass(slots=True)
 class _Trial:
-    """One pair's move while it is being verified.
+    """One pair's move while the move is being verified.
 
-    `started_at` is when the move was sent, and `since` is when its timeout was last started.
+    `started_at` is when the move was sent. The timeout counts from `since`, which is reset if the controller could not
+    receive answers for a while.
     """
 
     step: Decision
@@ -258,8 +270,8 @@ class _Trial:
 class PlanRun:
     """The progress of a running or recently finished plan: its current stage and the state of each pair.
 
-    `open` holds the trials that have not succeeded yet. `halt` is the reason why no further stage may begin.
-    `timeouts_reset_at` is the last time that the controller could not receive messages.
+    `open` holds the pairs whose trial has not succeeded yet. If `halt` is set, no further stage may begin, and `halt`
+    is the reason. `timeouts_reset_at` is the most recent time at which the controller was unable to receive messages.
     """
 
     plan: MovePlan
@@ -283,12 +295,13 @@ class Executor:
     def __init__(self, checks: Checks) -> None:
         self._checks = checks
         self._runs: dict[int, PlanRun] = {}
-        # The running non-urgent plans. They are indexed separately, because there may be thousands of urgent ones.
+        # The running plans that are not urgent. They have their own dict, because `_runs` may hold thousands of urgent
+        # plans.
         self._non_urgent: dict[int, PlanRun] = {}
         self._finished: deque[PlanRun] = deque(maxlen=_MAX_FINISHED_PLANS)
         self._finished_urgent: deque[PlanRun] = deque(maxlen=_MAX_FINISHED_PLANS)
         self._by_pair: dict[Pair, PlanRun] = {}
-        # node → its pairs whose move is being verified
+        # Maps each node to its pairs that have a move being verified, and each of these pairs to its plan.
         self._by_node: dict[str, dict[Pair, PlanRun]] = {}
         self._next_id = 1
 
@@ -323,7 +336,7 @@ class Executor:
         return next((run for run in self._non_urgent.values() if run.plan.count > 1), None)
 
     def on_trial(self, pair: Pair) -> MovePlan | None:
-        """Return the plan under which the pair's move is being verified, or None."""
+        """Return the pair's plan if the pair's move is being verified now, or None."""
         run = self._by_pair.get(pair)
         return run.plan if run is not None and pair in run.trials else None
 
@@ -332,8 +345,8 @@ class Executor:
     def start(self, plan: MovePlan, now: float) -> list[Action]:
         """Start the plan's first stage.
 
-        Raise `ValueError` if one of its pairs is on trial. A pair that is waiting in another plan is removed from that
-        plan.
+        Raise `ValueError` if one of the plan's pairs has another move that is still being verified. If a pair is only
+        waiting in another plan, remove the pair from the other plan.
         """
         for step in plan.steps:
             if self.on_trial(step.pair) is not None:
@@ -348,13 +361,16 @@ class Executor:
         return self._advance(run, now)
 
     def mark_sent(self, pair: Pair, terms: Mapping[str, Term | None]) -> None:
-        """Record the (epoch, generation) of the message that sent the move to each node; None if it was not sent."""
+        """Record which `Desired` message carried the move to each of the pair's nodes.
+
+        `terms` maps each node to the message's (epoch, generation), or to None if no message was sent.
+        """
         run = self._by_pair[pair]
         for end in run.trials[pair].ends:
             end.term = terms.get(end.node)
 
     def on_observed(self, observed: Observed, now: float) -> list[Action]:
-        """Update the moves being verified from a node's `Observed` message, and return the resulting actions."""
+        """Read a node's verification results from its `Observed` message, and return the actions that follow."""
         node_trials = self._by_node.get(observed.node)
         if not node_trials:
             return []
@@ -377,14 +393,14 @@ class Executor:
         return [action for run in self.running for action in self._evaluate_stage(run, now)]
 
     def drop(self, pair: Pair) -> None:
-        """Remove a pair from its plan if it is still waiting for its stage."""
+        """Remove a pair from its plan if the pair's move has not started yet."""
         run = self._by_pair.get(pair)
         if run is not None and pair not in run.trials:
             run.states[pair] = ("taken out", text.MOVED_OTHERWISE)
             del self._by_pair[pair]
 
     def halt(self, covers: Callable[[Pair], bool], reason: str, now: float) -> list[Action]:
-        """Stop a plan before its next stage if `covers` is true for any pair that the plan has yet to move.
+        """Stop a plan before its next stage if `covers(pair)` is true for any pair that is still waiting to move.
 
         Moves that are already being verified still finish.
         """
@@ -397,9 +413,10 @@ class Executor:
         return actions
 
     def cancel(self, pair: Pair, reason: str, now: float) -> list[Action]:
-        """Cancel a pair's trial and stop its plan.
+        """Cancel a move that is being verified, and stop its plan.
 
-        The pair is rolled back, unless its old path is dead and an end has verified the new one.
+        The pair is normally rolled back. If the old path is dead and one node has verified the new path, the move is
+        confirmed instead.
         """
         run = self._by_pair[pair]
         trial = run.trials[pair]
@@ -411,7 +428,7 @@ class Executor:
         return [action, self._finish(run, reason)]
 
     def fail(self, pair: Pair, reason: str, now: float) -> list[Action]:
-        """Fail an unconfirmed move without waiting for its timeout, because both nodes report the new path as dead."""
+        """Mark an unconfirmed move as failed before its timeout, because both nodes report the new path as dead."""
         run = self._by_pair[pair]
         for end in run.trials[pair].ends:
             end.state, end.reason = "failed", reason
@@ -438,7 +455,8 @@ class Executor:
     def _advance(self, run: PlanRun, now: float) -> list[Action]:
         """Start the plan's next stage, or finish the plan.
 
-        A plan that was resumed after a takeover waits up to `RESUME_TIMEOUT_S` for the checks before a move to pass.
+        Each move must pass some checks before it starts. If a check fails in a plan that was resumed after a takeover,
+        the plan waits up to `RESUME_TIMEOUT_S` seconds before it gives up.
         """
         plan = run.plan
         while (run.stage + 1) < len(plan.stages):
@@ -584,7 +602,10 @@ def _refused_term(observed: Observed) -> Term:
 
 
 def _is_still_measuring(plan: MovePlan, trial: _Trial, awaited: list[_TrialEnd], now: float) -> bool:
-    """Return whether a drill must wait after a verified move, because its nodes are measuring the interruption."""
+    """Return whether a drill must wait after a verified move.
+
+    The drill waits while the nodes are still measuring how long traffic was interrupted.
+    """
     if plan.drill == "back":
         return trial.gap_s is None and now - trial.since < TRIAL_TIMEOUT_S
     return now < min(max(end.at for end in awaited) + HOLD_S, trial.started_at + MAX_DRILL_S)

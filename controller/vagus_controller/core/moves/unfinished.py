@@ -1,7 +1,7 @@
-"""Reconstructs the unconfirmed moves and remaining plan steps that were left by a takeover or restart.
+"""Works out which moves were left unfinished when the leader changed or the controller restarted.
 
-The sources are the plan as the previous leader published it (`leader/orders.py`) and the paths that it assigned to the
-nodes.
+There are two sources: the plan that the previous leader published (`leader/orders.py`), and the paths that the previous
+leader assigned to the nodes.
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ _KIND_BY_ORIGIN: Final[dict[Origin, DecisionKind]] = {
 
 
 class Unfinished(NamedTuple):
-    """What remains of a previous leader's plan.
+    """The unfinished part of a previous leader's plan.
 
-    `on_trial` holds the moves still being verified, and `waiting` those not yet started. `moved` counts the pairs
-    already moved. `skipped` holds the pairs that are skipped, with the reasons.
+    `on_trial` holds the moves that are still being verified. `waiting` holds the moves that have not started. `moved`
+    is the number of pairs that were already moved. `skipped` holds the moves that are no longer possible, with the
+    reasons.
     """
 
     on_trial: tuple[Decision, ...]
@@ -60,7 +61,7 @@ def plan_order(run: PlanRun) -> PlanOrder:
 
 
 def open_trials(failover: FailoverPolicy) -> list[Decision]:
-    """Return a step for each move that was still being verified, so that its trial can be resumed."""
+    """Return a plan step for each move that was still being verified, so that the verification can continue."""
     return [
         Decision(
             kind=_KIND_BY_ORIGIN[intent.origin],

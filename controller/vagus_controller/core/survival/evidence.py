@@ -1,4 +1,4 @@
-"""Converts the core's current state into the plain data from which `prediction.py` predicts the effect of failures."""
+"""Copies the controller's current state into plain data. `prediction.py` uses this data to simulate failures."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def _node(engine: Engine, state: NodeState, relaying: Collection[str], now: floa
         site=state.site,
         reports=not state.stopped_cleanly and now - (state.report_at or 0.0) <= engine.fleet.silent_after(state),
         reflex=presence.reflex,
-        # Older agents do not advertise relaying, so also count the paths on which the node is seen relaying.
+        # Older agents do not report that they can relay. So also include the paths on which the node is relaying now.
         relays=frozenset({offer.name for offer in presence.paths if offer.relay}.union(relaying)),
         broker_path=_primary(state) if is_tailscale_address(broker) else "",
         cluster_path=_primary(state) if listed and unprotected_addresses(engine.fleet, state.name, listed) else "",
@@ -117,7 +117,7 @@ def _connection(
 
 
 def _members(engine: Engine, now: float) -> Iterator[prediction.MemberEvidence]:
-    """Yield etcd's voting members. If no agent monitors etcd, derive them from the labels of the k3s Nodes."""
+    """Yield etcd's voting members. If no agent monitors etcd, find the members from the labels of the k3s Nodes."""
     fleet, voters = engine.fleet, engine.quorum.findings.voters
     for voter in voters:
         works = {"reads": True, "electing": True, "failing": False, "unheard": None}[voter.condition]
@@ -134,7 +134,10 @@ def _members(engine: Engine, now: float) -> Iterator[prediction.MemberEvidence]:
 
 
 def _only_path(engine: Engine, name: str) -> str:
-    """Return the only path over which the node's etcd member can be reached, or "" if it is not tied to one."""
+    """Return the path on which the node's etcd member depends, because its address exists only on that path.
+
+    Return "" if the member does not depend on a single path.
+    """
     fleet, voters = engine.fleet, engine.quorum.findings.voters
     views = {voter.name: voter.etcd for voter in voters if voter.etcd is not None}
     if name not in views or len(voters) < 2:
@@ -155,10 +158,10 @@ def _service_addresses(fleet: Fleet, name: str) -> set[str]:
 
 
 def _broker_node(fleet: Fleet) -> str:
-    """Return the node that hosts the broker, or "" if none is found.
+    """Return the node that hosts the broker, or "" if no such node is found.
 
-    Prefer a node whose agent reaches the broker over loopback, then a node that an agent names in `broker_peer`, then a
-    node whose address the agents connect to.
+    The first choice is a node whose agent reaches the broker over loopback. The second choice is a node that an agent
+    names in its `broker_peer` setting. The last choice is a node that owns the address to which the agents connect.
     """
     broker_hosts = {name: _host(state.report.broker) for name, state in fleet.nodes.items() if state.report is not None}
     candidates = [name for name, host in broker_hosts.items() if _is_loopback(host)]

@@ -1,4 +1,4 @@
-"""Builds the "would it survive?" forecast by adding text to the outcomes that `prediction.py` predicts."""
+"""Builds the "would it survive?" forecast. `prediction.py` predicts the outcomes, and this module adds the text."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ _QUORUM: Final = {True: Severity.OK, False: Severity.CRITICAL, None: Severity.UN
 class Forecast:
     """Predicts which single failures the fleet would survive.
 
-    The constructor copies everything it needs from the controller's core, so that `view` can run in another thread.
+    The constructor copies all the data that the forecast needs from the controller's core. `view` can therefore run in
+    another thread.
     """
 
     def __init__(self, engine: Engine, now: float, broker: str = "") -> None:
@@ -136,7 +137,10 @@ class Forecast:
 
 
 def _unprotected_risks(outcome: Prediction) -> Iterator[RiskView]:
-    """Yield one risk per kind of traffic that a move would cut, so that a fleet-wide problem is listed only once."""
+    """Yield one risk for each kind of traffic that a move would cut.
+
+    A problem that many nodes share is therefore listed only once.
+    """
     by_code: dict[str, list[UnprotectedAt]] = {}
     for located in sorted(outcome.unprotected, key=lambda located: (located.finding.code in HARMLESS, located.node)):
         by_code.setdefault(located.finding.code, []).append(located)

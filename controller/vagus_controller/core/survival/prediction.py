@@ -1,9 +1,13 @@
 """Predicts what would remain of the fleet if its overlay, a host or a site failed now.
 
-Only links that probes have proven count. A pair stays connected if a proven link survives the failure and, unless that
-link is already in use, both ends would move to it. A relayed link survives the loss of its relay if another relay has
-proven direct links to both ends. Quorum survives if one member can reach a majority. Nodes that are not reporting count
-as already failed.
+The prediction follows these rules:
+
+  - A link counts only if it is "proven", which means that recent tests show that it carries real traffic.
+  - A pair stays connected if one of its proven links survives the failure. If the pair does not use that link yet,
+    both nodes must also be allowed to move to the link.
+  - A relayed link survives the loss of its relay if a second relay has proven, direct links to both nodes.
+  - etcd keeps its quorum if one member can reach a majority of the members.
+  - A node that is not reporting counts as already failed.
 """
 
 from __future__ import annotations
@@ -23,8 +27,8 @@ from vagus_protocol.messages import Unprotected
 Answer = Literal["yes", "partly", "no", "unknown"]
 PodState = Literal["up", "down", "unknown"]
 
-# If a node reports one of these codes in `PodNetwork.risks`, its pods are cut off when the primary path fails. With
-# `RESETS_PODS`, the pods only lose their open connections to other nodes.
+# Codes that a node can report in `PodNetwork.risks`. With a code from `_CUT_PODS`, the node's pods are cut off when the
+# primary path fails. With `RESETS_PODS`, the pods only lose their open connections to other nodes.
 _CUT_PODS: Final = ("pods-not-steered", "pods-not-routed", "vxlan-bound")
 RESETS_PODS: Final = "pods-masqueraded"
 
@@ -35,14 +39,14 @@ class NodeEvidence(Struct, frozen=True, kw_only=True):
     reflex: str = "orphaned"
     # The paths on which this node offers to relay traffic.
     relays: frozenset[str] = frozenset()
-    # The path on which the node's broker connection depends, or "" if it does not depend on a single one.
+    # If the node can reach the broker over one path only, the name of that path. Otherwise "".
     broker_path: str = ""
-    # The only path over which the node's address in Kubernetes is reachable, or "" if it is not tied to one path.
+    # If the node's Kubernetes address is reachable over one path only, the name of that path. Otherwise "".
     cluster_path: str = ""
     runs_api_server: bool = False
     # The codes for what a failover would break in the node's pod network (`PodNetwork.risks`).
     pod_risks: frozenset[str] = frozenset()
-    # Traffic other than pods' that would not survive a move, or None if the node's agent has not checked.
+    # The node's traffic that would not survive a move, not counting pod traffic. None if the agent has not checked.
     unprotected: tuple[Unprotected, ...] | None = ()
 
 
@@ -58,8 +62,8 @@ class LinkEvidence(Struct, frozen=True, kw_only=True):
 class PairEvidence(Struct, frozen=True, kw_only=True):
     """The links between a pair of nodes.
 
-    `held` is True if the controller would not move the pair. `pods` is None if the agents know of no pod network
-    between them.
+    `held` is True if the controller would not move the pair automatically, for example during a pause. `pods` is None
+    if the agents know of no pod network between the two nodes.
     """
 
     links: tuple[LinkEvidence, ...]
@@ -69,9 +73,10 @@ class PairEvidence(Struct, frozen=True, kw_only=True):
 
 
 class MemberEvidence(Struct, frozen=True, kw_only=True):
-    """A voting etcd member, named after its node if it has an agent.
+    """A voting etcd member. If the member's node has an agent, `name` is the node's name.
 
-    `works` is None if its health is unknown. `path` is the only path that carries its peer address, or "".
+    `works` is None if the member's health is unknown. If the other members can reach this member over one path only,
+    `path` names that path. Otherwise `path` is "".
     """
 
     name: str
@@ -82,8 +87,9 @@ class MemberEvidence(Struct, frozen=True, kw_only=True):
 class Evidence(Struct, frozen=True, kw_only=True):
     """The state of the fleet from which a forecast is made.
 
-    `controllers` names the node of each running controller, and `broker` the broker's node; "" means a host outside the
-    fleet. `moves_left` is the number of automatic moves that the limit still allows.
+    `controllers` lists the node on which each controller runs. `broker` is the node on which the broker runs. In both
+    fields, "" means a host outside the fleet. `moves_left` is the number of automatic moves that `failover.max_moves`
+    still allows.
     """
 
     nodes: Mapping[str, NodeEvidence]
@@ -131,8 +137,9 @@ class Loss(NamedTuple):
 class QuorumPrediction(NamedTuple):
     """The predicted state of etcd's quorum after a failure.
 
-    `left` is the largest number of members that would certainly work together. `pinned` are members that would keep
-    running but lose their peer address. `unknown` are members whose health is not known.
+    `left` is the size of the largest group of members that would certainly work together. `pinned` lists the members
+    that would keep running but become unreachable, because their address exists only on the failed path. `unknown`
+    lists the members whose health is not known.
     """
 
     survives: bool | None
@@ -150,10 +157,12 @@ class QuorumPrediction(NamedTuple):
 class Prediction(Struct, frozen=True, kw_only=True):
     """The predicted result of one failure.
 
-    `pairs` and `pod_pairs` count the pairs among the surviving nodes. `pods_lost` lists pairs that stay connected but
-    lose their pod traffic, and `pods_reset` those whose pods would have to reconnect. `exposed` lists pairs that stay
-    connected but lose their standby along with its relay. `controlled` is True if a controller and the broker would
-    survive.
+    `pairs` is the number of pairs among the surviving nodes, and `pod_pairs` is the number of these pairs that have pod
+    traffic. `controlled` is True if a controller and the broker would survive.
+
+    Three fields list pairs that stay connected but are still affected. The pairs in `pods_lost` lose their pod traffic.
+    The pods of the pairs in `pods_reset` have to reconnect. The pairs in `exposed` lose their standby path, because its
+    relay fails.
     """
 
     failure: Failure
@@ -168,7 +177,8 @@ class Prediction(Struct, frozen=True, kw_only=True):
     quorum: QuorumPrediction | None
     api_server_lost: bool
     controlled: bool
-    # Traffic other than pods' that the failover would cut, mapped to the surviving pairs that it belongs to.
+    # Maps each kind of traffic that the failover would cut to the surviving pairs that have such traffic. Pod traffic
+    # is not included.
     unprotected: Mapping[UnprotectedAt, tuple[Pair, ...]] = {}
 
     @property
@@ -186,9 +196,10 @@ class Prediction(Struct, frozen=True, kw_only=True):
 
 
 def failures(evidence: Evidence) -> list[Failure]:
-    """List the failures to simulate: each primary path, each host of a relay, broker or controller, and each site.
+    """List the failures to simulate.
 
-    A node without a site is simulated as a host.
+    These are the failure of each primary path, of each site, and of each node that runs a relay, the broker or a
+    controller. A node without a site also gets its own simulated failure.
     """
     running = {name: node for name, node in evidence.nodes.items() if node.reports}
     primary = {connection.links[0].path for connection in evidence.pairs.values() if connection.links}
@@ -210,8 +221,8 @@ def predict(evidence: Evidence, failure: Failure) -> Prediction:
     pairs = {pair: connection for pair, connection in evidence.pairs.items() if after.down.isdisjoint(pair)}
     lost = {pair: loss for pair in pairs if (loss := after.loss(pair))}
     if len(after.moves) > evidence.moves_left:
-        # The limit on automatic moves would block some of these moves, and there is no telling which, so count all
-        # these pairs as lost.
+        # More pairs need a move than the limit on automatic moves allows. It is impossible to predict which moves would
+        # be blocked, so count all these pairs as lost.
         lost |= dict.fromkeys(after.moves, Loss(LossCause.LIMIT))
     with_pods = [
         pair for pair, connection in pairs.items() if connection.pods is not None or after.loses_node_address(pair)
@@ -239,7 +250,7 @@ def predict(evidence: Evidence, failure: Failure) -> Prediction:
 class _FleetAfterFailure:
     """The state of the fleet after a failure.
 
-    Each call of `loss` also adds the pair to `moves` if the pair needs a controller to move it.
+    `loss(pair)` has a side effect: it adds the pair to `moves` if the controller would have to move the pair.
     """
 
     def __init__(self, evidence: Evidence, failure: Failure) -> None:
@@ -278,8 +289,8 @@ class _FleetAfterFailure:
             if self._works(pair, current):
                 return None
             if not current.proven and not current.unusable:
-                # vagus leaves a path only if it is known to be bad. The pair would stay on this one, although nothing
-                # shows that it works.
+                # vagus leaves a path only if the path is known to be bad. The pair would therefore stay on its current
+                # path, although no test shows that this path works.
                 return Loss(LossCause.UNPROVEN, current.path)
         if any(self._works(pair, link) for link in links):
             return self._move_blocker(pair)
@@ -289,9 +300,9 @@ class _FleetAfterFailure:
         return Loss(LossCause.UNPROVEN, surviving[0].path) if surviving else Loss(LossCause.NO_BACKUP)
 
     def _move_blocker(self, pair: Pair) -> Loss | None:
-        """Return why the pair would not move to a working path, or None if it would.
+        """Return why the pair would not move to a working path, or None if the pair would move.
 
-        An agent obeys a controller that it can reach, and acts on its own otherwise.
+        An agent that can reach a controller follows the controller's decision. Any other agent decides by itself.
         """
         led = [name for name in pair if self.controlled and self._reaches_broker(name)]
         for name in pair:
@@ -328,7 +339,10 @@ class _FleetAfterFailure:
         return self._fails(primary) and any(risk in self._evidence.nodes[name].pod_risks for name in pair)
 
     def unprotected(self, pairs: Iterable[Pair]) -> dict[UnprotectedAt, tuple[Pair, ...]]:
-        """Return the traffic that would not survive the move off a failing primary path, with the affected pairs."""
+        """Return the traffic that would be cut when `pairs` move off the failed primary path.
+
+        The result maps each kind of traffic on a node to the affected pairs.
+        """
         affected: dict[UnprotectedAt, list[Pair]] = {}
         for pair in pairs:
             if self._fails(self._evidence.pairs[pair].links[0].path):

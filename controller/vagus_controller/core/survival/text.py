@@ -1,4 +1,4 @@
-"""Text for the "would it survive?" forecast: what a failure would break, and how to prevent that."""
+"""Text for the "would it survive?" forecast: what a failure would break, and how to prevent the damage."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Advice(NamedTuple):
 
 
 def subject(failure: Failure, *, tailscale: bool) -> str:
-    """Name the path, host or site that fails. `tailscale` is whether Tailscale carries the primary path."""
+    """Return the name of the path, host or site that fails. `tailscale` is true if the primary path is Tailscale."""
     if failure.kind == "path":
         return "Tailscale" if tailscale else f"path {failure.name}"
     return failure.name if failure.kind == "host" else f"site {failure.name}"
@@ -82,10 +82,10 @@ def _names(pairs: Sequence[Pair]) -> str:
 
 
 def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
-    """Describe pairs that would be cut off, with a remedy.
+    """Describe the pairs that would be cut off, and suggest a fix.
 
-    `detail` explains why the first pair's path is not proven, or what blocks its move. `node` is the first node to
-    check.
+    `detail` is about the first pair: why its path is not proven, or what blocks its move. `node` is the node that the
+    operator should check first.
     """
     lost, pods = f"{_names(pairs)} would be cut off", f"The pods of {_names(pairs)} would be cut off"
     match predicted.cause:
