@@ -1,20 +1,26 @@
-"""The controller's core: makes all decisions from messages, time and commands, without any I/O.
+"""The controller's core, which makes all decisions and does no I/O.
 
-    message ─► fleet ─► detectors ─► failover ─► desired ─► outbox
-                            └────────────┴─► incidents ─► notifications ─► outbox
+The inputs are messages from the MQTT broker, the time, and operators' commands (see `commands.Commands`). All output
+goes to an outbox, an object that the caller provides.
 
-A driver (the daemon, or a simulation in virtual time) creates an `Engine` with an `IncidentOutbox`, and then calls:
+Each message updates the `Fleet`, the controller's model of the nodes and links. The detectors read that model and
+produce verdicts. The failover policy then chooses each pair's path, and the engine publishes the choices in `Desired`
+messages. Verdicts and moves are also grouped into incidents, and incidents cause notifications.
+
+The caller is the daemon, or a simulation in virtual time. The caller creates an `Engine` with an `IncidentOutbox`, and
+then calls these methods:
 
 - `restore` and `incidents.restore`, with the state that the previous run saved.
-- `on_session`, whenever the broker session starts or ends.
-- `on_message`, for every message that matches `topics.controller_subscriptions`, including the core's own. An empty
-  payload means that a retained message was cleared.
-- `on_settled`, after each connect, once all retained messages have been delivered. This allows the core to lead.
-- `tick`, every `TICK_S`, with or without a session.
-- `incidents.on_delivered` and `incidents.save`, after it has delivered a notification.
+- `on_session`, whenever the connection to the broker starts or ends.
+- `on_message`, for every message that matches `topics.controller_subscriptions`, including the engine's own messages.
+  An empty payload means that a retained message was cleared.
+- `on_settled`, after each connect, once the broker has delivered all retained messages. The controller cannot become
+  the leader before this call.
+- `tick`, every `TICK_S` seconds, even while the broker is not connected.
+- `incidents.on_delivered` and `incidents.save`, after the caller has delivered a notification.
 
-`now` is monotonic time in seconds. All output goes through the outbox during the same call. The core has no clock and
-no randomness, so the same calls produce the same output. Operators' commands are in `commands.Commands`.
+`now` is always monotonic time in seconds. Each call writes its output to the outbox before it returns. The engine uses
+no clock and no randomness, so the same calls always produce the same output.
 """
 
 from __future__ import annotations
@@ -80,14 +86,15 @@ from vagus_protocol.usability import ALIVE
 __all__ = ["TICK_S", "Engine", "Outbox", "next_tick"]
 
 TICK_S: Final = 0.5
-# If the engine is not called for this many seconds (six ticks), the process was suspended. The messages that arrive
-# next were queued in the meantime, so they are older than they look.
+# If the engine is not called for this many seconds (six ticks), it assumes that the process was suspended. The next
+# messages have then waited in a queue, so their content is out of date.
 _SUSPEND_GAP_S: Final = 3.0
-# Number of ticks on which the leader announces itself after a node or controller connects. One announcement is not
-# enough, because the new client may not have subscribed yet.
+# After a node or another controller connects, the leader announces itself once per tick, for this many ticks. One
+# announcement is not enough, because the new client may not have subscribed yet.
 _ANNOUNCE_TICKS: Final = 3
-# Minimum seconds between two attempts to restore this controller's presence (its retained status message) after it was
-# overwritten. Without the limit, two controllers with the same name would overwrite each other in a loop.
+# When another client overwrites this controller's presence (its retained status message), this controller publishes the
+# presence again, at most once in this many seconds. Without the limit, two controllers with the same name would
+# overwrite each other's presence in a tight loop.
 _PRESENCE_FIX_INTERVAL_S: Final = 10.0
 _READ_TIME_FACTOR, _MAX_READ_TIME_S = 3.0, 1.5
 
@@ -95,15 +102,18 @@ _READ_TIME_FACTOR, _MAX_READ_TIME_S = 3.0, 1.5
 def next_tick(due: float, started: float, ended: float) -> float:
     """Return when the next tick should run.
 
-    After a slow tick, wait three times as long as the tick took (at most `_MAX_READ_TIME_S`), so that incoming messages
-    can be read. Back-to-back ticks would evaluate ever older reports, and roll back moves whose confirmations are still
-    waiting in the socket.
+    After a slow tick, wait three times as long as the tick took, but at most `_MAX_READ_TIME_S`. The controller reads
+    incoming messages during this wait. Without the wait, each tick would work with older and older reports. A tick
+    could then roll back a move although the move's confirmation is already waiting in the socket.
     """
     return max(due + TICK_S, ended + min(_READ_TIME_FACTOR * (ended - started), _MAX_READ_TIME_S))
 
 
 class _EngineState(msgspec.Struct):
-    """The state that must survive a restart. `orders` holds the pauses, and any running batch of moves or drill."""
+    """The state that must survive a restart.
+
+    `orders` holds the pauses, and the batch of moves or the drill (failover rehearsal) that is in progress.
+    """
 
     epoch: int = 0
     intents: dict[str, Intent] = {}
@@ -126,9 +136,11 @@ class Engine:
     ) -> None:
         """Create the controller's core.
 
-        `session` is an ID that is unique to this run. It breaks the tie when two controllers claim the same epoch (the
-        number of a leader's term). `removed` names nodes that were removed from the fleet, for which the broker may
-        still retain messages.
+        `session` is an ID that is unique to this run of the controller. The ID breaks the tie when two controllers
+        claim the same epoch (the number of a leader's term).
+
+        `removed` names the nodes that were removed from the fleet. The broker may still hold retained messages from
+        those nodes.
         """
         self.config = config
         self.session = session
@@ -177,25 +189,25 @@ class Engine:
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self._disk_verdict: Verdict | None = None
         self._predecessor = Predecessor()
-        # Nodes whose path assignments (the retained `Desired` message) were overwritten on the broker by an older or
-        # invalid message, and must be republished.
+        # The nodes whose path assignments must be published again. On the broker, an older or invalid message has
+        # overwritten the retained `Desired` message of each of these nodes.
         self._overwritten: set[str] = set()
         self._settled = False
-        # Maps (node, peer, path) to the last link state that was written to the history, together with the session ID
-        # of the agent that reported it.
+        # The last link state that was written to the history, by (node, peer, path). Each state is stored with the
+        # session ID of the agent that reported the state.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._wall_offset: float | None = None
         # Number of remaining ticks on which this leader announces itself to newly connected nodes and controllers.
         self._announcements_left = 0
-        # Whether another client has overwritten this controller's retained status message (its presence) on the broker,
-        # and the earliest time at which this controller may publish it again.
+        # True if another client has overwritten this controller's presence (its retained status message) on the broker.
+        # The next field is the earliest time at which this controller may publish its presence again.
         self._presence_overwritten = False
         self._next_presence_fix_at = now
         self.observer = self.liveness.controller(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
 
     def reconfigure(self, config: Config) -> None:
-        """Apply new thresholds, failover limits and channels.
+        """Apply a changed configuration: alert thresholds, failover limits and notification channels.
 
         The controller keeps its identity, decisions and verdicts.
         """
@@ -267,8 +279,8 @@ class Engine:
             return
         self._settled = True
         if not self.leadership.leads:
-            # Announce this controller. A running leader answers with its own announcement, which shows that it is
-            # alive.
+            # Announce this controller. If another controller is the leader, that controller answers with its own
+            # announcement. The answer proves that the leader is alive.
             self.announce()
         was_leader = self.leadership.leads
         self._lead_or_wait(now)
@@ -276,8 +288,8 @@ class Engine:
         # If this controller leads, it must also announce itself to the nodes and controllers that connected earlier.
         self._announcements_left = _ANNOUNCE_TICKS
         if was_leader and self.leadership.leads:
-            # Republish everything: the broker may have lost its retained messages, and nodes that appeared during the
-            # disconnect have received nothing.
+            # Publish everything again. The broker may have lost its retained messages. Also, a node that appeared while
+            # this controller was disconnected has received nothing yet.
             self.handover.send_orders()
             for node, sent in self._assignments.sent.items():
                 self._send_desired(node, sent.payload)
@@ -312,7 +324,11 @@ class Engine:
                 self._on_desired(parsed.node, payload)
 
     def _detect_suspend(self, now: float) -> None:
-        """Detect that the process was suspended, so that messages queued meanwhile do not cause a decision."""
+        """Check whether this process was suspended since the previous call.
+
+        Messages that were queued during a suspension are out of date. The controller therefore waits for new reports
+        before it makes more decisions.
+        """
         gap_s, self._last_call_at = now - self._last_call_at, now
         if gap_s > _SUSPEND_GAP_S:
             self.fleet.on_sleep(gap_s, now)
@@ -358,8 +374,8 @@ class Engine:
     def _should_record(self, event: Event) -> bool:
         """Return whether to record the event in the history.
 
-        An event is skipped if it repeats the link's last recorded state, for example when a link was briefly suspected
-        of being down but then answered.
+        Skip an event if the link's state is the same as in the last recorded event. This happens, for example, when an
+        agent briefly suspects that a link is down, and then gets a reply.
         """
         state = next((link.state for link in event.links if link.path == event.path), None)
         if state is None:
@@ -393,8 +409,8 @@ class Engine:
     def _warn_if_state_regressed(self, previous: Observed | None, observed: Observed) -> None:
         """Warn if a restarted node has forgotten the sequence numbers (epoch and generation) of its last decision.
 
-        Those numbers let the node reject outdated path assignments. It gets the current assignments again, but until
-        then it could accept an outdated `Desired` message.
+        A node needs those numbers to reject outdated path assignments. The controller sends the current assignments
+        again. Until they arrive, the node could accept an outdated `Desired` message.
         """
         if previous is None or previous.session == observed.session:
             return
@@ -404,9 +420,9 @@ class Engine:
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
     def _resolve_epoch_conflict(self, observed: Observed, now: float) -> None:
-        """Give up our epoch if a node follows another controller that uses the same one.
+        """Give up this controller's epoch if a node follows another controller that has the same epoch.
 
-        The epoch numbers a leader's term of office, so no two leaders may share it.
+        An epoch is the number of a leader's term, so two leaders must never have the same epoch.
         """
         if self._assignments.is_contested(observed, self.leadership.epoch):
             self._apply_leadership(self.leadership.on_shared_epoch(observed.node), now)
@@ -432,16 +448,15 @@ class Engine:
         if isinstance(card, Rejected):
             self.outbox.warn(node, engine_text.unsigned_card(node, card))
         elif card.epoch > self.leadership.epoch:
-            # The node has seen a later leadership term (epoch) than ours, so it would reject the list of nodes that
-            # this controller signs.
+            # The node has seen a higher epoch (leader's term number) than this controller has. The node would therefore
+            # reject every peer list that this controller signs in its current epoch.
             self._apply_leadership(self.leadership.on_refused(self.leadership.epoch, card.epoch), now)
 
     def _on_desired(self, node: str, payload: bytes) -> None:
-        """Handle a node's path assignments (a `Desired` message) seen on the broker, which any controller may have
-        sent.
+        """Handle a `Desired` message (a node's path assignments) that arrived from the broker.
 
-        Record the message's epoch. If it replaced this controller's own message for the node, have `tick` publish ours
-        again.
+        The sender can be this controller or another one. Record the message's epoch. If the message is invalid, or is
+        not newer than this controller's own message, the next `tick` publishes this controller's message again.
         """
         sent = self._assignments.sent.get(node)
         if sent is not None and payload == sent.payload:
@@ -471,8 +486,9 @@ class Engine:
             if presence.online and self._settled:
                 self.outbox.warn(presence.controller, engine_text.same_name(presence))
             if not presence.online or self.leadership.leads:
-                # Publish this controller's status again. The broker overwrote it with a late "offline" message (MQTT
-                # last will) from an earlier connection, or another controller has the same name.
+                # This controller's status on the broker was overwritten, so publish the status again. There are two
+                # possible causes. The broker may have sent a late "offline" message (the MQTT last will) for an earlier
+                # connection. Or another controller may have the same name.
                 self.announce()
         if presence.controller == self.config.name:
             self._presence_overwritten = payload != self.presence(online=True)[1]
@@ -514,9 +530,9 @@ class Engine:
         self.rosters.expect(node)
 
     def remove(self, node: str) -> None:
-        """Remove a node from the peer lists (rosters) of all other nodes, and send it a final list without peers.
+        """Remove a node from the peer lists (rosters) of all other nodes, and send the removed node an empty peer list.
 
-        The core's own state for the node is cleared only by the next restart.
+        The engine keeps its own data about the node until the controller restarts.
         """
         final_roster = self.rosters.remove(node)
         if final_roster is not None and self.leadership.leads:
@@ -599,9 +615,9 @@ class Engine:
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
-            # Another message has overwritten this controller's status, under the same name. It may only be an old
-            # message that was republished, so stop treating its sender as the leader. If a second controller with this
-            # name really leads, it will announce itself again.
+            # A message with this controller's name has overwritten this controller's status on the broker. The message
+            # may be only a copy from an earlier run, so stop treating its sender as the leader. If a second controller
+            # with the same name really is the leader, that controller will announce itself again.
             self._presence_overwritten, self._next_presence_fix_at = False, now + _PRESENCE_FIX_INTERVAL_S
             self.leadership.demote_twin()
             self.announce()
@@ -612,8 +628,9 @@ class Engine:
                 self._send_desired(node, self._assignments.sent[node].payload)
             self._overwritten.clear()
             if self._announcements_left:
-                # Announce this leader again for clients that just connected. The retained announcement that they got
-                # from the broker may be old, so it does not show that the leader is alive.
+                # Announce this leader again for clients that have just connected. Those clients got a retained
+                # announcement from the broker. But a retained message may be old, so it does not prove that the leader
+                # is alive.
                 self._announcements_left -= 1
                 self.announce()
             self.plans.tick(now)
@@ -622,8 +639,9 @@ class Engine:
             for node, reason in self.rosters.process_cards():
                 self.outbox.warn(node, f"{node}: {reason}")
             if self.rosters.members != members:
-                # Save the list of nodes, so that backups include it. A controller restored without the list would tell
-                # the first nodes that reconnect to drop all their other peers.
+                # Save the list of nodes, so that backups include the list. Without the list, a restored controller
+                # would know only the first nodes that reconnect. Those nodes would then get peer lists without all
+                # their other peers.
                 self.outbox.save()
             self.handover.tick(now)
             self.renew_permits(now)
@@ -705,17 +723,20 @@ class Engine:
         self.outbox.verdicts([self._disk_verdict])
 
     def shift_time(self, by_s: float, since: float) -> list[int]:
-        """Shift all timestamps from `since` onwards by `by_s` seconds, and return the IDs of the affected incidents."""
+        """Add `by_s` seconds to the incident and drill timestamps that are at or after `since`.
+
+        Return the IDs of the incidents that changed.
+        """
         self.drills.shift_time(by_s, since)
         return self.incidents.tracker.shift_time(by_s, since)
 
     # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------
 
     def preflight(self, plan: MovePlan, step: Decision, now: float) -> str:
-        """Return why one move of a plan (a batch of moves) must not start now, or "" if it may.
+        """Return why one move of a plan (a batch of moves) must not start now, or "" if the move may start.
 
-        Pauses, maintenance windows and similar checks block only automatic moves. Every move needs a target path that
-        can replace the current one.
+        Pauses, maintenance windows and similar checks block only automatic moves. The target path is checked for every
+        move, including an operator's move.
         """
         if self.failover.is_trying(step.pair, step.path):
             # This move was already started before the controller restarted.
@@ -728,9 +749,9 @@ class Engine:
         return policy_text.limitation(target) if target else ""
 
     def dead(self, plan: MovePlan, step: Decision, now: float) -> bool:
-        """Return whether the path that a move leaves is too broken to roll back to.
+        """Return whether the move's old path is so broken that the move must not be rolled back.
 
-        If the move is urgent, the old path counts as dead until one of the two nodes reports that it works.
+        For an urgent move, the old path counts as dead until one of the two nodes reports that the path works.
         """
         if step.was == step.path:
             return False
@@ -756,7 +777,8 @@ class Engine:
     def _publish_desired(self, node: str, *, force: bool = False) -> Term | None:
         """Publish a node's path assignments if they changed.
 
-        Return their sequence numbers (epoch, generation), which the node reports back once it has applied them.
+        Return the sequence numbers (epoch, generation) of the assignments. The node reports these numbers back after it
+        has applied the assignments.
         """
         renewed = self._assignments.renew(
             node, self.fleet, self.failover, self.leadership.epoch, self.handover.generation, force=force

@@ -1,7 +1,7 @@
-"""Alert thresholds for nodes and links, which operators set for the fleet, a site or a node.
+"""Alert thresholds for nodes and links.
 
-The most specific value wins: a node's overrides its site's, which overrides the fleet's. Thresholds only raise alerts;
-they never move traffic.
+Operators can set a threshold for the whole fleet, for a site or for a node. A node's value overrides the site's value,
+and a site's value overrides the fleet's value. Thresholds only raise alerts. They never move traffic.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Thresholds:
         return limits
 
     def for_pair(self, a: str, b: str) -> Limits:
-        """Return the limits for the links between two nodes, using the stricter of both ends' values."""
+        """Return the limits for the links between two nodes. If the nodes' limits differ, the lower one applies."""
         if not self._by_scope:
             return NO_LIMITS
         first, second = self.for_node(a), self.for_node(b)

@@ -1,4 +1,7 @@
-"""Defines verdicts (a detector's conclusion about a node, a link or etcd), and helpers that keep them stable."""
+"""Defines verdicts. A verdict is a detector's conclusion about a node, a link or etcd.
+
+The helpers in this module keep a verdict from changing with every measurement.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +12,20 @@ import msgspec
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Relay
 
-# "stuck" marks a pair that must fail over and cannot, or that failed its last drill. It comes from the failover policy,
-# not from a detector.
+# The kind "stuck" is for a pair that needs to fail over but cannot, or whose last drill (failover rehearsal) failed.
+# The failover policy creates "stuck" verdicts; no detector does.
 VerdictKind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
-# Seconds after which the severity "unknown" is raised to "warning". By default, "unknown" sends no notification, so a
-# lasting unknown state would go unnoticed.
+# After this many seconds, the severity "unknown" is raised to "warning". By default, "unknown" sends no notification,
+# so nobody would notice a state that stays unknown.
 UNKNOWN_S: Final = 60.0
 
 
 class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The structured data behind a verdict. Code uses these fields and never parses the verdict's reason.
 
-    `brief` is the reason in a few words, without numbers that change constantly. `remedy` tells the operator what to do
-    if the detector knows the cause; `brief` then names that cause. If one state covers several different problems,
-    `problems` holds a stable code for each one that is present.
+    `brief` is the reason in a few words, without numbers that change constantly. If the detector knows the cause of the
+    problem, `brief` names the cause and `remedy` describes the fix. Some states can stand for several different
+    problems. For such a state, `problems` holds a stable code for each current problem.
     """
 
     brief: str = ""
@@ -39,8 +42,9 @@ class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
 class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about a link.
 
-    `step` holds the usual and the current round-trip time in seconds, while the current value is far above the usual
-    one. `relays` names the relays that carry the link, or carried it when it last worked.
+    `step` is set only while the round-trip time is far higher than usual. `step` then holds the usual and the current
+    round-trip time, in seconds. `relays` names the relays that carry the link now, or that carried the link when it
+    last worked.
     """
 
     relay: Relay | None = None
@@ -48,8 +52,8 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     step: tuple[float, float] | None = None
     # True if the link is new, and its agents are still waiting for the first reply to a probe.
     starting: bool = False
-    # The nodes of the pair whose traffic is not known to survive a move completely. This is set only if the link is on
-    # the primary path and is not healthy.
+    # The nodes of the pair that might lose some of their traffic if the pair moved to another path. This field is set
+    # only for an unhealthy link on the primary path.
     unproven_ends: tuple[str, ...] = ()
 
 
@@ -67,10 +71,14 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about the etcd quorum.
 
-    `leader_changes` counts recent elections while the leader keeps changing, and `unexplained` is true if no known
-    fault causes them. `stopped`, `stuck` and `unheard` name the members that are not running, that hang, and whose
-    state is not known. `unmoved` is a sentence about members whose addresses cannot fail over. `alone` is true if all
-    problems concern etcd's own data, certificates or addresses, so that no node, link or load spike explains them.
+    - `leader_changes` is the number of recent elections. It is set only while the leader keeps changing.
+    - `unexplained` is true if no known fault explains those elections.
+    - `stopped` names the members that are not running.
+    - `stuck` names the members that hang.
+    - `unheard` names the members whose state is unknown.
+    - `unmoved` is a sentence about the members whose addresses cannot fail over.
+    - `alone` is true if all problems concern etcd's own data, certificates or addresses. No failed node, failed link or
+      load spike can explain such problems.
     """
 
     leader_changes: int = 0
@@ -82,7 +90,7 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     alone: bool = False
     # True if `brief` and `remedy` describe a finding, such as an alarm, that is more serious than the quorum's state.
     finding_leads: bool = False
-    # The less serious problems, each with its remedy.
+    # Descriptions of the remaining problems, which are less serious than the one in `brief`. Each includes a remedy.
     others: tuple[str, ...] = ()
     # What the findings mean for etcd's clients; "" if nothing specific is known.
     impact: str = ""
@@ -125,9 +133,10 @@ def next_verdict(
     now: float,
     facts: Facts = _NO_FACTS,
 ) -> Verdict:
-    """Return the verdict that succeeds `previous`.
+    """Return the verdict that replaces `previous`.
 
-    `since` is kept while the state stays the same. If nothing changed, `previous` itself is returned.
+    If the state is unchanged, the new verdict keeps the `since` time of `previous`. If nothing at all has changed,
+    return the `previous` object itself.
     """
     if previous is None or previous.state != state:
         return Verdict(kind, subject, state, severity, reason, evidence, now, facts)
@@ -136,11 +145,14 @@ def next_verdict(
 
 
 class Hysteresis:
-    """Debounces a condition: active after `enter_s` seconds of evidence, inactive after `leave_s` seconds against it.
+    """Turns noisy samples of a condition into a stable flag, `active`.
 
-    The time between two consecutive samples that both show the condition counts as evidence. A sample without the
-    condition subtracts only its own interval instead of resetting the total. A noisy condition is therefore still
-    detected, while a burst shorter than `enter_s` is not.
+    The flag turns on after `enter_s` seconds of evidence that the condition holds. The flag turns off after `leave_s`
+    seconds of evidence that the condition has ended.
+
+    When two samples in a row support the change, the time between them is added to the evidence. When a sample does not
+    support the change, the time since the previous sample is subtracted. One such sample does not reset the evidence to
+    zero. A noisy condition is therefore still detected, but a burst shorter than `enter_s` is not.
     """
 
     __slots__ = ("_evidence_s", "_sampled_at", "_was_present", "active", "enter_s", "leave_s")
@@ -156,7 +168,8 @@ class Hysteresis:
     def update(self, entering: bool, leaving: bool, now: float) -> bool:
         """Add one sample and return `active`.
 
-        `entering` and `leaving` are both false while the value lies between the two thresholds.
+        `entering` is true if the sample passes the threshold for turning on. `leaving` is true if the sample passes the
+        threshold for turning off. Both are false for a sample between the two thresholds.
         """
         step = 0.0 if self._sampled_at is None else max(0.0, now - self._sampled_at)
         self._sampled_at = now

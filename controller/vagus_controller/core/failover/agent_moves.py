@@ -1,10 +1,12 @@
-"""Matches the moves that agents make by themselves with the outages that caused them.
+"""Matches the moves that agents make by themselves with the outages that caused the moves.
 
-An agent announces a move in its `Observed` message, and the outage in a link event and in its reports. These can arrive
-in any order, because the agent sends `Observed` first and events can be delayed in a queue.
+When a path fails, an agent can move its traffic before the controller decides. The agent announces the move in its
+`Observed` message. The agent reports the outage separately, in a link event and in its regular reports. These messages
+can arrive in any order, because the agent sends `Observed` first and events can wait in a queue.
 
-The audit log records a move that followed an outage as a "failover", and any other move that the controller accepts as
-"adopt". This module makes that choice independent of the order of the messages.
+If a move followed an outage, the audit log records a "failover". If the controller accepts a move without an outage,
+the log records "adopt". This module makes sure that the order of the messages does not change which of the two is
+recorded.
 """
 
 from __future__ import annotations
@@ -15,11 +17,11 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.pair import ordered
 from vagus_protocol.messages import Observed
 
-# After an agent announces a move, its reports may not show the outage for this many seconds, because they were written
-# earlier or its link events are still queued. With a higher value, the controller takes longer to accept a move for
-# which no outage is ever reported.
+# After an agent announces a move, the controller waits this many seconds for the agent to report the outage. Reports
+# that arrive sooner may have been written before the outage, and link events may still be in a queue. If no outage is
+# ever reported, this wait delays the controller's acceptance of the move.
 _IN_FLIGHT_S: Final = 2.0
-# An outage that was reported up to this many seconds before a move counts as its cause.
+# An outage counts as the cause of a move if the outage was reported at most this many seconds before the move.
 _CAUSE_WITHIN_S: Final = 10.0
 
 
@@ -58,7 +60,7 @@ class AgentMoves:
         return not has_reported and now - move.announced_at <= fleet.silent_after(state)
 
     def followed_outage(self, node: str, peer: str, old_path: str) -> bool:
-        """Return whether an end reported the path `old_path` as down around the time of the node's move."""
+        """Return whether either end reported `old_path` as down shortly before the node's move, or after the move."""
         move = self._moves.get(node, {}).get(peer)
         down_at = self._down_at.get((ordered(node, peer), old_path))
         return move is not None and down_at is not None and down_at >= move.announced_at - _CAUSE_WITHIN_S

@@ -1,14 +1,22 @@
-"""Flap damping: keeps a pair from switching back and forth on an unstable path.
+"""Flap damping: keeps a pair from switching back and forth when a path is unstable.
 
-The scheme follows RFC 2439. Every move of a pair adds a penalty, and so does every failure of the primary path while
-the pair is waiting to fail back. The penalty halves every half-life. Above `suppress` the pair is damped until the
-penalty falls below `reuse`. The penalty is capped so that this takes at most `longest_s`.
+There are two mechanisms. `suppress`, `reuse`, `half_life_s`, `longest_s` and `longest_hold_s` are settings in
+`config.DampingConfig`.
 
-Only moves that can wait are damped: failbacks and, while etcd has quorum, moves off a path that is not dead.
+The first mechanism is a penalty for each pair, as in RFC 2439:
 
-A second mechanism handles slower flapping. The hold time is how long the primary path must be healthy before a
-failback. If a failover follows a failback within `longest_hold_s`, the next hold time doubles, up to `longest_hold_s`.
-A failback that lasts longer resets the hold time to the configured value.
+- Every automatic move of the pair adds to the penalty. The penalty also grows if the primary path fails again while the
+  pair is waiting to fail back.
+- The penalty halves every `half_life_s` seconds.
+- When the penalty rises above `suppress`, the pair is "damped". The pair stays damped until the penalty falls below
+  `reuse`. The penalty has a maximum, so this fall takes at most `longest_s` seconds.
+- A damped pair does not fail back, and does not leave a path that still works. But a damped pair may always leave a
+  dead path. While etcd has no quorum, two etcd members may also leave an impaired path.
+
+The second mechanism handles slower flapping. Before a pair fails back, the primary path must be healthy for a time,
+called the hold time. If the pair fails over again within `longest_hold_s` after a failback, the hold time doubles. The
+hold time grows to at most `longest_hold_s`. If the pair stays on the primary path for longer than `longest_hold_s`, the
+hold time returns to the configured value.
 """
 
 from __future__ import annotations
@@ -21,23 +29,24 @@ from msgspec import Struct
 from vagus_controller import config
 from vagus_controller.core.fleet.fleet import Pair
 
-# The penalties for a move and for a failure of the primary path. They match the values that BGP routers use for a
-# withdrawn route and for a changed one (RFC 7196).
+# The penalties for a move and for a failure of the primary path. BGP routers use the same two values for a withdrawn
+# route and for a changed route (RFC 7196).
 MOVE_PENALTY: Final = 1000.0
 FAILURE_PENALTY: Final = 500.0
 # A penalty below this value is treated as zero.
 _MIN_PENALTY: Final = 1.0
-# The wait before a failback doubles when a pair flaps. Doubling starts from at least this many seconds, because a
-# configured wait of zero would never grow.
+# The wait before a failback doubles when a pair flaps. If the configured wait is shorter than this many seconds, the
+# doubling starts from this value instead. Otherwise a configured wait of zero would never grow.
 _MIN_DOUBLED_S: Final = 1.0
-# Cap on exponents of 2: larger than any setting needs, and small enough to avoid overflow.
+# The largest exponent that this module passes to `math.exp2`. No setting needs more, and the result cannot overflow.
 _MAX_DOUBLINGS: Final = 60.0
 
 
 class SavedDamping(Struct, frozen=True, kw_only=True):
-    """A pair's damping state in the form that is saved.
+    """A pair's damping state, in the form that is saved across restarts.
 
-    `home_s` is the number of seconds since the pair's automatic failback, or None while it is off the primary path.
+    `home_s` is the number of seconds since the pair's automatic failback. `home_s` is None while the pair is not on the
+    primary path.
     """
 
     penalty: float = 0.0
@@ -98,9 +107,9 @@ class FlapDamper:
             state.failback_at = None
 
     def on_failover_rolled_back(self, pair: Pair, now: float) -> None:
-        """Refund the penalty for a failover that was rolled back.
+        """Remove the penalty that was added for a failover, because the failover was rolled back.
 
-        The next attempt belongs to the same outage and must not count as a flap.
+        The pair will try again during the same outage. The second attempt must not count as flapping.
         """
         if (state := self._penalties.get(pair)) is not None:
             state.penalty, state.at = max(self._decayed(state, now) - MOVE_PENALTY, 0.0), now
@@ -150,8 +159,8 @@ class FlapDamper:
     def restore(self, damped: dict[Pair, SavedDamping], now: float) -> None:
         """Restore saved damping state.
 
-        Penalties do not decay for the time that the controller was down, because the links' behaviour in that time is
-        unknown.
+        Penalties do not decay while the controller is stopped, because the controller cannot know whether the links
+        were stable during that time.
         """
         for pair, saved in damped.items():
             state = self._penalties[pair] = _PairPenalty(now)
@@ -178,14 +187,15 @@ class FlapDamper:
     def _is_expired(self, state: _PairPenalty, now: float) -> bool:
         if self._decayed(state, now) >= _MIN_PENALTY:
             return False
-        # The penalty has decayed, but the state also records how often the wait before a failback has doubled. Keep
-        # that while the pair is off the primary path, and after a failback for as long as another failover would double
-        # the wait again.
+        # The penalty is now almost zero. But `state` also counts how often the wait before a failback has doubled, and
+        # the count may still be needed. While the pair is on a backup path, the count sets the wait for the next
+        # failback. After a failback, keep the count for `longest_hold_s`, because a failover in that time doubles the
+        # wait again.
         if state.failback_at is None:
             return not state.doublings
         return now - state.failback_at >= self._settings.longest_hold_s
 
 
 def max_penalty(settings: config.DampingConfig) -> float:
-    """Return the maximum penalty, which takes `longest_s` to decay to `reuse`."""
+    """Return the highest penalty that a pair can have. This penalty decays to `reuse` in `longest_s` seconds."""
     return settings.reuse * math.exp2(min(settings.longest_s / settings.half_life_s, _MAX_DOUBLINGS))

@@ -19,9 +19,9 @@ DecisionKind = Literal["failover", "failback", "switchover", "adopt", "revert", 
 class Intent(Struct, frozen=True, kw_only=True):
     """The path that the controller assigns to both ends of a pair.
 
-    `origin` says who chose the path, and `since` is a monotonic time. While the move is on trial (both ends are still
-    verifying it), `trial_from` and `trial_from_origin` hold the previous path and its origin. `drill` is true if the
-    move is only a rehearsal.
+    `origin` records who chose the path, and `since` is the monotonic time of the choice. A move is "on trial" while
+    both ends are still verifying the new path. During the trial, `trial_from` holds the previous path, and
+    `trial_from_origin` records who chose the previous path. `drill` is true if the move is only a rehearsal.
     """
 
     path: str
@@ -34,9 +34,10 @@ class Intent(Struct, frozen=True, kw_only=True):
 
 
 class FailedTrial(NamedTuple):
-    """The most recent move to a path that the two nodes could not verify.
+    """A pair's last failed move to a path. A move fails if the two nodes cannot verify the new path.
 
-    `failures` counts consecutive failures. `retry_s` is the time until the path may be tried again.
+    `failures` counts the consecutive failures. `retry_s` is the number of seconds until the pair may try the path
+    again.
     """
 
     failures: int
@@ -57,9 +58,10 @@ class Candidate(NamedTuple):
 
     @property
     def proven(self) -> bool:
-        """Whether the link is known to work, and no failed move to this path is still delaying a retry.
+        """Whether the link is known to work, and the pair is not waiting to retry this path after a failed move.
 
-        The web page shows this value. Every move requires it, except a move off an unusable path.
+        The web page shows this value. A pair normally moves only to a proven path. The exception is a pair whose
+        current path is unusable.
         """
         return self.link.proven and not self.backs_off
 
@@ -72,16 +74,18 @@ class NoQuorum(NamedTuple):
     lasted_s: float
 
 
-# Why a pair does not fail back to a path. "unproven": the path is not known to work. "unhealthy": an end reports it as
-# degraded. "impaired": the current path performs better.
+# Why a pair does not fail back to a path:
+# - "unproven": the path is not known to work.
+# - "unhealthy": one of the two nodes reports the path as degraded.
+# - "impaired": the path is impaired, and the pair's current path performs better.
 FailbackBlocker = Literal["unproven", "unhealthy", "impaired"]
 
 
 class Decision(Struct, frozen=True, kw_only=True):
     """The failover policy's decision for one pair.
 
-    The kinds "hold" (the move must wait) and "recommend" (it needs an operator's approval) change nothing. All other
-    kinds assign `path` to the pair. `was` is the path that the pair leaves.
+    Two kinds of decision change nothing: "hold" means that the move must wait, and "recommend" means that the move
+    needs an operator's approval. All other kinds assign `path` to the pair. `was` is the path that the pair leaves.
     """
 
     kind: DecisionKind
@@ -97,8 +101,9 @@ class Decision(Struct, frozen=True, kw_only=True):
     brief: str = ""
     # The name of the check in `guards.py` that blocks the move.
     guard: str = ""
-    # True if the move starts at once, because the current path is unusable or an agent has already moved. Other moves
-    # wait until one pair has made the move successfully, as a test.
+    # True if the move starts at once, because the current path is unusable or an agent has already moved the traffic.
+    # Moves that are not urgent go in stages: one pair moves first as a test, and the other pairs follow if the test
+    # succeeds.
     urgent: bool = False
     # True if the current path still works, and the pair moves only because another path is faster or loses fewer
     # packets.
@@ -121,21 +126,23 @@ class PlanSummary(NamedTuple):
 
 
 class CoolDown(NamedTuple):
-    """The waiting period after a batch of automatic moves failed. `stopped` is that batch's recorded outcome."""
+    """The waiting period after a batch of automatic moves failed. `stopped` describes why the batch was stopped."""
 
     stopped: str
     left_s: float
 
 
 class Situation(Struct, frozen=True, kw_only=True):
-    """The inputs to the failover policy apart from link state: other verdicts, pauses and plans.
+    """Everything that the failover policy needs to know, apart from the state of the links.
 
-    `paused(node)` returns the pause that covers the node. `busy` is the plan or cool-down that delays non-urgent moves.
-    `planned` holds the pairs that wait in later stages of a plan. `heard(node)` returns whether the node has
-    acknowledged its latest assignment; until then, the moves that it made on its own are ignored.
-
-    `wall` is the Unix time, used only for maintenance windows. If it is None, the time is unknown and no window
-    applies.
+    - `paused(node)` returns the pause that covers the node, or None.
+    - `busy` is the running plan (a batch of moves), or the waiting period after a failed plan. Moves that are not
+      urgent must wait while `busy` is set.
+    - `planned` holds the pairs that will move in a later stage of the running plan.
+    - `heard(node)` returns whether the node has acknowledged its latest path assignments. Until the node has done so,
+      the policy ignores the moves that the node made by itself.
+    - `wall` is the Unix time, which is used only for maintenance windows. If `wall` is None, the time is unknown and no
+      window applies.
     """
 
     controller: Verdict

@@ -1,7 +1,7 @@
-"""Guards: the checks that allow or block a move that the policy proposes.
+"""Guards are the checks that allow or block a move that the failover policy proposes.
 
-`FailoverPolicy.evaluate` stops at the first guard that blocks, and `views/explain.py` lists all of them.
-`guards_text.py` renders the results.
+`FailoverPolicy.evaluate` stops at the first guard that blocks the move. `views/explain.py` shows the results of all
+guards to the operator. `guards_text.py` turns the results into text.
 """
 
 from __future__ import annotations
@@ -84,9 +84,11 @@ class Guard(NamedTuple):
 class GuardContext(Struct, frozen=True, kw_only=True):
     """The inputs to the checks that allow or block a move.
 
-    `moves` counts the automatic moves in the last `moves_window_s` seconds, including those that are approved but not
-    started. `degraded` counts the pairs that left a slow or lossy path in the same period, plus those for which such a
-    move was proposed. `alone(pair)` returns whether an agent moved the pair to its current path without the controller.
+    - `moves` counts the automatic moves in the last `moves_window_s` seconds. Moves that are approved but have not
+      started count too.
+    - `degraded` counts the pairs that left a slow or lossy path in the last `moves_window_s` seconds. A pair also
+      counts if such a move was only proposed.
+    - `alone(pair)` returns whether an agent moved the pair to its current path without the controller.
     """
 
     settings: config.FailoverConfig
@@ -101,7 +103,7 @@ class GuardContext(Struct, frozen=True, kw_only=True):
 
 
 def check_guards(context: GuardContext, pair: Pair, proposal: Decision | None) -> Iterator[Guard]:
-    """Yield the result of each check for `proposal`, or for a non-urgent move if `proposal` is None."""
+    """Yield the result of each check for `proposal`. If `proposal` is None, assume a move that is not urgent."""
     yield from check_blanket_guards(context, pair)
     yield _check_move_limit(context)
     yield _check_degraded_share(context, proposal)
@@ -119,7 +121,10 @@ def check_blanket_guards(context: GuardContext, pair: Pair) -> Iterator[Guard]:
 def approval_setting(
     context: GuardContext, pair: Pair, proposal: Decision
 ) -> Literal["mode", "quality.mode", "quality.members"] | None:
-    """Return the [failover] setting that requires an operator to approve `proposal`, or None."""
+    """If `proposal` needs an operator's approval, return the name of the [failover] setting that requires approval.
+
+    Otherwise return None.
+    """
     if proposal.kind not in ("failover", "failback"):
         return None
     if context.settings.mode == "recommend":
@@ -142,7 +147,10 @@ def _check_controller(context: GuardContext) -> Guard:
 
 
 def is_held(context: GuardContext, node: str) -> bool:
-    """Return whether the node's pairs may not move because of its own setting, a pause or a maintenance window."""
+    """Return whether automatic moves are forbidden for the node's pairs.
+
+    The cause can be the node's own configuration, a pause or a maintenance window.
+    """
     return bool(_has_opted_out(context, node) or context.situation.paused(node) or _covering_window(context, node))
 
 
@@ -180,8 +188,8 @@ def _check_window(context: GuardContext, pair: Pair) -> Guard:
 def move_limit(context: GuardContext) -> int:
     limit = context.settings.max_moves
     if limit == config.FailoverConfig().max_moves:
-        # Raise the default limit in a large fleet. One outage of the whole overlay moves every pair away and back, and
-        # that must not use up the limit.
+        # Raise the default limit in a large fleet. When the whole overlay fails once, every pair moves to the backup
+        # and later moves back. One such outage must not use up the limit.
         limit = max(limit, _MOVES_PER_PAIR * len(context.fleet.pairs()))
     return limit
 

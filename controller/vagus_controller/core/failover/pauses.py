@@ -1,4 +1,4 @@
-"""Pauses, which stop automatic moves for the fleet, a site or a node. Each has a reason, an author and an expiry."""
+"""A pause stops automatic moves for the fleet, a site or a node. Each pause has a reason, an author and an end time."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ _MAX_TEXT_LENGTH: Final = 1000
 class Pause(msgspec.Struct, frozen=True):
     """An active pause.
 
-    `until` is a monotonic time. It is saved and sent to other controllers as the seconds remaining, because wall clocks
-    can jump.
+    `until` is the monotonic time at which the pause ends. When the pause is saved or sent to other controllers, `until`
+    is converted to the seconds remaining. Wall-clock time is not used, because wall clocks can jump.
     """
 
     id: int
@@ -41,7 +41,7 @@ class Pause(msgspec.Struct, frozen=True):
         return self.scope == "fleet" or self.target == node
 
     def matches(self, order: PauseOrder) -> bool:
-        """Return whether the published pause `order` has the same scope, target and author as this pause."""
+        """Return whether `order`, a pause that a controller published, has this pause's scope, target and author."""
         return (self.scope, self.target, self.who) == (order.scope, order.target, order.who)
 
     def view(self, now: float) -> PauseView:
@@ -101,7 +101,7 @@ class Pauses:
         return next((pause for pause in self.active if pause.covers(fleet, node)), None)
 
     def restore(self, orders: Iterable[PauseOrder], now: float) -> None:
-        """Replace all pauses with those from a previous run or from the leading controller."""
+        """Replace all pauses with `orders`, which come from a previous run or from the leading controller."""
         self.active = [
             Pause(order.id, order.scope, order.target, order.reason, order.who, now + order.left_s) for order in orders
         ][:_MAX_PAUSES]

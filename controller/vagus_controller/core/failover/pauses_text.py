@@ -1,4 +1,4 @@
-"""Text about pauses of automatic failover, including the reasons for refusing one."""
+"""Text that describes pauses of automatic failover, and the error messages for invalid pause requests."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Permits: the controller's advance permission for the agents of a pair to leave a dead path by themselves.
+"""Decides which pairs have a permit to fail over without asking the controller.
 
-A pair has a permit whenever no check in `guards.py` would block such a move. Permits stay valid when the controller
-loses contact with the fleet, because the agents act on their own measurements.
+The controller gives permits in advance. With a permit, the two agents of a pair leave a dead path by themselves. A pair
+has a permit whenever no check in `guards.py` would block that move.
+
+Permits stay valid when the controller loses contact with the fleet, because the agents act on their own measurements.
 """
 
 from __future__ import annotations
@@ -15,20 +17,22 @@ from vagus_controller.core.fleet.fleet import Pair
 class Permits(NamedTuple):
     """The pairs whose agents may currently leave a dead path by themselves.
 
-    If `granted` is true, that is every pair except those in `backing_off` and those with a node in `held`.
+    If `granted` is false, no pair has this permission. If `granted` is true, every pair has the permission, with two
+    exceptions: the pairs in `backing_off`, and the pairs that include a node in `held`.
     """
 
     granted: bool = False
     held: frozenset[str] = frozenset()
     backing_off: frozenset[Pair] = frozenset()
-    # True if the failover mode is "auto". `granted` is stricter: it also needs room under the limit on automatic moves.
+    # True if the failover mode is "auto". For `granted` to be true as well, the limit on automatic moves must also
+    # allow one more move for every pair.
     automatic: bool = False
 
     def covers(self, pair: Pair) -> bool:
         return self.granted and self.would_fail_over(pair)
 
     def would_fail_over(self, pair: Pair) -> bool:
-        """Return whether the controller would move the pair off a dead path by itself."""
+        """Return whether the controller would automatically move the pair if the pair's path failed."""
         return self.automatic and self.held.isdisjoint(pair) and pair not in self.backing_off
 
 
@@ -39,7 +43,8 @@ def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:
     """
     if context.settings.mode != "auto":
         return Permits()
-    # All pairs may fail over at the same moment, so the limit on automatic moves must have room for all of them.
+    # All pairs may fail over at the same moment. The limit on automatic moves must therefore allow one more move for
+    # every pair.
     granted = context.moves + len(context.fleet.pairs()) <= move_limit(context)
     held = frozenset(node for node in context.fleet.nodes if is_held(context, node))
     return Permits(granted, held, backing_off, automatic=True)

@@ -1,25 +1,30 @@
-"""The failover policy: decides which pairs move, which wait, and why.
+"""The failover policy: decides which pairs move, which pairs wait, and why.
 
-There are two sources of truth: the status of each link (`LinkDetector.status`), and each pair's intent, which is the
-path assigned to both ends. A decision becomes an intent when its trial begins (`record`). The trial ends in `confirm`
-or `roll_back`, and the policy skips the pair until then. These invariants hold by construction:
+The policy works from the status of each link (`LinkDetector.status`) and from each pair's intent. An intent is the path
+that the controller has assigned to both ends of a pair.
 
-  - A pair moves only to a proven path that has not just failed a trial. To leave an unusable path, it may
-    also move to a path that is merely less bad.
-  - A pair leaves a path automatically in only three cases: the path is unusable; etcd has lost quorum, the
-    path between two members is impaired and the other path is less impaired; or the path has been impaired,
-    and another has been better by a margin, for the configured time.
-  - A pair fails back automatically to the primary path, or to any more preferred path, only after that path
-    has been healthy for the hold time.
-  - Nothing moves automatically while a guard blocks it (`guards.py`). Only urgent moves and moves that
-    restore quorum skip flap damping.
+A move starts when the caller passes a decision to `record`, which changes the pair's intent. Both ends then verify the
+new path. This phase is called the trial, and the policy skips the pair during the trial. The caller ends the trial with
+`confirm` or `roll_back`.
 
-Agents with a permit (`permits.py`) leave a dead path before the controller decides, and the controller then makes the
-same decision as without a permit. That decision does not depend on whether the move or the outage is reported first
-(`agent_moves.py`).
+The policy always follows these rules:
 
-`_observe` updates the state from reports and elapsed time. The later steps (`propose`, the guards,
-`views/explain.py`) only read it.
+- A pair moves only to a path that is proven (known to work), and that has not just failed a trial. If the current path
+  is unusable, the pair may also move to a path that is only less bad.
+- A pair automatically leaves a path in only three cases. First, the path is unusable. Second, etcd has lost its quorum,
+  the path between two etcd members is impaired, and another path is less impaired. Third, the path has been impaired
+  for the configured time, and another path has been better by the configured margin for as long.
+- A pair automatically fails back to a more preferred path, such as the primary path. But the preferred path must first
+  be healthy for a waiting period, called the hold time.
+- No pair moves automatically while a check in `guards.py` blocks the move. Flap damping is one of those checks. Damping
+  does not apply to urgent moves, or to moves that restore etcd's quorum.
+
+Agents that have a permit (see `permits.py`) leave a dead path before the controller decides. The controller then makes
+the same decision that it would have made without the permit. The agent's messages about the move and about the outage
+can arrive in either order, with the same result (see `agent_moves.py`).
+
+An evaluation starts with `_observe`, which updates the policy's state from the reports and the elapsed time. `propose`,
+the checks in `guards.py` and `views/explain.py` only read that state.
 """
 
 from __future__ import annotations
@@ -66,9 +71,9 @@ from vagus_protocol.usability import Usability
 
 __all__ = ["Decision", "DecisionKind", "FailoverPolicy", "Intent", "Pair", "PolicyState", "Situation"]
 
-# Limits on the number of pairs that `due` returns per call, since each takes about 20 µs to evaluate. `_MAX_RECHECKED`
-# applies to pairs that have moved or have a problem. `_MAX_SAMPLED` applies to the rest, which are checked in turn to
-# learn their usual round-trip times.
+# Evaluating a pair takes about 20 µs, so `due` limits how many pairs it returns per call. `_MAX_RECHECKED` is the limit
+# for pairs that have moved or have a problem. `_MAX_SAMPLED` is the limit for all other pairs. The policy evaluates
+# those pairs in turn, to learn their usual round-trip times.
 _MAX_RECHECKED: Final = 1000
 _MAX_SAMPLED: Final = 100
 
@@ -78,9 +83,10 @@ Paths = dict[str, Candidate]
 
 
 class PolicyState(Struct, frozen=True, kw_only=True):
-    """The policy's state that is saved across restarts, apart from the assigned paths.
+    """The policy's state that is saved across restarts. The assigned paths are saved separately.
 
-    `damped` holds (node, node, damping state) per pair. `moves_s` holds the ages of recent automatic moves in seconds.
+    `damped` has one entry per pair: the two node names and the pair's flap damping state. `moves_s` holds the ages of
+    the recent automatic moves, in seconds.
     """
 
     damped: list[tuple[str, str, SavedDamping]] = []
@@ -92,7 +98,8 @@ class FailoverPolicy:
         self.settings = settings
         self.links = links
         self.intents: dict[Pair, Intent] = {}
-        # For each pair, the time since which each path that it could fail back to has been healthy.
+        # The time at which each path became healthy, by pair and then by path. Only the paths that are candidates for a
+        # failback are listed.
         self._good_since: dict[Pair, dict[str, float]] = {}
         self._moves: deque[float] = deque()
         self.trials = Trials()
@@ -101,15 +108,16 @@ class FailoverPolicy:
         self.damping = FlapDamper(settings.damping, settings.failback_hold_s)
         self.quality = QualityTracker(settings.quality, links)
         self.windows = Windows(settings.windows)
-        # For each pair, the last time that a move off a working but impaired path was made or proposed.
+        # The last time at which each pair left a path that was impaired but still working. A move that was only
+        # proposed counts too.
         self._degraded: dict[Pair, float] = {}
-        # The last decision reported for each pair whose move is blocked or needs approval, so that the ledger records
-        # it only once.
+        # The latest decision for each pair whose move is blocked or needs approval. Each new decision is compared with
+        # this one, so that the audit log does not record the same decision repeatedly.
         self._waiting: dict[Pair, Decision] = {}
-        # The pairs that we found off their primary path while another controller was leading (see `follow`).
+        # The pairs that this controller found on a backup path while another controller was the leader (see `follow`).
         self._adopted: dict[Pair, Decision] = {}
-        # Pairs that are waiting for their turn to be returned by `due`: those that have moved or have a problem, and
-        # the routine sample of all pairs.
+        # `due` returns pairs in batches, and these queues hold the pairs for the next batches. The first queue is for
+        # pairs that have moved or have a problem. The second queue goes through all pairs in turn.
         self._recheck_queue: list[Pair] = []
         self._sample_queue: list[Pair] = []
         self._topology = 0
@@ -155,10 +163,10 @@ class FailoverPolicy:
         return [pair for pair, decision in self._waiting.items() if decision.kind == "recommend"]
 
     def due(self, fleet: Fleet) -> list[Pair]:
-        """Return the pairs to evaluate even though no new report has arrived.
+        """Return the pairs that must be evaluated even though no new report has arrived.
 
-        These are the pairs that have an explicitly assigned path, a waiting move or a path with a problem, plus a
-        sample of the others. In a large fleet, successive calls return them in batches.
+        A pair is due if it has an explicitly assigned path, a waiting move or an impaired path. A sample of the other
+        pairs is due as well. In a large fleet, each call returns only the next batch of these pairs.
         """
         queue = self._recheck_queue or list(
             dict.fromkeys((*self.intents, *self._waiting, *sorted(self.quality.impaired_pairs)))
@@ -190,8 +198,8 @@ class FailoverPolicy:
     def evaluate(self, fleet: Fleet, situation: Situation, now: float, pairs: Iterable[Pair]) -> list[Decision]:
         """Return the decisions for `pairs`.
 
-        A decision that a move is blocked or needs approval is returned only once. The caller must call `record` when it
-        starts a move.
+        If a move is blocked or needs approval, only the first call returns that decision. The caller must call `record`
+        when it starts a move.
         """
         self._prune_old(now)
         if self._topology != fleet.topology:
@@ -216,13 +224,14 @@ class FailoverPolicy:
                 continue
             previous = self._waiting.get(proposal.pair)
             self._waiting[proposal.pair] = decision
-            # Report a waiting move once per cause, not every time that a number in the reason changes.
+            # Return the decision about a waiting move only if its kind, target path or blocking check has changed. The
+            # reason text is not compared, because the numbers in the text change constantly.
             if previous is None or _hold_key(previous) != _hold_key(decision):
                 decisions.append(decision)
         return decisions
 
     def renew_permits(self, fleet: Fleet, situation: Situation, now: float) -> bool:
-        """Recompute which pairs may fail over without the controller, and return whether that changed."""
+        """Recompute which pairs may fail over without the controller. Return whether the permissions changed."""
         self._prune_old(now)
         previous, self.permits = self.permits, grant(self.context(fleet, situation, now), self.trials.backing_off(now))
         return self.permits != previous
@@ -255,8 +264,8 @@ class FailoverPolicy:
     def roll_back(self, pair: Pair, reason: str, now: float, *, failed: bool = True) -> None:
         """Undo a move that was still being verified, and restore the pair's previous path and origin.
 
-        `failed` is true if this pair's own move failed, and false if the cause was another pair that moved at the same
-        time.
+        `failed` is true if this pair's own move failed. `failed` is false if the move is undone only because another
+        pair's move failed at the same time.
         """
         intent = self.intents.get(pair)
         if intent is None or not intent.trial_from:
@@ -303,9 +312,10 @@ class FailoverPolicy:
         self._waiting.clear()
 
     def follow(self, fleet: Fleet, now: float, inherited: Collection[Pair] = ()) -> None:
-        """Set each pair's assigned path to the one that the nodes' kernels actually use.
+        """Set each pair's assigned path to the path that the nodes' kernels actually use.
 
-        The pairs in `inherited` are skipped, because their paths are already known from the previous leader's messages.
+        A standby controller calls this to keep up with the leader. The pairs in `inherited` are skipped, because their
+        paths are already known from the leader's messages.
         """
         for pair in fleet.pairs():
             if pair in inherited:
@@ -335,7 +345,10 @@ class FailoverPolicy:
                 self._adopted.pop(pair, None)
 
     def pop_adopted(self) -> list[Decision]:
-        """Return and clear the decisions that `follow` made, so that this controller can record them once it leads."""
+        """Return the decisions that `follow` made, and forget them.
+
+        This controller records those decisions when it becomes the leader.
+        """
         found, self._adopted = list(self._adopted.values()), {}
         return found
 
@@ -360,7 +373,7 @@ class FailoverPolicy:
         return self.propose(fleet, situation, pair, paths, now)
 
     def _observe(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> None:
-        """Update the pair's path quality, and track how long each more preferred path has been healthy."""
+        """Update the quality of the pair's paths, and track how long each candidate for a failback has been healthy."""
         intent, current = self.intent(fleet, pair), self._in_use(fleet, pair, paths, now).link
         if current.outage is not None:
             self.agent_moves.on_link_down(pair, current.path, now)
@@ -373,8 +386,9 @@ class FailoverPolicy:
             if blocker is None:
                 good_since.setdefault(path, now)
             elif links[path].is_only_suspect or (blocker == "impaired" and not self.quality.troubles(pair, path)):
-                # An unconfirmed suspicion or a short dip in quality usually passes, so do not restart the wait before a
-                # failback. The pair still does not fail back while the problem lasts.
+                # An agent only suspects that the path has failed, or the path's quality has dropped only briefly. Such
+                # problems usually pass, so do not restart the wait before a failback. The pair still cannot fail back
+                # while the problem lasts.
                 continue
             elif good_since.pop(path, None) is not None and path == better_paths[0] and links[path].unusable:
                 self.damping.on_primary_failed(pair, now)
@@ -382,7 +396,7 @@ class FailoverPolicy:
             self._good_since[pair] = good_since
 
     def propose(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
-        """Return the move that the pair should make, before the checks in `guards.py` are applied, or None.
+        """Return the move that the pair should make, or None. The checks in `guards.py` are applied later.
 
         If the pair must move but no other path is suitable, return a "hold" decision.
         """
@@ -394,14 +408,14 @@ class FailoverPolicy:
         elif _must_leave(current, intent):
             proposal = _propose_escape(paths, current, intent)
             if not proposal.moves and not current.dead and current.path != next(iter(paths)):
-                # The pair has already failed over, and no other path is better. Do not report it as stuck, because the
-                # link's own verdict already raises an alert.
+                # The pair has already failed over, and no other path is better. Do not report the pair as stuck,
+                # because the verdict on the link already raises an alert.
                 proposal = reflex if reflex is not None and reflex.moves else None
         elif without_quorum := self._quorum_loss(situation, paths, current, now):
             proposal = replace(_propose_escape(paths, current, intent, without_quorum), quorumless=True)
         else:
-            # Try a failback before a move to a better-performing path. Both may lead to the same path, but only the
-            # latter can need an operator's approval.
+            # Try a failback first, and only then a move to a path that performs better. Both can lead to the same path.
+            # But the `failover.quality` settings can make the second kind of move wait for an operator's approval.
             proposal = (
                 reflex
                 or self._propose_failback(paths, current, intent, now)
@@ -413,7 +427,10 @@ class FailoverPolicy:
         return replace(proposal, was=intent.path, automatic=True, urgent=urgent)
 
     def _quorum_loss(self, situation: Situation, paths: Paths, current: LinkStatus, now: float) -> NoQuorum | None:
-        """Return the quorum loss that should move two etcd members off an impaired but working path, or None."""
+        """Return details of etcd's quorum loss if the loss is a reason for this pair to move, otherwise None.
+
+        The loss is a reason to move if both nodes are etcd members and their current path is impaired.
+        """
         since = situation.quorum_lost_since
         if since is None or now - since < self.settings.quorum_lost_for_s:
             return None
@@ -436,8 +453,8 @@ class FailoverPolicy:
     ) -> Decision | None:
         """Propose to keep ("adopt") or undo ("revert") a move that an agent made by itself.
 
-        If the controller had permitted the move in advance, it counts as an ordinary failover that happened slightly
-        early.
+        If the controller had permitted the move in advance, the move counts as an ordinary failover. The agent has then
+        only acted slightly earlier than the controller.
         """
         pair = current.pair
         ordinary = self.permits.would_fail_over(pair)
@@ -466,9 +483,9 @@ class FailoverPolicy:
         return None
 
     def _propose_better_path(self, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
-        """Return a move from an impaired path to one that is better by the configured margin, or None.
+        """Return a move from an impaired path to a path that is better by the configured margin, or None.
 
-        A path that an operator chose is never left for this reason.
+        If an operator chose the current path, always return None.
         """
         troubles = self.quality.troubles(current.pair, current.path)
         if not troubles or intent.origin == "operator":
@@ -499,7 +516,7 @@ class FailoverPolicy:
         )
 
     def good_for_s(self, pair: Pair, path: str, now: float) -> float | None:
-        """Return how long `path` has been healthy enough for a failback, or None if it is not."""
+        """Return how long `path` has been healthy enough for a failback, or None if the path is not healthy now."""
         since = self._good_since.get(pair, {}).get(path)
         return None if since is None else now - since
 
@@ -531,7 +548,10 @@ class FailoverPolicy:
         )
 
     def _was_moved_by_agent(self, fleet: Fleet, pair: Pair) -> bool:
-        """Return whether an agent moved the pair to its current path, whether or not the controller accepted that."""
+        """Return whether an agent moved the pair to its current path by itself.
+
+        It does not matter whether the controller has accepted the move.
+        """
         intent = self.intents.get(pair)
         if intent is not None and "reflex" in (intent.origin, intent.trial_from_origin):
             return True
@@ -548,7 +568,10 @@ class FailoverPolicy:
         )
 
     def _apply_guards(self, proposal: Decision, context: GuardContext) -> Decision:
-        """Return `proposal` if every check allows it, or else a decision that it is blocked or needs approval."""
+        """Return `proposal` if every check allows the move.
+
+        Otherwise return a "hold" decision if the move is blocked, or a "recommend" decision if the move needs approval.
+        """
         if proposal.kind == "hold":
             return proposal
         approval = approval_setting(context, proposal.pair, proposal)
@@ -564,7 +587,11 @@ class FailoverPolicy:
     # --- moves by an operator ----------------------------------------------------------------------------------------
 
     def limitation(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Candidate | None:
-        """Return None if the pair may move to `path`, or else the path's `Candidate`, which shows why it may not."""
+        """Check whether the pair may move to `path`.
+
+        Return None if the move is allowed. Otherwise return the path's `Candidate`, which holds the reason for the
+        refusal.
+        """
         paths = self.candidates(fleet, pair, now)
         target = paths.get(path) or Candidate(self.links.status(fleet, pair, path, now), None)
         return None if target.can_replace(self._in_use(fleet, pair, paths, now).link) else target
@@ -606,10 +633,10 @@ def _make_hold(pair: Pair, intent: Intent, reason: str, brief: str) -> Decision:
 
 
 def _must_leave(link: LinkStatus, intent: Intent) -> bool:
-    """Return whether the pair must leave the link because it is unusable.
+    """Return whether the pair must leave the link because the link is unusable.
 
-    There are two exceptions. If the kernel routes the traffic to the wrong interface, no move helps. And an operator
-    may keep a pair on a path that blocks some ports.
+    The pair stays on an unusable link in two cases. First, the kernel routes the traffic to the wrong interface, so no
+    move would help. Second, an operator chose the path, and its only fault is that some ports are blocked.
     """
     tolerated = link.usability is Usability.BLOCKED and intent.origin == "operator"
     return link.unusable and link.usability is not Usability.DIVERTED and not tolerated

@@ -1,7 +1,7 @@
 """Text that explains the failover policy's decisions.
 
-A move is explained by a reason and lines of evidence (`Move`). A blocked move is explained by a reason and a short form
-of it (`Hold`).
+The explanation of a move is a `Move` tuple: a reason, and lines of evidence. The explanation of a blocked move is a
+`Hold` tuple: a full reason, and a short version of the reason.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Hold = tuple[str, str]
 
 
 def unproven(candidate: Candidate) -> str:
-    """Explain why a candidate path is not proven, or return "" if it is."""
+    """Explain why a candidate path is not proven (known to work). Return "" if the path is proven."""
     if candidate.backs_off and (trial := candidate.trial) is not None:
         ago, retry_in = seconds(trial.ago_s), seconds(trial.retry_s)
         return f"it failed its trial {ago} ago: {trial.reason}; retrying in {retry_in}"

@@ -1,10 +1,11 @@
-"""Decides when a path that still works is slow or lossy enough to leave.
+"""Decides when a pair should leave a path that still works, but is slow or lossy.
 
-The impairment must have lasted for a while, and another path must have been better for just as long.
+Such a problem is called an impairment. The pair leaves the path only after the impairment has lasted for the configured
+time. Another path must also have been better for the same time.
 
-Using Tailscale's relay counts as an impairment if the pair had a direct connection before. For a pair that was always
-relayed, it counts only in comparison with a path that is not relayed, and an operator is never asked to approve a move
-because of it.
+Going through Tailscale's relay is an impairment if the pair had a direct connection on that path before. If the path
+was always relayed, the relay counts as an impairment only when the pair has another path that is not relayed. The
+controller never asks an operator to approve a move only because a path has always been relayed.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 
 # A pair of etcd members waits at most this many election timeouts before it leaves a slow or lossy path.
 _MAX_DWELL_ELECTIONS: Final = 10.0
-# If two samples are more than this many seconds apart, we assume nothing about the path's quality between them.
+# If two samples are more than this many seconds apart, the path's quality between them is unknown. Tracking then starts
+# again from the new sample.
 _MAX_STEP_S: Final = 60.0
 
 
@@ -33,7 +35,8 @@ class _PathQuality:
     def __init__(self) -> None:
         self.at = -math.inf
         self.reading: Reading | None = None
-        # `kinds` lists the path's current impairments, and `trouble` tracks whether they have lasted long enough.
+        # `kinds` lists the path's current impairments. `trouble` becomes active when the path has been impaired for
+        # long enough to justify a move.
         self.kinds: tuple[Impairment, ...] = ()
         self.trouble: Hysteresis | None = None
         # `better` tracks whether this path has been better than the path `compared_to` by the configured margin.
@@ -49,7 +52,7 @@ class QualityTracker:
         self._settings = settings
         self._links = links
         self._paths: dict[tuple[Pair, str], _PathQuality] = {}
-        # The pairs that currently have an impaired path, however briefly.
+        # The pairs that have an impaired path now, even if the impairment has only just begun.
         self.impaired_pairs: set[Pair] = set()
 
     def mode(self, members: bool) -> str:
@@ -92,14 +95,14 @@ class QualityTracker:
         return reference is not None and candidate is not None and self._is_better(candidate, reference)
 
     def troubles(self, pair: Pair, path: str) -> tuple[Impairment, ...]:
-        """Return the path's impairments if they have lasted long enough to count, else an empty tuple."""
+        """Return the path's impairments if they have lasted long enough to justify a move, else an empty tuple."""
         state = self._paths.get((pair, path))
         if state is None or state.trouble is None or not state.trouble.active:
             return ()
         return state.kinds
 
     def impairments(self, pair: Pair, path: str) -> tuple[Impairment, ...]:
-        """Return the path's current impairments, however briefly they have lasted."""
+        """Return the path's current impairments, even if they have only just begun."""
         state = self._paths.get((pair, path))
         return () if state is None else state.kinds
 
@@ -140,8 +143,9 @@ class QualityTracker:
     def _relay_counts(self, fleet: Fleet, pair: Pair, path: str, current: str, members: bool) -> bool:
         if not self._settings.relayed or fleet.rtt_baseline(pair, path).lost_direct:
             return self._settings.relayed
-        # This link has always been relayed. That counts as an impairment only if there is a direct alternative: the
-        # path that the pair uses now, or one that it may move to without an operator's approval.
+        # This link has always been relayed. The relay counts as an impairment only if the pair has a direct path as an
+        # alternative. The alternative must be the path that the pair uses now, or a path that the pair may choose
+        # without an operator's approval.
         others = fleet.paths_of(pair) if path == current and self.mode(members) == "auto" else [current]
         return any(
             fleet.rtt_baseline(pair, other).connection.transport != "relayed" for other in others if other != path

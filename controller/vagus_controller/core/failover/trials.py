@@ -1,7 +1,8 @@
-"""Tracks failed trials (moves that the ends could not verify), and the backoff before a path is tried again.
+"""Tracks failed moves, and how long a pair must wait before it tries the same path again.
 
-The backoff starts at 10 s and doubles with each further failure. It is capped at one minute while the pair's current
-path is dead.
+After each move, both ends verify the new path. This check is called a trial. When a trial fails, the pair waits 10 s
+before it tries the path again. This wait is the backoff, and it doubles with each further failure, up to ten minutes.
+While the pair's current path is dead, the backoff is at most one minute.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from vagus_controller.core.fleet.fleet import Pair
 
 _RETRY_S: Final = 10.0
 _MAX_RETRY_S: Final = 600.0
-# Maximum backoff while the current path is dead, when a retry cannot make things worse.
+# The longest backoff while the pair's current path is dead. A retry cannot make things worse then.
 _MAX_RETRY_WHEN_DEAD_S: Final = 60.0
 # After this many doublings, `_RETRY_S` exceeds `_MAX_RETRY_S`.
 _MAX_DOUBLINGS: Final = 6
@@ -51,14 +52,14 @@ class Trials:
     def backing_off(self, now: float) -> frozenset[Pair]:
         """Return the pairs that must still wait before they retry a path after a failed move.
 
-        This uses the shorter backoff that applies while a pair's current path is dead.
+        This method assumes that each pair's current path is dead, so the shorter limit on the wait applies.
         """
         return frozenset(pair for (pair, _), failed in self._failed.items() if now < failed.retry_at(dead=True))
 
     def last_failure(self, pair: Pair, path: str, now: float, *, dead: bool) -> FailedTrial | None:
-        """Return the path's last failed trial, or None if none failed since the last success.
+        """Return the pair's last failed move to `path`, or None if no move has failed since the last successful one.
 
-        `dead` is true if the pair's current path is unusable, which shortens the backoff.
+        `dead` is true if the pair's current path is unusable. The wait before a retry is then shorter.
         """
         failed = self._failed.get((pair, path))
         if failed is None:

@@ -1,6 +1,7 @@
-"""Maintenance windows: scheduled times without automatic moves for a node, a site or the whole fleet.
+"""A maintenance window is a scheduled time without automatic moves, for a node, a site or the whole fleet.
 
-This is the only failover rule that depends on the wall clock. No window applies if the clock was never set.
+Maintenance windows are the only failover rule that depends on the wall clock. If the clock was never set, no window
+applies.
 """
 
 from __future__ import annotations

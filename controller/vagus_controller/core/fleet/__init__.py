@@ -1,1 +1,1 @@
-"""The controller's record of what each node reported and when. All other core packages read it."""
+"""Records what each node reported, and when. All other packages in `core` read their data from this package."""

@@ -1,7 +1,10 @@
-"""Validates a node's card (its signed addresses and keys) and normalises it, so that equal values compare equal.
+"""Validates and normalises node cards. A card is a node's signed list of its addresses and keys.
 
-The cards of all nodes form the roster, the member list that the controller sends to every agent. Agents of release 0.2
-do not validate the roster, so malformed data must never get into it.
+An address or a key can be written in several ways. Normalising gives each value one spelling, so that values can be
+compared as strings.
+
+The controller combines the cards of all nodes into the roster, the member list that every agent receives. Agents of
+release 0.2 do not validate the roster, so the roster must never contain malformed data.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ Address = IPv4Address | IPv6Address
 _MAX_BYTES: Final = 8192
 _ENDPOINT: Final = re.compile(r"(?:\[(?P<ipv6>[^\]]*:[^\]]*)\]|(?P<host>[^:]+)):(?P<port>[0-9]{1,5})")
 _HOST_NAME: Final = re.compile(r"[a-z0-9_.-]{1,253}")
-# The resolver treats a host name whose last label matches this as an IPv4 address, such as 10.1 or 0x7f000001.
+# The system's resolver reads a host name such as 10.1 or 0x7f000001 as an IPv4 address. The last label of such a name
+# matches this pattern.
 _NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 
@@ -38,7 +42,8 @@ _KEY: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 class CheckedCard(NamedTuple):
     """The result of validating a card.
 
-    `member` is the usable part of the card, or None if it was rejected. `faults` lists what was dropped and why.
+    `member` is the usable part of the card, or None if the whole card was rejected. `faults` lists the values that were
+    dropped, and why.
     """
 
     member: Member | None
@@ -48,8 +53,8 @@ class CheckedCard(NamedTuple):
 def validate(member: Member) -> CheckedCard:
     """Validate and normalise a node's card.
 
-    An invalid address or key rejects the whole card. An invalid endpoint or LAN address is only dropped, because the
-    node works without it.
+    If an address or a key is invalid, reject the whole card. If an endpoint or a LAN address is invalid, drop only that
+    value, because the node can work without it.
     """
     faults: list[CardFault] = []
     try:
@@ -67,7 +72,11 @@ def validate(member: Member) -> CheckedCard:
 
 
 def parse_address(text: str) -> Address:
-    """Parse an IP address. Raise `InvalidCardValue` if it is malformed or another machine cannot send to it."""
+    """Parse an IP address.
+
+    Raise `InvalidCardValue` if the address is malformed, or if other machines cannot use it (a loopback address, for
+    example).
+    """
     try:
         parsed = ip_address(text)
     except ValueError:

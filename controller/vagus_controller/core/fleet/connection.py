@@ -1,4 +1,4 @@
-"""How a path's tunnel connects a pair: on the LAN, directly, or through relays."""
+"""Determines how a tunnel connects two nodes: over their LAN, directly over the internet, or through relays."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ NOT_CONNECTED: Final = (LinkState.DOWN, LinkState.UNKNOWN)
 class TunnelConnection(NamedTuple):
     """How a pair is connected over one path.
 
-    `transport` is "" if unknown. `relays` holds the sorted relay names; the two ends may use different relays.
-    `tailscale_relay` is set only if Tailscale relays the traffic, and says which kind of relay it uses.
+    `transport` is "" if unknown. `relays` holds the names of the relays, sorted. There can be two names, because the
+    two ends may use different relays. `tailscale_relay` is the kind of Tailscale relay in use, or None if Tailscale
+    does not relay the traffic.
     """
 
     transport: Literal["", "lan", "direct", "relayed"] = ""
@@ -31,14 +32,14 @@ _DIRECT: Final = TunnelConnection("direct")
 
 
 def current_connection(ends: Iterable[LinkSeen | None]) -> TunnelConnection:
-    """Return the connection as reported by the ends that currently receive probe replies."""
+    """Return how the pair is connected now. Ignore the report of an end that gets no replies to its probes."""
     return reported_connection([end.link for end in ends if end is not None and end.link.state not in NOT_CONNECTED])
 
 
 def reported_connection(links: list[Link]) -> TunnelConnection:
     """Return the connection that the tunnels report, whether or not packets get through.
 
-    If the two ends disagree, the less direct connection wins.
+    If the two ends disagree, prefer "relayed" to "direct", and "direct" to "lan".
     """
     if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in RELAYED]:
         kind = next((link.relay for link in relayed if link.relay in RELAYED), None)

@@ -1,12 +1,20 @@
 """Detects two agents that use the same node name.
 
-A session is one run of an agent process. If a replaced session sends a new message after its successor has reported,
-both agents are running. A broker allows one client per name, so the two disconnect each other, reconnect after a pause
-and report in turns.
+Each run of an agent process is a session, and has its own session ID. When an agent restarts, a new session replaces
+the old session, and the old session sends nothing more. If the old session does send new messages, two agents are
+running.
 
-A message from an earlier session can also arrive late, or be replayed from a broker's older saved state. A duplicate is
-therefore certain only after three turns, or when the old session resumes its sequence while the new one is silent. A
-machine never returns to an earlier boot ID, so alternating boot IDs mean a duplicate and not a reboot.
+A broker allows only one client per name. Two agents with the same name therefore disconnect each other. Each agent
+reconnects after a pause, so the two sessions take turns to report.
+
+One message from the old session proves nothing. The message may have been delayed, or the broker may have restored the
+message from its saved state. A duplicate is certain in only two cases:
+
+- The two sessions have taken turns three times.
+- The new session is silent, and the old session continues with its next sequence numbers.
+
+The two sessions may also report different boot IDs. A machine never returns to an earlier boot ID, so boot IDs that
+alternate mean two machines and not a reboot.
 """
 
 from __future__ import annotations
@@ -14,15 +22,16 @@ from __future__ import annotations
 import math
 from typing import Final
 
-# Two agents certainly share the name once the old session and the current one have taken turns to report this many
-# times. The count restarts after `_WITHIN_S` without a message from the old session.
+# When the old session and the current session have taken turns to report this many times, two agents certainly share
+# the name. The count restarts if the old session sends nothing for `_WITHIN_S` seconds.
 _MIN_ALTERNATIONS: Final = 3
 _WITHIN_S: Final = 60.0
-# The name conflict counts as over once the second agent has been silent for `_MIN_TIMEOUT_S`. That is well above the
-# longest time that an agent waits between reconnects (5 s).
+# The name conflict counts as over once the second agent has been silent for `_MIN_TIMEOUT_S`. An agent waits at most 5
+# s between reconnects, so a running agent would normally have reported by then.
 #
-# If the second agent appears less often, the timeout grows to twice the time between its appearances. This happens when
-# the agents are on different brokers, and collide only when one retries its preferred broker.
+# The second agent appears less often if the two agents use different brokers. They then collide only when one agent
+# retries its preferred broker. In that case, the timeout grows to twice the time between the second agent's
+# appearances.
 _MIN_TIMEOUT_S: Final = 20.0
 _MAX_TIMEOUT_S: Final = 100.0
 _TIMEOUT_INTERVALS: Final = 4.0
@@ -31,8 +40,9 @@ _TIMEOUT_INTERVALS: Final = 4.0
 class DuplicateSessions:
     """Tracks the evidence that two agents use one node's name.
 
-    `seen_at` is when the replaced session last sent a new message. `sent_last` is true if that was the node's latest
-    message. `two_machines` is true if the agents run on different machines.
+    `seen_at` is the time of the last new message from the old session (the agent run that was replaced). `sent_last` is
+    true if the current session has sent nothing since that message. `two_machines` is true if the agents run on
+    different machines.
     """
 
     __slots__ = ("_alternations", "_confirmed", "_timeout_s", "seen_at", "sent_last", "two_machines")

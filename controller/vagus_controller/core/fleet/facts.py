@@ -1,4 +1,8 @@
-"""Data types for fleet events that go into the history, and for errors in a node's card (its addresses and keys)."""
+"""Data types for fleet events and for errors in node cards.
+
+Fleet events, such as a node's reboot, are recorded in the history. A card is a node's signed list of its addresses and
+keys.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +67,11 @@ class InvalidCardValue(ValueError):
 
 
 class IgnoredCardValue(NamedTuple):
-    """An invalid value that was dropped from a card: a path's endpoint, or a LAN address if `endpoint` is None."""
+    """An invalid value that was dropped from a node's card.
+
+    If the value was a tunnel's endpoint, `endpoint` holds the value. If the value was a LAN address, `endpoint` is
+    None.
+    """
 
     path: str
     error: InvalidCardValue

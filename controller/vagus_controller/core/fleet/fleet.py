@@ -1,15 +1,20 @@
-"""Stores the latest messages from every node and the times at which they arrived.
+"""Stores the latest messages from every node, and the times at which they arrived.
 
-Two rules decide which message is current. Within one session (one run of an agent process), the higher sequence number
-wins. Between two sessions, the one that appeared later wins, and the older one is accepted again only after the newer
-one has gone silent. A late report therefore never overwrites a newer one, and two machines with the same name show up
-as alternating sessions (`duplicate_sessions.py`).
+Messages can arrive late, and a late message must not overwrite a newer one. Each run of an agent process is a session,
+with its own session ID and its own sequence numbers. Two rules decide which message is current:
 
-`on_report` is the hot path. It stores a report's bytes and decodes them on demand, because thousands of decoded reports
-do not fit in the CPU cache.
+- Within one session, the message with the higher sequence number is current.
+- When a new session appears, the new session replaces the old one. Messages from the old session are accepted again
+  only after the new session has gone silent.
 
-Changes are tracked per node, so that detectors need not scan the whole fleet. `changed_since` returns the nodes for
-which more than measurements changed, and `overdue` returns those whose reports may be late.
+If two machines use the same node name, their sessions take turns. `duplicate_sessions.py` detects that case.
+
+`on_report` runs for every report, so it must be fast. It keeps only the report's bytes, because thousands of decoded
+reports do not fit in the CPU cache. The bytes are decoded again when a caller needs the report.
+
+The detectors do not have to scan the whole fleet, because two methods list the nodes that need attention.
+`changed_since` returns the nodes whose state has changed; new measurements alone do not count as a change. `overdue`
+returns the nodes whose reports may be late.
 """
 
 from __future__ import annotations
@@ -44,8 +49,8 @@ Pair = tuple[str, str]
 _REPEAT_S: Final = 60.0
 _MAX_OLD_SESSIONS: Final = 8
 _MAX_RATE_LIMITED: Final = 4096
-# The broker delivers its retained "online" messages within this many seconds after the controller connects. Such a
-# message is old, so it does not mean that the node has just joined.
+# After the controller connects, the broker delivers the nodes' retained "online" messages within this many seconds.
+# Those messages are old. A node that first appears during this time is therefore not reported as having just joined.
 _RETAINED_S: Final = 5.0
 
 
@@ -63,7 +68,10 @@ class Notice(NamedTuple):
 
 
 class Fleet:
-    """The latest known state of every node. Methods that handle a message return the notices for the history."""
+    """The latest known state of every node.
+
+    Each method that handles a message returns a tuple of `Notice` objects, which the caller records in the history.
+    """
 
     def __init__(self, config: Config, removed: Collection[str] = ()) -> None:
         """Create an empty fleet. `removed` names nodes that have left but may still appear in other nodes' messages."""
@@ -81,21 +89,23 @@ class Fleet:
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
         self._paths: dict[Pair, list[str]] = {}
-        # node → each peer that the node lists → the paths that it offers to that peer
+        # The paths that each node offers to each of its peers, by node name and then by peer name.
         self._offered_paths: dict[str, dict[str, tuple[str, ...]]] = {}
-        # node → the nodes that list it as a peer
+        # Maps each node to the other nodes that list it as a peer.
         self._watchers: dict[str, set[str]] = {}
-        # node → the value of `_change_count` at the node's last change, ordered from oldest to newest change
+        # Maps each node to the value that `_change_count` had when the node last changed. The most recently changed
+        # node comes last.
         self._changed_at: dict[str, int] = {}
         self._change_count = 0
         # The shortest and longest report intervals seen from any node.
         self._min_interval_s = self.max_interval_s = DEFAULT_INTERVAL_S
         self._last_notice_at: dict[tuple[str, str], float] = {}
-        # Multiplier for the timeouts of silent nodes. It rises above 1 when the controller itself runs late.
+        # The time limit for a node's next report is multiplied by this factor. The factor rises above 1 when the
+        # controller itself is overloaded.
         self.timeout_factor = 1.0
-        # node → the nodes that have the same machine ID but run on another machine
+        # Maps each node to its clones: the nodes on other machines that have the same machine ID.
         self.clones: dict[str, tuple[str, ...]] = {}
-        # machine ID → the nodes that report this ID
+        # Maps each machine ID to the nodes that report that ID.
         self._machines: dict[str, set[str]] = {}
         self._baselines: dict[tuple[Pair, str], RttBaseline] = {}
 
@@ -110,7 +120,10 @@ class Fleet:
         return (Notice("session", self.config.name, SessionChange(connected, reason), severity),)
 
     def on_failed_attempt(self, reason: str) -> None:
-        """Record why connecting failed, which is more useful than the reason why the last session ended."""
+        """Record why an attempt to connect to the broker failed.
+
+        This reason replaces the reason why the previous connection ended, which is less useful to the operator.
+        """
         if not self.connected:
             self.session_reason = reason
 
@@ -126,7 +139,11 @@ class Fleet:
             self._mark_dirty(name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
-        """Treat a pause of the controller process like a reconnect, so that no node is blamed for the silence."""
+        """Record that the controller process was suspended.
+
+        The controller received no reports during that time. This is handled like a reconnect to the broker, so that the
+        nodes do not count as silent.
+        """
         if self.connected:
             self.session_at, self.session_reason = now, text.after_stall(slept_s)
 
@@ -146,7 +163,11 @@ class Fleet:
         return self._on_unusual_report(report, now, payload)
 
     def _on_unusual_report(self, report: Report, now: float, payload: bytes) -> tuple[Notice, ...]:
-        """Handle a report that starts a session, follows missing reports, is out of order or changes a link's state."""
+        """Handle a report that needs more work than storing it.
+
+        Examples are the first report after an agent starts, a report that follows lost reports, a report that arrives
+        out of order, and a report in which a link's state has changed.
+        """
         notices: list[Notice] = []
         state = self._admit(report.node, now, notices)
         if state is None:
@@ -191,7 +212,8 @@ class Fleet:
         if previous == presence:
             return tuple(notices)
         if presence.session in state._old_sessions and not presence.online:
-            # This agent process has already been replaced, so its going offline says nothing about the node.
+            # The message comes from an old agent process that a newer process has replaced. The node is not offline
+            # just because the old process is.
             return tuple(notices)
         if not self._accept_session(state, presence.session, NO_SEQ, presence.boot_id, now, notices):
             state._duplicate_presence = presence
@@ -202,7 +224,8 @@ class Fleet:
             state.presence = presence
             self._update_topology(state)
         else:
-            # A last will or shutdown message may omit paths and peers, so keep those from the online message.
+            # An offline message (an MQTT last will or a clean shutdown) may omit the node's paths and peers. Keep the
+            # paths and peers from the online message.
             state.presence = replace(previous, session=presence.session, online=False, reason=presence.reason)
         state.presence_at = now
         self._update_clones(previous, state.presence)
@@ -213,7 +236,7 @@ class Fleet:
         return tuple(notices)
 
     def on_event(self, event: Event, now: float) -> tuple[Notice, ...]:
-        """Apply the link states in a link event if they are newer than the node's last report."""
+        """Store the link states from a link event, if the event is newer than the node's last report."""
         notices: list[Notice] = []
         state = self._admit(event.node, now, notices)
         if state is None or event.kind is not EventKind.LINK or not event.peer or not event.links:
@@ -240,9 +263,9 @@ class Fleet:
         if state is None:
             return tuple(notices)
         last = state.observed
-        # Normally, ignore messages from an agent process that a newer one has replaced. The exception is a message with
-        # a higher (epoch, generation) than any before, which cannot be a late delivery. Its sender must be the real
-        # agent, and the newer process is only using the same name.
+        # When a new agent process replaces an old one, messages from the old process are normally ignored. The
+        # exception is a message with a higher (epoch, generation) than the stored message. Such a message cannot be a
+        # late delivery. The old process must then be the real agent, and the new process is only using the same name.
         newer = last is None or (observed.epoch, observed.generation) > (last.epoch, last.generation)
         if newer or observed.session not in state._old_sessions:
             state.observed = observed
@@ -282,12 +305,12 @@ class Fleet:
         return now - state.report_at <= self.late_after(state)
 
     def link(self, node: str, peer: str, path: str) -> LinkSeen | None:
-        """Return the latest state that `node` reported for its link to `peer` over `path`, however old."""
+        """Return the latest state that `node` reported for its link to `peer` over `path`, even if it is stale."""
         state = self._nodes.get(node)
         return None if state is None else state.link(peer, path)
 
     def rtt_baseline(self, pair: Pair, path: str) -> RttBaseline:
-        """Return the round-trip baseline of the pair's path, creating it if necessary."""
+        """Return the tracker of the usual round-trip time on the pair's path. Create the tracker if necessary."""
         baseline = self._baselines.get((pair, path))
         if baseline is None:
             baseline = self._baselines[pair, path] = RttBaseline()
@@ -307,7 +330,10 @@ class Fleet:
         return seen
 
     def probe_interval_s(self, pair: Pair, path: str) -> float | None:
-        """Return the link's idle probe interval in seconds at the slower end, or None if neither end reported it."""
+        """Return the seconds between probes while the link is idle, or None if neither end has reported an interval.
+
+        If the two ends use different intervals, return the longer one.
+        """
         intervals = [
             state.probe_interval_s(path, seen.link if (seen := state.link(peer, path)) is not None else None)
             for node, peer in (pair, pair[::-1])
@@ -323,7 +349,10 @@ class Fleet:
         return seen.link.proven_s + (now - seen.at)
 
     def pairs(self) -> list[Pair]:
-        """Return all pairs (a, b), with a < b, in which at least one node lists the other as a peer, sorted."""
+        """Return all pairs as a sorted list of (a, b) with a < b.
+
+        Two nodes form a pair if at least one of them lists the other as a peer.
+        """
         if self._sorted_pairs is None:
             self._sorted_pairs = sorted(self._pairs)
         return self._sorted_pairs
@@ -339,7 +368,7 @@ class Fleet:
     def paths_of(self, pair: Pair) -> list[str]:
         """Return the paths that both ends offer, in the first node's order of preference.
 
-        If only one end has reported its paths so far, return those.
+        If only one end has reported its paths so far, return the paths of that end.
         """
         paths = self._paths.get(pair)
         if paths is None:
@@ -358,9 +387,10 @@ class Fleet:
         return [state for state in watchers if state is not None and self.is_fresh(state, now)]
 
     def changed_since(self, since: int) -> tuple[list[str], int]:
-        """Return the nodes that changed in more than their measurements, and a cursor for the next call.
+        """Return the nodes whose state has changed since an earlier call, and a cursor for the next call.
 
-        `since` is the cursor from the previous call, or 0 for the first call.
+        New measurements alone do not count as a change. `since` is the cursor from the earlier call, or 0 for the first
+        call.
         """
         names = []
         for name, count in reversed(self._changed_at.items()):
@@ -400,7 +430,10 @@ class Fleet:
     def _accept_session(
         self, state: NodeState, session: str, seq: int, boot_id: str, now: float, notices: list[Notice]
     ) -> bool:
-        """Return whether to accept a message from `session` (one run of an agent). If so, make that session current."""
+        """Return whether to accept a message from `session`, which is the ID of one run of the node's agent.
+
+        If the message is accepted, `session` becomes the node's current session.
+        """
         returning = session != state.session and session in state._old_sessions
         if returning:
             is_new = seq > state._old_sessions[session]
@@ -464,7 +497,10 @@ class Fleet:
         return now - seen_at > self.silent_after(state)
 
     def _was_disconnected_since(self, seen_at: float | None) -> bool:
-        """Return whether the controller's own broker connection was interrupted, which could explain lost reports."""
+        """Return whether the controller has been disconnected from the broker at any time since `seen_at`.
+
+        If so, that could explain why reports are missing.
+        """
         return seen_at is None or self.session_at is None or self.session_at > seen_at or not self.connected
 
     def _allow_notice(self, kind: str, name: str, now: float) -> bool:
@@ -513,13 +549,15 @@ class Fleet:
         self._sorted_pairs = None
 
     def _update_clones(self, before: Presence | None, after: Presence) -> None:
-        """Update `clones`, the machines that share a machine ID, after a node sent an online or offline message.
+        """Update `clones` after a node has sent an online or offline message.
 
-        Two agents on the same machine also share a boot ID, so they do not count as clones.
+        Clones are different machines that have the same machine ID. Two agents on one machine are not clones. They can
+        be recognised because they also have the same boot ID.
         """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
-            # `_machines` may lack this ID. If two agents share a name, the second one's online message is set aside,
-            # and can become current later without a call to this method.
+            # `_machines` may not have this ID yet. When two agents share a name, `on_presence` only sets the second
+            # agent's online message aside. `_accept_session` can make that message current later, without calling this
+            # method.
             names = self._machines.setdefault(machine, set())
             if machine == after.machine:
                 names.add(after.node)

@@ -1,14 +1,17 @@
-"""Extends node timeouts while the controller itself runs late, like "local health" in the Lifeguard paper.
+"""Gives the nodes more time to report while the controller itself is overloaded.
 
-An overloaded controller must not blame the nodes for its own delay. The timeouts grow at once and recover slowly.
+An overloaded controller reads reports late, and must not blame the nodes for that delay. When the controller's own
+ticks run late, the timeouts for the nodes grow at once. Afterwards the timeouts shrink slowly. The Lifeguard paper
+calls this idea "local health".
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-# A tick that is more than this many seconds late means that the controller is overloaded. Each second of delay adds 1
-# to the timeout multiplier, up to a total of 3. The added amount halves every `_HALF_LIFE_S`.
+# If a tick is more than this many seconds late, the controller is overloaded. The timeout multiplier is normally 1.
+# Each second of delay adds 1 to the multiplier, but at most `_MAX_EXTRA` is added. The added amount halves every
+# `_HALF_LIFE_S` seconds.
 _LATE_S: Final = 0.5
 _MAX_EXTRA: Final = 2.0
 _HALF_LIFE_S: Final = 10.0

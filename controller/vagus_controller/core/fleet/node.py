@@ -11,24 +11,27 @@ from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report
 
 # The agent's default report interval, assumed until a node reports its own.
 DEFAULT_INTERVAL_S: Final = 2.0
-# A node's announced report interval is clamped to this range. With 0 the node would always count as silent, and with
-# 1e9 never.
+# The report interval that a node announces is clamped to this range. With an interval of 0, the node would always count
+# as silent. With a huge interval, the node would never count as silent.
 _MIN_INTERVAL_S: Final = 0.2
 _MAX_INTERVAL_S: Final = 300.0
-# The value of `seq` before an agent process has sent its first report. With -1, report 0 would look like the next
-# report of a process that is already known.
+# The value of `seq` before an agent process has sent its first report. The value is not -1, because `Fleet.on_report`
+# takes a shortcut when a report's number is `seq + 1`. The first report has number 0, and must not take that shortcut.
 NO_SEQ: Final = -2
 
 
 class LinkSeen(NamedTuple):
-    """One end's view of a link, and the monotonic time at which that view was current."""
+    """The state of a link as one end reported it. `at` is the monotonic time at which that state was current."""
 
     link: Link
     at: float
 
 
 class NodeState:
-    """The latest known state of one node. Times are monotonic arrival times, and None means never."""
+    """The latest known state of one node.
+
+    The timestamps are the monotonic times at which messages arrived. None means that no such message has arrived.
+    """
 
     __slots__ = (
         "_duplicate_presence",
@@ -69,10 +72,11 @@ class NodeState:
         self.started_at: float | None = None
         self.report_at: float | None = None
         self.observed: Observed | None = None
-        # None if the node is configured but has never sent a message.
+        # When the node's first message arrived. None if the node is configured but has never sent a message.
         self.first_seen: float | None = None
         self.session = ""
-        # When `session`, the ID of one run of the agent, became the node's current session.
+        # Each run of the agent has its own ID, `session`. This is the time at which the current run replaced the
+        # previous one.
         self.session_at = 0.0
         self.boot_id = ""
         # The sequence number of the latest report in `session`.
@@ -80,29 +84,34 @@ class NodeState:
         self.lost_reports = 0
         self.dropped_events = 0
         self.event_seq = 0
-        # peer → the paths to that peer, in the order in which reports list them
+        # Maps each peer to the paths that lead to that peer, in the order in which the node's reports list the paths.
         self.known_peers: dict[str, tuple[str, ...]] = {}
-        # replaced session → the sequence number of its last report
+        # When an agent restarts, it gets a new session ID. This maps each earlier session ID to the sequence number of
+        # the last report from that session.
         self._old_sessions: dict[str, int] = {}
         self._old_boots: tuple[str, ...] = ()
-        # The latest online or offline message from a replaced session, kept in case that session becomes current again.
+        # If two agents use this node's name, the agent with the earlier session ID can still send online or offline
+        # messages. The latest such message is stored here. It becomes `presence` if that agent's session becomes the
+        # current session again.
         self._duplicate_presence: Presence | None = None
-        # Evidence that two agents use this node's name. None until a replaced session sends a new message.
+        # Evidence that two agents use this node's name. None until a new message arrives with an earlier session ID.
         self.duplicates: DuplicateSessions | None = None
-        # When a quick, unannounced reboot was detected. `away_s` is how long the node was silent during it.
+        # When the controller last noticed a quick reboot without a clean shutdown. `away_s` is the number of seconds
+        # for which the node was silent during that reboot.
         self.rebooted_at: float | None = None
         self.away_s = 0.0
         self.oom = OomHistory()
-        # The latest report as received. `_report` caches the decoded form on first use.
+        # The encoded bytes of the latest report. `_report` caches the decoded report after its first use.
         self.payload = b""
         self._report: Report | None = None
-        # The last report that changed more than measurements. New reports are compared with it to detect changes.
+        # The reference report, which is the last report that changed more than just measurements. Each new report is
+        # compared with the reference report to detect changes.
         self._reference: Report | None = None
         # Seconds between the node's reports.
         self.interval_s = DEFAULT_INTERVAL_S
-        # (peer, path) → the link in the latest report; built on first use
+        # The links in the latest report, by (peer, path). This index is built on first use.
         self._index: dict[tuple[str, str], Link] | None = None
-        # peer → (sequence number, time, links) of a link event that is newer than the latest report
+        # The link events that are newer than the latest report, by peer. Each value is (sequence number, time, links).
         self._events: dict[str, tuple[int, float, tuple[Link, ...]]] = {}
 
     @property
@@ -119,9 +128,10 @@ class NodeState:
 
     @property
     def has_named_peers(self) -> bool:
-        """Whether the node has reported its list of peers, even an empty one.
+        """Whether the node has reported its list of peers. An empty list counts too.
 
-        If a node left before the controller started, its only message may be a shutdown notice without that list.
+        If a node shut down before the controller started, the controller may have only the node's shutdown message.
+        That message may lack the list of peers.
         """
         return self.report_at is not None or bool(
             self.known_peers or (self.presence is not None and self.presence.paths)
@@ -141,9 +151,10 @@ class NodeState:
 
     @property
     def lost_connection(self) -> bool:
-        """Whether the broker announced that the agent's connection broke (MQTT last will), with no report since.
+        """Whether the agent's connection to the broker broke, and the agent has not reported since.
 
-        This suggests that the node is down, but does not prove it.
+        The broker announces a broken connection with the agent's MQTT last will. A broken connection suggests that the
+        node is down, but is no proof.
         """
         return self._offline and self.presence is not None and self.presence.is_last_will
 
@@ -169,7 +180,10 @@ class NodeState:
         return None
 
     def probe_interval_s(self, path: str, link: Link | None) -> float | None:
-        """Return the idle probe interval in seconds. Agents of release 0.1 report it per path instead of per link."""
+        """Return the seconds between probes on an idle link.
+
+        Agents of release 0.1 report one interval for the whole path, and none for each link.
+        """
         if link is not None and link.every_s is not None:
             return link.every_s
         offer = self.path_offer(path)
@@ -205,7 +219,7 @@ class NodeState:
             self._events = {peer: event for peer, event in self._events.items() if event[0] > report.event_seq}
 
     def set_reference(self, report: Report) -> None:
-        """Remember `report` as the reference that later reports are compared with."""
+        """Remember `report`, so that `only_metrics_changed` can compare later reports with it."""
         self._reference = report
         self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
 

@@ -1,7 +1,8 @@
-"""Follows a node's OOM kills, and finds the programs that stopped at about the same time.
+"""Tracks out-of-memory (OOM) kills on a node, and estimates which programs were killed.
 
-The kernel's counter does not name its victims, and the agent may not read the kernel's log. A program that stops
-within `_SIMULTANEOUS_S` of a kill is therefore only a likely victim.
+The agent reports the kernel's count of OOM kills. The count does not show which programs were killed. The kernel's log
+does, but the agent is not allowed to read the log. This module therefore looks for programs that stopped within
+`_SIMULTANEOUS_S` seconds of a kill. Such a program is a likely victim, but there is no proof.
 """
 
 from __future__ import annotations
@@ -13,23 +14,25 @@ from vagus_protocol.messages import Report, System
 ETCD: Final = "etcd"
 TAILSCALE: Final = "tailscaled"
 AGENT: Final = "vagus-agent"
-# This prefix keeps the name of a service check apart from a process of the same name.
+# The names of service checks get this prefix, so that they cannot collide with the names of processes.
 SERVICE: Final = "service:"
 
-# A program that stops within this many seconds of an OOM kill is a likely victim. The value allows for service checks,
-# which are the slowest to notice a stop (12 s by default).
+# A program that stops within this many seconds of an OOM kill is a likely victim. The time must be long enough for the
+# slowest way of noticing a stop. That is a service check, which needs 12 s by default.
 _SIMULTANEOUS_S: Final = 30.0
-# OOM kills that are fewer than this many seconds apart form one episode. It ends this long after the last kill.
+# OOM kills that are fewer than this many seconds apart form one episode. An episode ends this many seconds after its
+# last kill.
 _EPISODE_S: Final = 300.0
-# If two reports are more than this many seconds apart, it is impossible to tell whether an OOM kill between them was
-# recent.
+# If two reports are more than this many seconds apart, OOM kills between the reports are ignored. Those kills may have
+# happened long ago.
 _MAX_GAP_S: Final = 900.0
 
 
 class OomHistory:
     """The recent OOM kills on one node.
 
-    `kills` and `victims` cover the latest episode. `victims` maps each program to the time at which its stop was seen.
+    `kills` is the number of kills in the latest episode (a series of kills close together). `victims` maps each program
+    that was probably killed in that episode to the time at which the controller saw the program stop.
     """
 
     def __init__(self) -> None:
@@ -42,7 +45,8 @@ class OomHistory:
         self._processes: set[str] = set()
         # When each running program was last seen.
         self._running: dict[str, float] = {}
-        # For each stop that no kill explains yet: when the program last ran, and when the stop was seen.
+        # The programs that have stopped but have not been matched with an OOM kill yet. Each value holds two times:
+        # when the program was last seen running, and when it was first seen stopped.
         self._stops: dict[str, tuple[float, float]] = {}
         self._still_down: set[str] = set()
 
@@ -64,12 +68,14 @@ class OomHistory:
             self._counter = None
             self._running.clear()
         elif report.boot_id != self._boot_id:
-            # A reboot resets the OOM counter to 0 and explains every program that stopped.
+            # The node has rebooted, which resets the kernel's OOM counter to 0. Programs that stopped because of the
+            # reboot are not OOM victims.
             self._counter = 0 if system.uptime_s < _EPISODE_S else None
             self._reset_programs()
         elif report.session != self._session:
             self.track(AGENT, now, running=False)
-            # A restarted agent lists no processes in its first report, which must not look as if they had all stopped.
+            # The first report of a restarted agent lists no processes. Forget the known processes, so that they do not
+            # all count as stopped.
             self._processes.clear()
         self._boot_id, self._session, self._report_at = report.boot_id, report.session, now
         self._count_kills(system.oom_kills, now)

@@ -1,8 +1,11 @@
 """Tracks the fleet's members and builds the roster (the signed member list) for each node.
 
-A node becomes a member by sending a card: its addresses, signed with its own key. The members are part of the state
-that each leading controller signs and publishes for its successor (`leader/orders.py`). An offline node therefore stays
-a member when the leader changes, and an address stays with the node that claimed it first.
+A node becomes a member by sending a card. The card lists the node's addresses, and is signed with the node's own key.
+If two cards claim the same address, the node that claimed the address first keeps it.
+
+The leading controller signs and publishes the member list, so that the next leader can take the list over (see
+`leader/orders.py`). After a change of leader, offline nodes are therefore still members, and every address still has
+the same owner.
 """
 
 from __future__ import annotations
@@ -25,7 +28,10 @@ class Rosters:
     def __init__(
         self, fleet: str, nodes: tuple[str, ...], key: Callable[[str], bytes], join: JoinConfig | None = None
     ) -> None:
-        """`nodes` lists the configured nodes; if it is empty, all are accepted. `key(node)` returns a node's key."""
+        """Create an empty member list.
+
+        `nodes` lists the configured nodes. If `nodes` is empty, any node may join. `key(node)` returns a node's key.
+        """
         self._fleet = fleet
         self._expected = frozenset(nodes)
         self._key = key
@@ -33,14 +39,14 @@ class Rosters:
         self._former_brokers = join.former_brokers if join else ()
         # The members, sorted by name.
         self.members: tuple[Member, ...] = ()
-        # node → its latest card, until `process_cards` processes it
+        # The latest card from each node. A card waits here until `process_cards` handles it.
         self._cards: dict[str, Member] = {}
         # The card errors that have not been reported yet, as (node, error).
         self._faults: list[tuple[str, CardFault]] = []
         # The nodes that have sent a card and therefore receive a roster.
         self._recipients: set[str] = set()
         self._epoch = self._generation = 0
-        # node → the encoded roster that was last sent to that node
+        # The encoded roster that was last sent to each node.
         self.sent: dict[str, bytes] = {}
 
     def adopt(self, members: tuple[Member, ...]) -> None:
@@ -52,8 +58,8 @@ class Rosters:
             (each, cards.validate(each)) for each in members if not self._expected or each.name in self._expected
         ]
         self.members, self._faults = (), []
-        # Two members may claim the same address, written in different ways. Admit the one that uses the canonical form
-        # first, because real agents always write addresses that way.
+        # Two members may claim the same address with different spellings. Real agents always use the normalised
+        # spelling. Admit the members with that spelling first, so that they keep their addresses.
         checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
         for member, result in checked:
             self._admit(member.name, result)
@@ -89,12 +95,15 @@ class Rosters:
         return seal_roster(final_roster, self._key(name))
 
     def start_epoch(self) -> None:
-        """Forget which member lists were sent. A new leadership term (epoch) must send them all again."""
+        """Forget which rosters were sent, because a new leader must send every roster again."""
         self._generation = 0
         self.sent.clear()
 
     def process_cards(self) -> Iterator[tuple[str, str]]:
-        """Process the newly received cards (a node's signed addresses and keys). Yield (node, reason) per error."""
+        """Process the newly received cards, and yield (node, reason) for each error.
+
+        A card is a node's signed list of its addresses and keys.
+        """
         previous, new, self._cards = self.members, self._cards, {}
         for name, member in sorted(new.items()):
             self._admit(name, cards.validate(member))

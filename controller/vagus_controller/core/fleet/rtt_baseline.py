@@ -1,7 +1,11 @@
-"""Learns a path's usual round-trip time in constant memory, and detects when the current one is far above it.
+"""Learns a link's usual round-trip time (its baseline), and detects when the link is far slower than usual.
 
-A baseline belongs to one connection, and is relearned when the tunnel switches to another. The exception is Tailscale's
-fallback from a direct connection to a relay: for `FALLBACK_S` the relay is compared with the direct baseline.
+The baseline is a moving average, so no samples are stored.
+
+A tunnel can connect two nodes over the LAN, directly or through a relay. When the tunnel switches to another
+connection, the baseline is learned again from the start. There is one exception. When Tailscale falls back from a
+direct connection to a relay, the old baseline is kept for `FALLBACK_S` seconds. During that time, the relay is compared
+with the direct connection.
 """
 
 from __future__ import annotations
@@ -12,27 +16,32 @@ from typing import Final
 from vagus_controller import config
 from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection
 
-# Time constants of the round-trip baseline. It falls quickly but rises only over hours, so that a lasting problem does
-# not become normal. For the first `_LEARN_S` it follows quickly in both directions and is not yet used.
+# Time constants of the moving average that gives the baseline (the usual round-trip time). The baseline falls quickly.
+# It rises only over hours, so that a lasting problem is not soon taken as normal. During the first `_LEARN_S` seconds,
+# the baseline moves quickly in both directions, and is not used yet.
 _FALL_S: Final = 30.0
 _RISE_S: Final = 6 * 3600.0
 _LEARN_S: Final = 120.0
 # If two samples are more than this many seconds apart, the round-trip time between them counts as unknown.
 _MAX_STEP_S: Final = 60.0
-# Minimum rise in round-trip time that counts. Doubling from 2 ms to 4 ms harms nobody.
+# The round-trip time counts as high only if it exceeds the baseline by at least this many seconds. A doubling from 2 ms
+# to 4 ms harms nobody.
 MIN_EXCESS_S: Final = 0.03
-# Seconds after which a relay counts as the pair's normal connection. A higher value would keep incidents open for pairs
-# that work. A lower one could close the incident before the relay is recognised as the cause of etcd leader changes,
-# because those are counted over five minutes.
+# This many seconds after Tailscale falls back to a relay, the relay counts as the pair's normal connection. A higher
+# value would keep incidents open for pairs that work. The value matches the five minutes over which etcd's leader
+# changes are counted. With a lower value, the relay's incident could close before the relay is recognised as the cause
+# of those changes.
 FALLBACK_S: Final = 300.0
 
 
 class RttBaseline:
-    """The usual round-trip time of one link, and whether the current one is far above it.
+    """The usual round-trip time of one link, and whether the link is now far slower than usual.
 
-    `high` becomes true when the round trip reaches `rtt_enter` times the baseline, and false again below `rtt_exit`
-    times the baseline. `connection` is the last known connection. `lost_direct` is true if the link was direct and now
-    uses Tailscale's relay. `slowed` is true if a recent fallback to the relay raised the round-trip time.
+    - `high` becomes true when the round-trip time reaches the baseline multiplied by the setting `rtt_enter`. It
+      becomes false again below the baseline multiplied by `rtt_exit`.
+    - `connection` is the last known connection.
+    - `lost_direct` is true if the link was direct and now uses Tailscale's relay.
+    - `slowed` is true if a recent fallback to the relay has raised the round-trip time.
     """
 
     __slots__ = (
@@ -79,7 +88,7 @@ class RttBaseline:
             was_direct = not previous.tailscale_relay and (previous.transport != "" or self.usual_s is not None)
             if connection.tailscale_relay and was_direct:
                 self._fallback_at, self._direct_s, self.lost_direct = now, self._usual_s, True
-                # Without a direct baseline to compare with, assume that the relay is slower.
+                # If the direct connection's round-trip time is unknown, assume that the relay is slower.
                 self.slowed = self._direct_s is None
             elif previous.transport and not self.fell_back:
                 self._relearn()

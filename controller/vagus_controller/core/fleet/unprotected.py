@@ -1,4 +1,4 @@
-"""The traffic of a pair that would not survive a move, according to the agents' last reports."""
+"""Finds the traffic of a pair that would not survive a move, according to the agents' last reports."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from typing import Final, NamedTuple
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_protocol.messages import Unprotected, UnprotectedCode
 
-# For these findings, the agent cannot tell whether the traffic would survive a move.
+# These findings mean that the agent could not determine whether the traffic would survive a move.
 UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARDING_RETURN_ROUTE)
-# With these findings a move only resets open sessions, which are reported separately.
+# These findings mean only that a move would reset open sessions. The agent reports each open session as a separate
+# finding.
 HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH,)
 
 
@@ -35,7 +36,10 @@ def open_sessions(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
 
 
 def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
-    """Return the nodes of the pair on which a move might cut some traffic, or for which that is unknown."""
+    """Return the nodes of the pair that might lose some traffic in a move.
+
+    A node is included if it has reported such a risk, or if it has not reported on this at all.
+    """
     at_risk = {each.node for each in findings_for_pair(fleet, pair)}
     for name in pair:
         report = fleet.nodes[name].report if name in fleet.nodes else None

@@ -12,7 +12,7 @@ _SSH_PORT = 22
 
 
 def describe(located: UnprotectedAt) -> str:
-    """Return one sentence that says what a move would do to the traffic."""
+    """Describe what a move would do to the traffic in this finding."""
     node, finding = located
     networks, ports = join_limited(finding.networks), join_limited([str(port) for port in finding.ports])
     match finding.code:
@@ -45,7 +45,10 @@ def describe(located: UnprotectedAt) -> str:
 
 
 def describe_all(findings: Sequence[UnprotectedAt]) -> str:
-    """Describe the first of several findings with the same code, and name the nodes of the others."""
+    """Describe several findings that have the same code.
+
+    The findings of the first node are described in full. The other nodes are only named.
+    """
     others = list(dict.fromkeys(located.node for located in findings if located.node != findings[0].node))
     own = " ".join(describe(located) for located in findings if located.node == findings[0].node)
     return f"{own} The same applies to {join_limited(others, 8)}." if others else own

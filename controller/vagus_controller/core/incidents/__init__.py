@@ -1,7 +1,11 @@
 """Groups the fleet's problems into incidents, one per cause, and turns incidents into notifications.
 
-A verdict is a detector's judgement of one node, link or the etcd quorum. A "trouble" is a bad verdict, tracked from its
-start to its end. `correlation.py` finds the cause of each trouble, `lifecycle.py` tracks open incidents, and
-`notifications.py` decides whom to notify. `manager.py` connects them for the engine. The wording is in the `*_text.py`
-modules.
+A verdict is a detector's conclusion about one node, one link or the etcd quorum. When a verdict turns bad, this package
+tracks the problem as a "trouble" until the verdict is good again.
+
+- `correlation.py` finds the cause of each trouble.
+- `lifecycle.py` tracks the open incidents.
+- `notifications.py` decides whom to notify.
+- `manager.py` combines these parts, and is the engine's entry point.
+- The `*_text.py` modules build the text that operators read.
 """

@@ -1,27 +1,35 @@
-"""Decides which incident each "trouble" (an ongoing problem of one node, link or the etcd quorum) belongs to.
+"""Decides which incident each trouble belongs to.
 
-A trouble joins the incident of a failed component that it depends on. Each arrow points from a cause to its effect:
+A trouble is an ongoing problem of one node, one link or the etcd quorum. One failure often causes many troubles. For
+example, when a node dies, its links fail and etcd may lose a member. All of those troubles belong in one incident.
 
-    site ─► node ─► its links ─► etcd's quorum ─► load
-            load ─► links that it makes slow
+When a trouble begins, this module looks for another trouble that can be its cause. The new trouble then joins the
+incident of the cause. These causes are recognised. The words in quotes are stored in `Trouble.because`.
 
-| trouble | caused by | `because` |
-| --- | --- | --- |
-| a node | its site, if nearly all nodes there are silent; its links, if it is only cut off | bad path |
-| a link | a silent end or relay; an end that is too busy to answer | silent node; busy node |
-| etcd's quorum | a missing member or its link that failed recently; a dead node first | etcd member |
-| etcd's quorum | a member's node that ran out of memory when the member stopped | etcd member |
-| load | a silent node; a quorum or link problem that keeps its processes busy | silent node; extra work |
-| heat | load on the same machine | load |
-| a pair that cannot fail over | its links; a silent end | bad path; silent node |
+- A node is silent because its whole site has failed, if nearly all nodes at the site are silent.
+- A node is cut off from the controller because the node's links have failed ("bad path").
+- A link fails because one of its ends or relays is silent ("silent node").
+- A link is slow because one of its ends is too busy to answer ("busy node").
+- etcd's quorum suffers because a member is missing, or because that member's link failed recently ("etcd member"). A
+  dead node is the preferred explanation.
+- etcd's quorum suffers because a member stopped when its node ran out of memory ("etcd member").
+- High load on a node that is now silent belongs to the node's outage ("silent node").
+- A node has high load because a quorum or link problem keeps its processes busy ("extra work").
+- A machine is hot because it has high load ("load").
+- A pair cannot fail over because its links are bad ("bad path"), or because one end is silent ("silent node").
 
-A trouble without such a dependency shares an incident with others in the same scope, such as a site (`scopes.py`), or
-in the same network partition (`partitions.py`). Otherwise it gets its own. The choice is made when the trouble begins.
+A trouble without such a cause can still share an incident with similar troubles. They share one if they affect the same
+area, such as a site (see `scopes.py`), or form a network partition (see `partitions.py`). Otherwise the trouble gets
+its own incident.
 
-An incident with a wider cause takes over the troubles that it explains, and an incident stays together while its parts
-recover in any order. There are two exceptions: the remaining troubles of a recovered node or pair move to a wider cause
-that explains them, and a quorum trouble moves to whatever broke the quorum again. A trouble that outlasts its cause is
-removed from its incident and assigned again.
+A trouble normally stays in its incident, in whatever order the incident's troubles end. A trouble moves to another
+incident in these cases:
+
+- A wider cause is found, such as the outage of a whole site. The incident for the wider cause takes over the troubles
+  that the cause explains.
+- A node or pair recovers, but a wider cause explains its remaining troubles.
+- A different failure damages etcd's quorum again. The quorum's trouble moves to the incident of that failure.
+- A trouble continues after its cause has ended. The trouble is then assigned again, as if it were new.
 """
 
 from __future__ import annotations
@@ -51,14 +59,15 @@ from vagus_controller.models.phrases import join_limited
 
 # For this many seconds after an etcd quorum problem begins, a newly detected problem may still be taken as its cause.
 _QUORUM_SETTLE_S: Final = 30.0
-# A link that failed up to this many seconds before a dead node's last report is blamed on that node.
+# When a node dies, its links may fail first. A link's failure is blamed on the dead node if the link failed at most
+# this many seconds before the node's last report.
 _BEFORE_LAST_REPORT_S: Final = 60.0
 # A problem that began up to this many seconds before an etcd quorum problem may have caused the quorum problem.
 _QUORUM_AFTER_S: Final = 300.0
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
-# Links of several pairs that fail within this many seconds may be one network partition. If more than
-# `_MAX_PARTITION_LINKS` links fail, the search is skipped, because such an outage soon counts as site-wide or
-# fleet-wide.
+# If links of several pairs fail within this many seconds, the cause may be one network partition. The search for a
+# partition is skipped if more than `_MAX_PARTITION_LINKS` links have failed. Such a large outage will soon be
+# recognised as site-wide or fleet-wide.
 _PARTITION_WINDOW_S: Final = 60.0
 _MAX_PARTITION_LINKS: Final = 200
 # Seconds that Tailscale needs to restore its direct connections after a node returns.
@@ -66,20 +75,20 @@ _RECONNECT_GRACE_S: Final = 60.0
 _HEAT: Final = ("thermal-throttling", "high-temperature")
 # Links in these states cannot cause quorum problems or high load.
 _HARMLESS: Final = ("up", "unproven", "riding-backup", "overloaded")
-# Processes that work harder when a link is bad or etcd keeps electing leaders. Their load is a consequence and not a
-# cause, and so is load from TCP retransmissions.
+# These processes work harder when a link is bad or etcd keeps electing leaders. High load from these processes, or from
+# TCP retransmissions, is therefore treated as a consequence of such a problem and not as the cause.
 _CLUSTER_PROCESSES: Final = re.compile(r"etcd|k3s\S*|kube-\S+|tailscaled|wireguard\S*|nebula")
-# If it is unknown which processes cause a node's load, a link or quorum problem must have begun at least this many
-# seconds before the load to count as its cause.
+# Sometimes the controller does not know which processes cause a node's high load. A link or quorum problem then counts
+# as the cause only if the problem began at least this many seconds before the load.
 _LONG_BEFORE_S: Final = 30.0
 
 
 class Correlation:
     """Keeps track of which incident each trouble (an ongoing problem of one node, link or the quorum) belongs to.
 
-    `live` holds the incidents whose troubles are active or ended recently. `merged` collects (source, target) for each
-    merge until the caller takes them. `members()` returns the nodes with a voting etcd member, and `missing()` returns
-    those that are outside the quorum.
+    `live` holds the incidents whose troubles are active or ended recently. When one incident is merged into another,
+    (source, target) is added to `merged`; the caller empties that list. `members()` returns the nodes that run a voting
+    etcd member. `missing()` returns the nodes whose member is outside the quorum.
     """
 
     def __init__(
@@ -169,7 +178,10 @@ class Correlation:
             self._reassign_quorum(quorum, now, at)
 
     def release(self, source: Incident, troubles: list[Trouble], now: float, at: float) -> None:
-        """Take problems that have outlasted their cause out of its incident, and assign them as if they were new."""
+        """Remove problems from the incident `source`, because they continue although their cause has ended.
+
+        The problems are then assigned to incidents as if they were new.
+        """
         for trouble in troubles:
             self.scopes.remove(trouble)
             source.remove_trouble(trouble.key, belonged=True)
@@ -182,7 +194,7 @@ class Correlation:
             source.add_event(IncidentEvent.RELEASED, at, detail=join_limited(released))
 
     def has_new_cause(self, trouble: Trouble) -> bool:
-        """Return whether a problem that ended and has begun again now has a different cause."""
+        """Return whether a problem that has come back has a different cause than last time."""
         incident = self._incident_by_key[trouble.key]
         if incident.no_longer_explains(trouble):
             return True
@@ -221,8 +233,9 @@ class Correlation:
     def on_ended(self, trouble: Trouble, at: float) -> None:
         """Handle the end of a problem.
 
-        If a node or pair has recovered, move its remaining problems to the incident of a wider outage that explains
-        them, such as an overlay that is dead everywhere.
+        When a node or pair recovers, other problems in its incident may continue. A wider outage may explain those
+        problems, for example an overlay that is dead everywhere. In that case, move the problems to the incident of the
+        wider outage.
         """
         self.scopes.remove(trouble)
         incident = self._incident_by_key[trouble.key]
@@ -235,11 +248,15 @@ class Correlation:
         self._move_to_wider(incident, at)
 
     def _move_to_wider(self, incident: Incident, at: float) -> None:
-        """Move the incident's ongoing problems to any wider outage (such as a whole site's) that explains them."""
+        """Move each ongoing problem of `incident` to the incident of a wider outage, if such an outage explains it.
+
+        An example of a wider outage is the failure of a whole site.
+        """
         for trouble in incident.active_troubles():
             wider = self._wider_incident(trouble, exclude=incident) if trouble.key[0] in ("link", "load") else None
             if trouble.relays:
-                # A relayed link needs both ends and the relay. One of them may be back while another is still silent.
+                # A relayed link depends on its two ends and on the relay. One of these nodes may be back while another
+                # is still silent.
                 silent = self._silent_nodes((*parse_link(trouble.key[1])[0], *trouble.relays), ())
                 wider = next(
                     (self._incident_by_key[key] for key, _ in silent if self._incident_by_key[key] is not incident),
@@ -262,9 +279,10 @@ class Correlation:
         return self._wider_incident(trouble) or recovering or self._get_or_create(own_cause(trouble.key), now, at)
 
     def _recovering_incident(self, trouble: Trouble, now: float) -> Incident | None:
-        """Return the open incident of a node that has just come back and is an end or relay of the link, or None.
+        """If an end or relay of the link has just come back after an outage, return that outage's open incident.
 
-        The paths of such a node recover one by one and may flap.
+        Otherwise return None. The paths of a returning node recover one by one and may flap, which is still part of the
+        same outage.
         """
         for node in (*parse_link(trouble.key[1])[0], *trouble.relays) if trouble.key[0] in ("link", "stuck") else ():
             incident = self._incident_by_key.get(("liveness", node))
@@ -316,8 +334,8 @@ class Correlation:
             yield from self._silent_nodes((subject,), unplaced)
             yield from self._load_causes(trouble)
         elif trouble.state == "cut off":
-            # A link incident explains why this node is cut off only if it covers several pairs. An incident about all
-            # links of some other node does not explain it.
+            # Failed links explain why this node is cut off only if their incident covers several pairs. An incident
+            # about a single pair is not enough. Neither is an incident about all links of some other node.
             for key, because in self._troubled_links(("",), *self._fleet.pairs_of(subject)):
                 cause = self._incident_by_key[key].cause
                 if cause.kind == "link" and (cause.scope not in ("pair", "node") or cause.target == subject):
@@ -341,9 +359,10 @@ class Correlation:
                         yield key, "bad path"
 
     def _load_causes(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
-        """Yield the earlier problems that can explain a node's load: those of etcd's quorum or of the node's links.
+        """Yield the earlier problems that can explain a node's high load.
 
-        Neither explains load from processes that have nothing to do with etcd, Kubernetes or the network.
+        The candidates are problems with etcd's quorum and with the node's links. Yield nothing if the load comes only
+        from processes that are unrelated to etcd, Kubernetes and the network.
         """
         node, facts = trouble.key[1], trouble.facts
         processes = facts.takers if isinstance(facts, LoadFacts) else ()
@@ -368,15 +387,15 @@ class Correlation:
     def _quorum_causes(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
         """Yield the possible causes of an etcd quorum problem, most likely first.
 
-        The candidates are the troubles of the members that are missing from the quorum. If no member is missing, or the
-        leader keeps changing ("churning"), the troubles of all members are candidates. They are sorted by these rules:
+        The candidates are the problems of the members that are missing from the quorum. If no member is missing, or the
+        leader keeps changing ("churning"), the problems of all members are candidates. They are sorted by these rules:
 
-        1. Recent troubles come before a member that has been silent for a long time.
-        2. Troubles that began after the quorum's previous state was detected come before older ones.
-        3. Dead nodes come before links and load.
-        4. Earlier troubles come before later ones.
+        1. Recent problems come before a member that has been silent for a long time.
+        2. If the quorum has changed state before, problems that began after that earlier change come first.
+        3. Dead nodes come before problems with links or load.
+        4. Earlier problems come before later ones.
 
-        Nothing is yielded for an etcd alarm or a certificate problem, which no other trouble can cause.
+        Yield nothing for an etcd alarm or a certificate problem, because no other problem can cause these.
         """
         if isinstance(trouble.facts, QuorumFacts) and trouble.facts.alone:
             return
@@ -395,8 +414,8 @@ class Correlation:
                 continue
             recent = trouble.detected_at - _QUORUM_AFTER_S <= candidate.started_at
             if recent or key[0] == "liveness":
-                # If an etcd member is dead, that explains the quorum problem better than its earlier link or load
-                # problems.
+                # A dead etcd member explains the quorum problem better than the link or load problems that began before
+                # the member died.
                 candidates.append(
                     (
                         not recent,
@@ -425,7 +444,8 @@ class Correlation:
     def _can_cause(self, trouble: Trouble, now: float) -> bool:
         """Return whether this problem can cause other problems.
 
-        A link qualifies only if it is unusable, or if it is impaired and carries traffic now or did recently.
+        Only links are ever ruled out. An unusable link can always be a cause. A link that is only impaired can be a
+        cause if it carries traffic now, or may have carried traffic recently.
         """
         if trouble.key[0] != "link" or trouble.state in UNUSABLE:
             return True
@@ -447,8 +467,8 @@ class Correlation:
     def _move(self, trouble: Trouble, target: Incident, at: float, *, belonged: bool = False) -> None:
         """Move a problem to the incident `target`.
 
-        `belonged` is true if the problem rightly belonged to its old incident until now, and false if it was put there
-        by mistake.
+        `belonged` is true if the old incident was the right one until now. `belonged` is false if the problem was put
+        in the old incident by mistake.
         """
         source = self._incident_by_key.get(trouble.key)
         if source is not None:
@@ -516,12 +536,12 @@ class Correlation:
     def _reassign_quorum(self, quorum: Trouble, now: float, at: float) -> None:
         """Choose again which incident etcd's quorum problem belongs to.
 
-        Call this when the quorum's state changed or a possible cause appeared. The problem stays in its incident as
-        long as the incident explains it and nothing new has failed. A quorum that is lost after the incident's cause
-        has ended gets its own incident.
+        Call this when the quorum's state has changed, or when a possible cause has appeared. The problem stays in its
+        incident if the incident still explains the problem and nothing new has failed. If the quorum is lost after the
+        incident's cause has ended, the quorum problem gets its own incident.
 
-        If the problem moves, the old incident keeps its peak severity, unless the problem had been put there by
-        mistake.
+        When the problem moves, the old incident keeps the record of its highest severity. That record is reset only if
+        the problem had been put in the old incident by mistake.
         """
         incident, causes = self._incident_by_key[quorum.key], [key for key, _ in self._quorum_causes(quorum)]
         if causes:
@@ -551,7 +571,10 @@ class Correlation:
             self._merge(source, target, at)
 
     def _absorb_overloaded(self, load: Trouble, target: Incident, at: float) -> None:
-        """Move a node's slow links into the incident of its load spike, if they were slow before it was detected."""
+        """Move a node's slow links into the incident of the node's load spike.
+
+        The links may have become slow before the controller detected the spike.
+        """
         for pair in self._fleet.pairs_of(load.key[1]):
             for path in self._fleet.paths_of(pair):
                 trouble = self.active_trouble(("link", f"{'--'.join(pair)}/{path}"))
@@ -563,7 +586,11 @@ class Correlation:
                     self._move_to_busy_node(trouble, target, at)
 
     def _absorb_consequences(self, trouble: Trouble, target: Incident, at: float) -> None:
-        """Move the link and load problems that began before a node was found silent into that node's incident."""
+        """Move the problems that a silent node has caused into the node's incident.
+
+        The controller can notice problems with the node's links and load before it notices that the node is silent.
+        Those problems are in other incidents at first.
+        """
         node = trouble.key[1]
         keys: list[Key] = [("load", node)]
         for pair in self._fleet.pairs_of(node):
@@ -590,7 +617,11 @@ class Correlation:
             self._merge(source, target, at, whole=whole)
 
     def _narrow(self, incident: Incident, at: float) -> None:
-        """Undo the widening of an incident's cause if the outage only looked wider because a node had died."""
+        """Give an incident its earlier, narrower cause again.
+
+        When a node dies, its failed links can make another link outage look wider than it is. Call this after the dead
+        node's links have moved to the node's own incident.
+        """
         remaining, former = (
             [trouble for trouble in incident.active_troubles() if trouble.key[0] == "link"],
             incident.former,
@@ -612,11 +643,13 @@ class Correlation:
             incident.narrow(former)
 
     def _merge(self, source: Incident, target: Incident, at: float, *, whole: bool = False) -> None:
-        """Merge `source` into `target` if the problems that caused `source` have ended or moved to another incident.
+        """Merge the incident `source` into `target`, if `source` no longer has a cause of its own.
 
-        If `whole` is true, merge unconditionally.
+        That is the case when the problems that caused `source` have ended or have moved to another incident. If `whole`
+        is true, merge in any case.
         """
-        # A node outage stays an incident of its own after it ends, whatever affects the node's links now.
+        # A node's outage remains a separate incident even after the node is back. Later problems with the node's links
+        # do not change that.
         is_outage = source.cause.kind == "liveness"
         if not whole and any(
             source.is_cause(trouble) and (is_outage or trouble.ended_at is None) for trouble in source.troubles.values()

@@ -28,17 +28,18 @@ from vagus_controller.models.records import (
     TroubleView,
 )
 
-# Maximum length of a timeline. A longer one keeps its first `_FIRST_STEPS` entries and its newest entries.
+# The maximum number of entries in a timeline. When a timeline grows too long, the first `_FIRST_STEPS` entries and the
+# newest entries are kept.
 _MAX_STEPS: Final = 200
 _FIRST_STEPS: Final = 20
 _MAX_NOTES: Final = 100
 _MAX_TROUBLES: Final = 50
 _MAX_UNGROUPED_STEPS: Final = 3
 _MAX_SPIKE_CAUSES: Final = 20
-# Seconds for which an incident's title keeps naming a state after that state was last seen. Without this delay, an
-# impaired link that flaps between states would keep changing the title.
+# An incident's title names a state, such as "degraded". After the state was last seen, the title stays unchanged for
+# this many seconds. Without this delay, a link that flaps between states would keep changing the title.
 _RENAME_S: Final = 60.0
-# Links that fail within this many seconds of an OOM kill of Tailscale are blamed on that kill.
+# If the kernel kills Tailscale for lack of memory, link failures within this many seconds are blamed on that kill.
 _OOM_EXPLAINS_S: Final = 30.0
 
 StepKind = Literal["verdict", "action", "person", "incident"]
@@ -61,18 +62,20 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     worst: Severity = Severity.OK
     title: str = ""
     # `called` is the state that appears in the title, such as "node down", and `called_as` is that state's severity.
-    # `most` is the highest number of problems that made up the root cause at one time.
+    # The root cause can consist of several problems, such as several dead links. `most` is the highest number of those
+    # problems that were active at the same time.
     called: str = ""
     called_as: Severity = Severity.OK
     most: int = 0
-    # How bad the incident was at its worst, as (rank of its severity, rank of its root cause's severity, number of
-    # problems). The `peak_*` fields hold the title and explanation from that moment.
+    # A score for the incident's worst moment. The three numbers are the rank of the incident's severity, the rank of
+    # the root cause's severity, and the number of problems. The `peak_*` fields hold the title and explanation from
+    # that moment.
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
     peak_called: str = ""
     peak_why: str = ""
     peak_doubts: tuple[str, ...] = ()
-    # `why` explains the chain of causes, and `doubts` lists what the evidence leaves open.
+    # `why` explains the chain of causes. `doubts` lists the questions that the evidence does not answer.
     why: str = ""
     doubts: tuple[str, ...] = ()
     did: str = ""
@@ -84,17 +87,17 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The incident's severity when an operator resolved it.
     resolved_as: Severity = Severity.OK
     merged_into: int | None = None
-    # If the incident is a load spike that harmed neither etcd nor a link: the spike's causes. A later spike with the
-    # same causes reuses this incident.
+    # The causes of the load spike, if this incident is a spike that harmed neither etcd nor a link. A later spike with
+    # the same causes reuses this incident.
     spike_causes: tuple[str, ...] = ()
-    # How often the incident was reopened because a load spike came back. `reopened` includes these.
+    # How often the incident was reopened because a load spike came back. These times are also counted in `reopened`.
     recurred: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
 
 def shift_timestamps(record: T, by_s: float, since: float = 0.0) -> T:
-    """Return a copy in which all timestamps from `since` onwards are shifted by `by_s` seconds."""
+    """Return a copy of `record` with `by_s` seconds added to every timestamp that is at or after `since`."""
     times = {name: getattr(record, name) for name in ("at", "ended_at", "acknowledged_at")}
     changes: dict[str, Any] = {name: at + by_s for name, at in times.items() if at is not None and at >= since}
     for name in ("timeline", "notes"):
@@ -126,11 +129,12 @@ class Incident:
         # When the last active trouble ended; None while any trouble is active.
         self.quiet_since: float | None = None
         self.severity = Severity.OK
-        # How many ongoing problems are part of the root cause, as opposed to its consequences.
+        # The number of ongoing problems that are part of the root cause. Consequences of the root cause are not
+        # counted.
         self.causes = 0
         # The incident's faulty links that currently carry traffic.
         self.in_use: set[Key] = set()
-        # When a problem was last in the state that the title mentions, such as "node down".
+        # The last time at which one of the incident's problems had the state that the title names, such as "node down".
         self.title_state_seen_at = now
         # `acted` is true if vagus moved traffic for this incident. `joined` is true if the incident gained new problems
         # after an operator resolved it.
@@ -140,7 +144,8 @@ class Incident:
         # The incident's previous cause, if a wider one replaced it (for example, when an outage spread to a whole
         # site).
         self.former: IncidentCause | None = None
-        # Steps not yet on the timeline, grouped by (kind, topic) so that similar steps can become one entry.
+        # Entries that have not been added to the timeline yet. They are grouped by (kind, topic), so that similar
+        # entries can be combined into one.
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
 
     @property
@@ -152,7 +157,7 @@ class Incident:
         return self.record.state == "open" and self.record.id != 0
 
     def shift_time(self, by_s: float, since: float) -> None:
-        """Shift all timestamps from `since` onwards by `by_s` seconds, after the wall clock was corrected."""
+        """Add `by_s` seconds to every timestamp at or after `since`. Call this when the wall clock was corrected."""
         self.record = shift_timestamps(self.record, by_s, since)
         for steps in self._steps.values():
             steps[:] = [_shift_entry(step, by_s, since) for step in steps]
@@ -171,7 +176,7 @@ class Incident:
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def no_longer_explains(self, trouble: Trouble) -> bool:
-        """Return whether this incident is about a silent node that is back, and so no longer explains `trouble`."""
+        """Return whether this incident has stopped explaining `trouble`, because the incident's silent node is back."""
         return self.cause.kind == "liveness" and not (
             self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
         )
@@ -187,7 +192,7 @@ class Incident:
         return [trouble for trouble in active if trouble.nodes and silent.isdisjoint(trouble.nodes)]
 
     def recovered_at(self) -> float:
-        """Return when the last of the problems that make up the root cause ended."""
+        """Return when the root cause ended. If the root cause has several problems, the last one to end counts."""
         ends = (
             trouble.ended_at
             for trouble in self.troubles.values()
@@ -209,7 +214,8 @@ class Incident:
     def remove_trouble(self, key: Key, *, belonged: bool) -> None:
         """Remove a problem that moves to another incident.
 
-        If `belonged` is false, the problem was put here by mistake, so the peak severity and title are reset.
+        If `belonged` is false, the problem was put here by mistake. The record of the incident's worst moment may then
+        be wrong, so that record is reset.
         """
         del self.troubles[key]
         # A node outage keeps its recorded worst state and title, even if the node's links move to another incident.
@@ -259,8 +265,8 @@ class Incident:
             if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 record.title = self._title(active)
             if not record.why or all(trouble.verdict is not None for trouble in active):
-                # Problems that were restored after a restart have not been judged again yet, so keep the saved
-                # explanation.
+                # After a restart, the restored problems have no verdicts yet. Keep the saved explanation until every
+                # problem has a verdict again.
                 record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time)
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
@@ -268,8 +274,9 @@ class Incident:
             causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
-            # Remember the incident's worst moment, which provides its final title. Any moment while the root cause is
-            # active counts as worse than one with only consequences left, even if those are more severe.
+            # Remember the incident's worst moment, because the final title comes from that moment. Sometimes the root
+            # cause has ended and only its consequences remain. Such a moment never replaces a moment at which the root
+            # cause was active, even if the consequences are more severe.
             replaces = self.cause.kind == "machine" or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
@@ -297,7 +304,10 @@ class Incident:
         }
 
     def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
-        """Mark the incident as changed if traffic has moved or the title is out of date. No detector reports these."""
+        """Mark the incident as changed if traffic has moved or the title is out of date.
+
+        The incident must check this itself, because neither change produces a new verdict.
+        """
         states = {trouble.state for trouble in self.active_troubles() if self.is_cause(trouble)}
         if not states or self.record.called in states:
             self.title_state_seen_at = now
@@ -308,8 +318,8 @@ class Incident:
     def _choose_title_state(self, active: list[Trouble]) -> None:
         """Choose which state, such as "node down", appears in the incident's title.
 
-        Once an incident is announced, that state changes only if the cause gets worse or the state no longer applies. A
-        one-way outage that turns out to affect both directions counts as worse.
+        After the incident is announced, the state in the title changes only if the cause gets worse, or if the state no
+        longer applies. For example, the cause gets worse when a link that failed in one direction fails in both.
         """
         record, causes = self.record, [trouble for trouble in active if self.is_cause(trouble)]
         if causes:
@@ -324,14 +334,17 @@ class Incident:
             record.most = max(record.most, len(causes))
 
     def conclude(self) -> None:
-        """Give an ended incident the title and explanation that it had at its worst."""
+        """Give an ended incident the title and explanation from its worst moment."""
         record = self.record
         record.title, record.why = record.peak_title or record.title, record.peak_why or record.why
         record.doubts, record.called = record.peak_doubts, record.peak_called or record.called
         self.changed = True
 
     def take_over(self, other: Incident) -> None:
-        """Take over the ID and history of `other`, which operators already know, but keep this incident's cause."""
+        """Take over the ID and history of the incident `other`, because operators already know that ID.
+
+        This incident keeps its own cause.
+        """
         own, self.record = self.record, msgspec.structs.replace(other.record, cause=self.record.cause)
         self.record.called, self.record.called_as, self.record.most = own.called, own.called_as, own.most
         if own.cause != other.cause:
@@ -531,11 +544,12 @@ class Incident:
 
 
 def _reported_grade(trouble: Trouble) -> str:
-    """Return the problem's state and codes as one string. When the string changes, an update is notified."""
+    """Return the problem's state and codes as one string. A change in this string triggers a new notification."""
     parts = {trouble.grade, *trouble.problems}
     if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
-        # The title currently names an etcd finding, such as an alarm, instead of the quorum's state. Add a marker for
-        # that, so that an update is notified when the title changes back, even if state and severity stay the same.
+        # The title now names an etcd finding, such as an alarm, instead of the quorum's state. Add a marker to the
+        # string. When the title changes back, the marker disappears. That triggers a notification, even if the state
+        # and the severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
 
@@ -544,8 +558,10 @@ def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:
     """Return the severity that a trouble contributes to its incident.
 
     A bad link, or a pair that cannot fail over, is critical only while traffic is being lost. A dead path that carries
-    no traffic needs fixing but should not page anyone. `stopped` is true if an agent was stopped; its paths then answer
-    no probes but still carry traffic.
+    no traffic needs fixing, but should not page anyone.
+
+    `stopped` is true if the incident is about an agent that was stopped. The node then answers no probes, but its paths
+    still carry traffic.
     """
     kind = trouble.key[0]
     if trouble.severity is not Severity.CRITICAL or kind not in ("link", "stuck"):

@@ -1,7 +1,10 @@
-"""Text for an incident: its title, its chain of causes, and the questions that its evidence leaves open.
+"""Text for an incident: its title, its chain of causes, and the questions that its evidence does not answer.
 
-The chain starts with the root cause. The consequences follow in order of dependency (nodes, links, etcd's quorum, load,
-moves), and then in order of time. Each step is one group of troubles:
+The chain of causes is one line of steps, with an arrow between two steps. Each step describes a group of similar
+problems. The first step is the root cause. The consequences follow in this order: nodes, links, etcd's quorum, load,
+and pairs that cannot fail over. Consequences of the same kind are sorted by their start time.
+
+In this example, a link became relayed, which caused etcd elections, which caused high load:
 
     overlay austin ↔ tokyo relayed since 03:12:04 UTC, round trip 38 ms → 210 ms → 4 leader changes in 5 min
     → load 25 on tokyo-1, from etcd and tailscaled
@@ -79,9 +82,11 @@ def title(
 ) -> str:
     """Return an incident's title, with the most serious effect first.
 
-    `state` is the state that the incident is named after, and `peak_count` the number of problems in that state.
-    `active` holds the ongoing problems, and `causes` all problems that make up the root cause. With `whole`, the title
-    describes the cause as if no part of it had recovered.
+    - `state` is the state that the title names, such as "node down".
+    - `peak_count` is the highest number of the root cause's problems that were active at the same time.
+    - `active` holds the ongoing problems.
+    - `causes` holds all problems that make up the root cause, including the problems that have ended.
+    - If `whole` is true, the title describes the cause as if no part of the cause had recovered.
     """
     active_causes = list(filter(set(active).__contains__, causes))
     if whole:
@@ -157,7 +162,7 @@ def _describe_active(
 
 
 def recovered(cause: IncidentCause, state: str) -> str:
-    """Return the title for an incident whose cause has cleared but which is not closed yet."""
+    """Return the title for an incident that is still open although its cause has ended."""
     place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
@@ -201,7 +206,8 @@ def between(cause: IncidentCause) -> str:
 def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble | None) -> str:
     """Describe an incident's cause in a few words.
 
-    `total` is the number of problems that make up the cause. `first` is one of them, or None if none is known.
+    `total` is the number of problems that make up the cause. `first` is one of those problems, or None if no problem is
+    known.
     """
     if cause.kind == "link":
         return (
@@ -253,8 +259,8 @@ def cause_chain(
     """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
     steps = [_describe_root(cause, roots, clock)] if roots else []
-    # Leave out two things about a dead node: its load, which was measured before it died, and the obvious fact that its
-    # pairs cannot fail over.
+    # Leave out two kinds of problem for a dead node. Its high load is out of date, because the load was measured before
+    # the node died. And it is obvious that the node's pairs cannot fail over.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
     rest: dict[tuple[str, str], list[Trouble]] = {}
     for trouble in sorted(troubles, key=lambda trouble: (_ORDER.index(trouble.key[0]), trouble.started_at)):
@@ -273,7 +279,11 @@ def after_tailscale_oom(nodes: list[str], chain: str) -> str:
 
 
 def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
-    """Return when the cause began: with its first problem or, for an outage of all paths, when the last path failed."""
+    """Return when the cause began.
+
+    That is normally the start of the cause's first problem. If the cause is an outage of all paths, the cause began
+    when the last path failed.
+    """
     first: dict[str, float] = {}
     for trouble in roots:
         path = parse_link(trouble.key[1])[1] if (cause.kind, cause.path) == ("link", "") else ""
@@ -448,9 +458,9 @@ def doubts(
 
 
 def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
-    """Return a note on where a link's fault may lie, based on whether each end reaches other nodes over the same path.
+    """Return an open question about where a link's fault lies, or "" if there is no useful question.
 
-    Return "" if there is no such note.
+    The question depends on whether each end of the link reaches other nodes over the same path.
     """
     pair, path = parse_link(f"{cause.target}/{cause.path}")
     reaches_others = {node: _reaches_others(fleet, node, path, pair) for node in pair}
@@ -484,7 +494,10 @@ def _member_questions(facts: QuorumFacts) -> list[str]:
 
 
 def _reaches_others(fleet: Fleet, node: str, path: str, exclude: tuple[str, str]) -> bool | None:
-    """Return whether `node` reaches any peer outside the pair `exclude` over `path`, or None if it has no such peer."""
+    """Return whether `node` reaches any other peer over `path`. The two nodes in `exclude` do not count.
+
+    Return None if `node` has no other peer on that path.
+    """
     state = fleet.nodes.get(node)
     if state is None:
         return None

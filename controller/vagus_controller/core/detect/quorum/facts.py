@@ -1,4 +1,4 @@
-"""Data types for the state of etcd's members and the causes of their problems."""
+"""Data types that describe the state of each etcd member, and the causes of etcd's problems."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ _MAX_RTT_HEARTBEATS: Final = 2.0
 # An etcd member waits one to two election timeouts before it asks for votes, and waits again after a split vote.
 _TIMEOUTS_PER_ROUND: Final = 2.0
 _ELECTION_ROUNDS: Final = 2.0
-# The default seconds between an agent's polls of its etcd member, and between its reports. The agent's test read from
-# etcd also times out after this long.
+# By default, an agent polls its etcd member at this interval in seconds, and sends reports at the same interval. The
+# agent's test read from etcd also times out after this many seconds.
 _POLL_S: Final = 2.0
-# The packet loss at which a link is too lossy for etcd. Three consecutive lost messages can cause an election, and at
-# this loss that happens every few minutes.
+# A link that loses this fraction of its packets is too lossy for etcd. Three lost messages in a row can cause an
+# election. At this loss rate, three messages in a row are lost every few minutes.
 MAX_LOSS: Final = 0.05
 # The alarms that make etcd refuse writes.
 NOSPACE: Final = "NOSPACE"
@@ -33,7 +33,10 @@ Absence = Literal["", "stopped", "stuck"]
 
 
 class EtcdError(StrEnum):
-    """Error phrases from agents and etcd that have no error code. They are part of the protocol."""
+    """Error texts that agents and etcd send without an error code.
+
+    The controller recognises these errors by their wording, so the wording is part of the protocol.
+    """
 
     # Sent by an agent before its first etcd read, so it means neither success nor failure.
     UNTRIED = "not tried yet"
@@ -57,22 +60,28 @@ class EtcdTimers(NamedTuple):
 
     @property
     def election_limit_s(self) -> float:
-        """Return how long an ordinary election can appear in the reports, including one split vote."""
+        """Return the longest time that an ordinary election takes in the agents' reports.
+
+        The time allows for one split vote.
+        """
         return _ELECTION_ROUNDS * _TIMEOUTS_PER_ROUND * self.election_s + _POLL_S
 
     @property
     def split_limit_s(self) -> float:
-        """Return how long members can report different leaders because they learn of an election one by one."""
+        """Return the seconds for which members may normally report different leaders.
+
+        Members disagree for a while after an election, because they learn the result at different times.
+        """
         return self.election_limit_s + _POLL_S
 
     @property
     def election_visible_s(self) -> float:
-        """Return how long it takes until the reports show whether a fault has caused an election."""
+        """Return the seconds to wait after a fault before the agents' reports show whether etcd held an election."""
         return _TIMEOUTS_PER_ROUND * self.election_s + 3 * _POLL_S
 
     @property
     def read_outlasts_election(self) -> bool:
-        """Return whether one round of an election takes no longer than the timeout of an agent's test read."""
+        """Return whether an agent's test read waits long enough for etcd to finish one round of an election."""
         return _TIMEOUTS_PER_ROUND * self.election_s <= _POLL_S
 
 
@@ -84,7 +93,7 @@ class VoterStatus(Enum):
     NO_LEADER = auto()
     NO_LEADER_NO_READS = auto()
     READS_FAIL = auto()
-    # The member's reads are failing, but so briefly that an ordinary election can still explain it.
+    # The member's reads have only just started to fail. The cause may still be an ordinary election.
     READS_WAIT = auto()
     UNTRIED = auto()
     # The member does not respond. GONE means that it responded earlier, VACANT that it never did.
@@ -114,14 +123,14 @@ _MISSING: Final = (VoterStatus.GONE, VoterStatus.OTHER_MEMBER, VoterStatus.NODE_
 
 
 class Voter(NamedTuple):
-    """A voting etcd member. `report` is its agent's current report about it."""
+    """A voting etcd member. `report` is the current report about the member from the agent on the same node."""
 
     name: str
     node: str | None
     status: VoterStatus
     report: Etcd | None = None
     absence: Absence = ""
-    # The member stopped at about the same time as an OOM kill on its node.
+    # True if the member stopped at about the time when the kernel killed a process on its node for lack of memory.
     oom_killed: bool = False
 
     @property
@@ -130,12 +139,16 @@ class Voter(NamedTuple):
 
     @property
     def etcd(self) -> Etcd | None:
-        """The member's etcd report, or None unless the member's own endpoint currently responds."""
+        """The agent's report about the member, or None if the member does not respond now."""
         return self.report if self.status in _ANSWERING else None
 
     @property
     def excused(self) -> bool:
-        """Whether the member's state is unknown only because its agent cannot query it or a report is still awaited."""
+        """Whether the member's state is unknown for a harmless reason.
+
+        Either the agent cannot query the member, or the controller has just connected and is still waiting for the
+        agent's first report.
+        """
         return self.status in (VoterStatus.UNASKED, VoterStatus.AWAITED)
 
     @property
@@ -175,7 +188,10 @@ class Tally(NamedTuple):
 
 
 class BlamedLink(NamedTuple):
-    """A link ("a--b/path") that is too slow or lossy for etcd's timers. Only the offending measurements are set."""
+    """A link ("a--b/path") that is too slow or too lossy for etcd's timers.
+
+    `rtt_s` and `loss` are set only if they are too high. Otherwise they are None.
+    """
 
     subject: str
     rtt_s: float | None
@@ -184,7 +200,7 @@ class BlamedLink(NamedTuple):
 
 
 class ImpairedLink(NamedTuple):
-    """An impaired link, as measured by `node`."""
+    """A link between two etcd members that is relayed or not up. `node` is the end that reported the problem."""
 
     subject: str
     node: str
@@ -195,8 +211,12 @@ class ImpairedLink(NamedTuple):
 class StarvedMember(NamedTuple):
     """A node whose etcd member is short of a resource.
 
-    Depending on `resource`, `value` is the seconds per disk request, the fraction of time under I/O pressure, the tasks
-    per core, or the fraction of memory in use.
+    The meaning of `value` depends on `resource`:
+
+    - "disk": the seconds that a disk request takes.
+    - "pressure": the fraction of time in which all tasks wait for I/O.
+    - "cpu": the number of runnable or blocked tasks per core.
+    - "memory": the fraction of memory in use.
     """
 
     node: str
@@ -206,10 +226,10 @@ class StarvedMember(NamedTuple):
 
 
 class MissingVoter(NamedTuple):
-    """A voter that is outside the quorum.
+    """A voting member that does not take part in the quorum.
 
-    `reached` and `unreached` are the paths on which peers can and cannot reach its node. `full_mount` is a full file
-    system on that node, if any.
+    `reached` lists the paths over which peers reach the member's node. `unreached` lists the paths over which no peer
+    reaches the node. `full_mount` is the mount point of a full file system on the node, or None.
     """
 
     voter: Voter
@@ -247,7 +267,10 @@ class Alarm(NamedTuple):
 
 
 class NearQuota(NamedTuple):
-    """A database that is close to its quota. `assumed` is true if the agent found no quota, so the default is used."""
+    """An etcd database that is close to its size quota.
+
+    `assumed` is true if the agent could not find the configured quota. `quota_bytes` is then etcd's default.
+    """
 
     node: str
     db_bytes: int
@@ -260,7 +283,10 @@ class NearQuota(NamedTuple):
 
 
 class Stranger(NamedTuple):
-    """A node whose etcd is not a member of the cluster. `cluster` is set if it has a different cluster ID."""
+    """A node that runs etcd, but is not a member of the fleet's etcd cluster.
+
+    If the node belongs to another cluster, `cluster` is that cluster's ID.
+    """
 
     node: str
     cluster: str | None
@@ -275,9 +301,9 @@ class Split(NamedTuple):
 
 
 class Unmoved(NamedTuple):
-    """etcd peer addresses that cannot fail over, because they are reachable only over `paths`.
+    """etcd peer addresses that cannot fail over, because each address is reachable over only one path.
 
-    If `paths` is empty, they are Tailscale's own addresses.
+    `paths` names those paths. `paths` is empty if all the addresses are Tailscale addresses.
     """
 
     addresses: tuple[str, ...]
@@ -293,7 +319,10 @@ class Unnamed(NamedTuple):
 
 
 class Learner(NamedTuple):
-    """An etcd learner. `behind` is its lag in log entries, or None if it does not respond."""
+    """An etcd learner (a member that does not vote).
+
+    `behind` is the number of log entries by which the learner lags, or None if the learner does not respond.
+    """
 
     name: str
     behind: int | None

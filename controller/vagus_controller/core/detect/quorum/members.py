@@ -1,8 +1,14 @@
-"""Finds the causes of an unhealthy etcd quorum in the members' links, machines, certificates and membership changes.
+"""Looks for the causes of an unhealthy etcd quorum.
 
-Links are measured against etcd's own timers. The leader sends a heartbeat every interval, and a member that receives
-nothing for an election timeout starts an election. etcd's documentation asks for a round trip of at most a tenth of
-that timeout. TCP retransmits after 0.2, 0.6 and 1.4 s, so three consecutive losses cause an election.
+This module checks the links between the etcd members, their machines, their certificates, and recent changes to the
+member list.
+
+The limits for a link follow from etcd's two timers. The etcd leader sends a heartbeat to each member once per heartbeat
+interval. If a member receives nothing for a whole election timeout, the member starts an election.
+
+- Round-trip time: etcd's documentation asks for at most a tenth of the election timeout.
+- Loss: TCP resends a lost packet after 0.2, 0.6 and 1.4 s. Three losses in a row therefore exceed the default election
+  timeout of 1 s, and cause an election.
 """
 
 from __future__ import annotations
@@ -50,14 +56,15 @@ from vagus_protocol.usability import ALIVE
 _DISK_S: Final = 0.1
 _TASKS_PER_CORE: Final = 4.0
 _PSI: Final = 0.6
-# Usage at which a disk counts as full. etcd exits when it cannot write its log.
+# A disk counts as full when this fraction of it is used. etcd exits when it cannot write its log.
 _DISK_FULL: Final = 0.99
 _URGENT_S: Final = 2 * 86_400.0
 _REMEMBER_S: Final = 3600.0
 _MAX_CHANGES: Final = 20
 
 _ETCD_DEFAULTS: Final = EtcdTimers(0.1, 1.0)
-# k3s and RKE2 use longer timers than etcd's defaults. They name each member after its host plus eight hex digits.
+# The default timers of the etcd in k3s and RKE2, which are longer than etcd's own defaults. Such a cluster can be
+# recognised by its member names: each is a host name followed by eight hex digits.
 _K3S_DEFAULTS: Final = EtcdTimers(0.5, 5.0)
 _K3S_NAME: Final = re.compile(r".+-[0-9a-f]{8}")
 
@@ -67,8 +74,9 @@ def effective_timers(
 ) -> EtcdTimers:
     """Return the etcd timers that apply to the cluster.
 
-    Configured values take precedence. If they equal etcd's defaults, use the timers that the agents found (`reported`),
-    or k3s's timers if the member names indicate k3s.
+    If the operator configured timers that differ from etcd's defaults, return the configured timers. Otherwise return
+    the timers that the agents found (`reported`). If the agents found none, return the defaults of k3s or of etcd,
+    depending on the member names.
     """
     configured, names = (
         EtcdTimers(settings.etcd_heartbeat_s, settings.etcd_election_s),
@@ -82,7 +90,7 @@ def effective_timers(
 
 
 def reported_timers(members: Iterable[Etcd]) -> list[EtcdTimers]:
-    """Return the timers of every member whose agent has found any."""
+    """Return each member's timers. Skip the members whose agent found neither of the two timers."""
     return [
         EtcdTimers(member.heartbeat_s or _ETCD_DEFAULTS.heartbeat_s, member.election_s or _ETCD_DEFAULTS.election_s)
         for member in members
@@ -91,7 +99,10 @@ def reported_timers(members: Iterable[Etcd]) -> list[EtcdTimers]:
 
 
 def slowest_timers(settings: QualityConfig, listed: Iterable[EtcdMember], reported: Iterable[EtcdTimers]) -> EtcdTimers:
-    """Return the timers of the member with the longest election timeout, which limit how long an election can take."""
+    """Return the timers of the member that has the longest election timeout.
+
+    That member determines how long an election can take.
+    """
     return effective_timers(settings, listed, max(reported, key=lambda each: each.election_s, default=None))
 
 
@@ -110,7 +121,10 @@ def find_causes(fleet: Fleet, voters: Sequence[Voter], timers: EtcdTimers, now: 
 
 
 def find_blamed_links(fleet: Fleet, nodes: list[str], timers: EtcdTimers, now: float) -> list[BlamedLink]:
-    """Return the member links in use whose round-trip time or loss is too high for etcd's timers, worst first."""
+    """Return the links between etcd members that are too slow or too lossy for etcd's timers, worst first.
+
+    Links that carry no traffic now are skipped.
+    """
     scored = []
     for a, b, path in _paths(fleet, nodes):
         ends = [
@@ -129,7 +143,10 @@ def find_blamed_links(fleet: Fleet, nodes: list[str], timers: EtcdTimers, now: f
 
 
 def find_impaired_links(fleet: Fleet, nodes: list[str], now: float) -> list[ImpairedLink]:
-    """Return the links between etcd members that an end reports as relayed or not up, one per pair and path."""
+    """Return the links between etcd members that are relayed or not up.
+
+    A report from one end is enough. Each link is listed only once.
+    """
     links = []
     for a, b, path in _paths(fleet, nodes):
         for node, peer in ((a, b), (b, a)):
@@ -214,7 +231,7 @@ def absence_reason(etcd: Etcd) -> Absence:
 
 
 def _absence_from_text(reason: str) -> Absence:
-    """Derive why a member does not answer from the error text, because release 0.1 agents send no code."""
+    """Return why a member does not answer, based on the error text. Release 0.1 agents send no error code."""
     if EtcdError.NO_ANSWER in reason or "frozen" in reason:
         return "stuck"
     return "stopped" if EtcdError.REFUSED in reason or EtcdError.CONNECTION_REFUSED in reason else ""
@@ -232,9 +249,9 @@ def finding_severity(finding: EtcdFinding) -> Severity:
 
 
 def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]) -> list[EtcdFinding]:
-    """Return a finding if etcd members use peer addresses that only one path carries, and so cannot fail over.
+    """Return a finding if some etcd peer addresses cannot fail over, because they are reachable over only one path.
 
-    `paths` maps a member's ID to the only path that carries its address.
+    `paths` maps the ID of each such member to the name of that path.
     """
     movable = {
         address for state in fleet.nodes.values() if state.presence is not None for address in state.presence.addresses
@@ -256,9 +273,10 @@ def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Map
 def needs_service_address(fleet: Fleet, listed: Sequence[EtcdMember], finding: Unnamed) -> bool:
     """Return whether a member's certificate must include the node's service address (the address that vagus moves).
 
-    Call this only if all members' addresses can fail over. Agents before release 0.4 complain that the certificate
-    lacks the service address even if the members talk only over a LAN and never use it. This check filters out those
-    complaints.
+    Agents before release 0.4 always complain if the certificate lacks the service address. The complaint is wrong if
+    the members communicate only over a LAN, and never use the service addresses. This function detects that case.
+
+    Call this only if the addresses of all members can fail over.
     """
     used = {address for member in listed for address in peer_hosts(member)}
     if not used or not _is_address(finding.where.rpartition(":")[0].strip("[]")):
@@ -288,14 +306,16 @@ def is_tailscale_address(host: str) -> bool:
 
 
 class MemberCertificates:
-    """Remembers the certificates that each etcd member's agent last read.
+    """Remembers the last certificates that the agents read from their etcd members.
 
-    An agent that starts while its member is down does not know the peer port, so it cannot read the certificate that
-    may have caused the failure. Known server certificates are therefore kept until the member answers again.
+    A bad certificate can be the reason why a member is down. But if an agent starts while its member is down, the agent
+    does not know the member's peer port, and cannot read the certificate. This class therefore keeps a member's server
+    certificates until the member answers again.
     """
 
     def __init__(self) -> None:
-        # Maps each node, and then (role, where), to the time of the report and the certificate.
+        # The certificates by node, and then by their `role` and `where` fields. Each is stored with the time at which
+        # the agent reported it.
         self._known: dict[str, dict[tuple[str, str], tuple[float, Certificate]]] = {}
 
     def check(self, node: str, etcd: Etcd, now: float) -> list[EtcdFinding]:
@@ -326,7 +346,10 @@ def find_splits(follows: dict[tuple[int, str], list[str]], name_of: Callable[[st
 
 
 class MembershipLog:
-    """Tracks changes to etcd's member list for an hour. `pending` holds the changes that have not been reported yet."""
+    """Remembers the changes to etcd's member list for an hour.
+
+    `pending` holds the changes that the controller has not yet reported as events.
+    """
 
     def __init__(self) -> None:
         self.pending: list[MemberChange] = []

@@ -1,4 +1,4 @@
-"""Warns before etcd's database reaches its quota, at which etcd refuses all writes."""
+"""Warns before etcd's database reaches its size quota. At the quota, etcd refuses all writes."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from vagus_controller.core.detect.quorum.facts import NearQuota
 from vagus_protocol.messages import Etcd
 
 _DEFAULT_QUOTA_BYTES: Final = 2 * 2**30
-# Fractions of etcd's quota at which the warning starts and clears.
+# The warning starts when the database fills the first fraction of its quota, and ends below the second fraction.
 _WARN_RATIO: Final = 0.8
 _CLEAR_RATIO: Final = 0.75
-# If the agent found no quota, etcd's default is assumed. A database larger than this multiple of the default proves
-# that assumption wrong, because etcd exceeds its quota only slightly.
+# If the agent cannot find the configured quota, the controller assumes etcd's default. A database exceeds its quota
+# only slightly. So if the database is larger than this multiple of the default, the real quota must be higher, and no
+# warning is given.
 _MAX_OVERSHOOT_RATIO: Final = 1.05
 
 
@@ -22,9 +23,9 @@ class QuotaMonitor:
         self._near_quota: dict[str, NearQuota] = {}
 
     def check(self, members: Mapping[str, Etcd | None]) -> list[NearQuota]:
-        """Return a finding for the member with the fullest database, if that is close to its quota.
+        """Return a finding for the member with the fullest database, if that database is close to its quota.
 
-        For a member that reports no size, the previous finding still applies.
+        If a member reports no database size, the previous finding for that member still applies.
         """
         previous, self._near_quota = self._near_quota, {}
         for node, etcd in members.items():

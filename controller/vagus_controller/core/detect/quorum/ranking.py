@@ -1,6 +1,10 @@
 """Decides which etcd problem is named first in the headline, the incident and the notification.
 
-The highest severity wins. At equal severity, the state of the quorum comes first, then the findings in `_ORDER`.
+A problem is either a bad state of the quorum, or a finding. A finding is any other etcd problem, such as an alarm or an
+expiring certificate.
+
+The problem with the highest severity comes first. At equal severity, the state of the quorum comes before the findings,
+and the findings follow the order of `_ORDER`.
 """
 
 from __future__ import annotations
@@ -57,7 +61,10 @@ def rank_findings(findings: Iterable[EtcdFinding]) -> list[EtcdFinding]:
 
 
 def leading_finding(state_severity: Severity, findings: Sequence[EtcdFinding]) -> EtcdFinding | None:
-    """Return the first of the ranked findings if it is more serious than the state of the quorum."""
+    """Return the most serious finding if its severity is higher than `state_severity`, otherwise None.
+
+    `state_severity` is the severity of the quorum's state. `findings` must be sorted by `rank_findings`.
+    """
     if findings and SEVERITY_ORDER.index(members.finding_severity(findings[0])) > SEVERITY_ORDER.index(state_severity):
         return findings[0]
     return None

@@ -1,4 +1,4 @@
-"""Text for the reason and evidence of the verdict on etcd's quorum."""
+"""Builds the text of the verdict on etcd's quorum: the one-line reason and the lines of evidence."""
 
 from __future__ import annotations
 
@@ -129,7 +129,10 @@ def with_remedy(finding: EtcdFinding) -> str:
 
 
 def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
-    """Describe only the state of the quorum. This text follows the description of a more serious problem."""
+    """Describe the state of the quorum, without causes or findings.
+
+    When another etcd problem is more serious, this text is shown after the description of that problem.
+    """
     return _headline(tally, voters)
 
 
@@ -146,7 +149,7 @@ def impact(finding: EtcdFinding | None) -> str:
 
 
 def brief(tally: Tally, voters: Sequence[Voter], cause: EtcdFinding | None) -> str:
-    """Return a short form of the quorum's reason. If `cause` is given, describe that instead of the members."""
+    """Describe the quorum's problem in a few words. If `cause` is given, describe only `cause`."""
     if cause is not None:
         return finding_brief(cause)
     return _trouble(voters) if tally.outcome in _HEALTHY else _headline(tally, voters)
