@@ -43,9 +43,9 @@ def make_access(
     clock: Callable[[], float] = time.time,
     **http: Any,
 ) -> tuple[AccessManager, HttpConfig]:
-    """Return a running access control and its HTTP settings, with the users `operator` and `vera` (a viewer).
+    """Return a started `AccessManager` and its HTTP settings. The users are `operator` and `vera` (a viewer).
 
-    An existing accounts file in `directory` is kept.
+    If `directory` already has an accounts file, that file is used unchanged.
     """
     settings = HttpConfig(token_file=str(directory / "token"), **http)
     file = AccountsFile(settings.accounts)

@@ -59,7 +59,7 @@ DEFAULT_ROOT = "/opt/vagus"
 # The directory for links to the programs. It is on the PATH of every shell and of sudo.
 BIN_DIR = "/usr/local/bin"
 RECORD = "vagus-release.json"
-# For each installable part (agent, controller, …), the modules that must import before a release counts as complete.
+# For each installable part (agent, controller, …), the modules that are imported to check that the part works.
 PARTS = {
     "agent": "vagus_agent.daemon, pyroute2",
     "etcd": "etcd3",
@@ -68,7 +68,7 @@ PARTS = {
 }
 SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
 PROGRAMS = {"vagus-agent": "agent", "vagus-controller": "controller", "vagusctl": "controller"}
-# The lock files list pip too. It is only run to install the other packages, and is not installed itself.
+# The lock files also list pip. pip is only used to install the other packages, and is not installed itself.
 TOOL = "pip"
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!]*")
 _LOCK_LINE = re.compile(
@@ -402,7 +402,8 @@ class Tree:
     def activate(self, version: str) -> None:
         """Make `version` the active release.
 
-        `previous` is updated first, so that it points to the formerly active release even if we are interrupted.
+        The `previous` link is updated before `current`. After an interruption, `previous` therefore still points to the
+        release that was active before.
         """
         if self.active is not None:
             self._set_link("previous", self.active)
@@ -530,7 +531,8 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
 def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
     """Create the site-packages directory for the Python version `newer`.
 
-    It holds `wheels`, which differ from those for `python`, and a .pth file that points to all other packages.
+    `wheels` are the packages that need a different build for `newer`, and they are unpacked into the directory. A .pth
+    file points to all other packages, which are already installed for the version `python`.
     """
     folder, staging = venv / f"lib/python{newer}", venv / f"lib/.python{newer}.new"
     shutil.rmtree(staging, ignore_errors=True)
@@ -612,10 +614,10 @@ class SavedSettings:
             _replace(self.tree.path(version) / file.name, file.read_bytes(), file.stat())
 
     def restore(self, version: str, other: str, *, units: bool, check: bool) -> list[str]:
-        """Restore the saved files that `version` needs in order to start, and return notes for the user.
+        """Restore the saved files that release `version` needs in order to start, and return notes for the user.
 
-        The files that they replace, from release `other`, are backed up. A settings file that `version` accepts is left
-        alone, because it may contain newer edits.
+        The current files belong to release `other`, and are backed up before they are replaced. If `version` accepts a
+        current settings file, that file is kept, because it may contain newer edits.
         """
         notes, reload = [], False
         for program, file in self._files():
@@ -697,8 +699,8 @@ class ServiceManager:
             self._restart("vagus-tunnel", "restart" if tunnel == "failed" else "reload")
         if agent:
             self._restart("vagus-agent")
-        # Restart vagus-upgrade (the remote upgrade service) only if it has failed. A running one may be the process
-        # that started this installer, and it restarts itself afterwards.
+        # Restart vagus-upgrade (the remote upgrade service) only if it has failed. If the service is running, it may
+        # have started this installer. In that case the service restarts itself afterwards.
         if self._state("vagus-upgrade")[0] == "failed":
             self._systemctl("restart", "vagus-upgrade")
 
@@ -728,7 +730,7 @@ class ServiceManager:
         if state != "active":
             return state != "inactive"
         try:
-            # The paths of a process's mapped extension modules show which release it runs.
+            # To find out which release the process runs, look at the paths of the extension modules that it has loaded.
             maps = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
         except OSError:
             return True
@@ -754,7 +756,10 @@ class ServiceManager:
 
 
 class OfferedRelease:
-    """The release that a controller on this machine offers to its nodes. The previous one is kept next to it."""
+    """The copy of a release that nodes download from the controller on this machine.
+
+    The previously offered release is kept in a second folder, for rollbacks.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

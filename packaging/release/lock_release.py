@@ -1,8 +1,12 @@
-"""Resolves a release's dependency versions and writes locks/: one file per platform and Python, plus the tools.
+"""Resolves a release's dependency versions and writes the lock files in locks/.
 
-uv resolves once for all targets, using environment markers, so that a fleet has one version of each package. `pip
-download --platform` would not work, because it evaluates markers for the build machine and would give armv7l packages
-that only x86_64 needs. pip then downloads the files, which shows the packages that have no wheel for a target.
+There is one lock file for each target (a platform and a Python version). The build tools have their own lock files.
+
+uv resolves the versions once for all targets, so that a fleet has one version of each package. pip then downloads the
+files, which reveals the packages that have no wheel for a target.
+
+`pip download --platform` cannot do the resolving, because it evaluates environment markers for the build machine. It
+would give armv7l the packages that only x86_64 needs.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from wheelhouse import run
 class Processor(NamedTuple):
     """qemu's name for an architecture, and the oldest CPU core that the release supports.
 
-    Emulating that core catches code that a Pi cannot run. qemu's default core has every feature, which also makes
-    Debian 13 run ten times slower.
+    Emulating the oldest core reveals code that a Pi cannot run. qemu's default core would hide such code, because it
+    has every CPU feature. Debian 13 also runs ten times slower on the default core.
     """
 
     name: str

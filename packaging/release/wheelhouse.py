@@ -27,7 +27,8 @@ PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 MAX_GLIBC: Final = 36
 _MIN_GLIBC: Final = {"x86_64": 5, "aarch64": 17, "armv7l": 17}
 _MANYLINUX: Final = re.compile(r"manylinux(?:_2_(\d+)|(2014|2010|1))_")
-# The glibc minor version of the Debian release that ships each Python. Wheels that we compile there require it.
+# For each Python version, the glibc minor version of the Debian release that ships that Python. A wheel that we compile
+# on such a Debian release requires this glibc version.
 _GLIBC_BY_PYTHON: Final = {"3.11": 36, "3.13": 41}
 _LEGACY: Final = {"2014": 17, "2010": 12, "1": 5}
 _ZIP_EPOCH: Final = 315532800
@@ -188,7 +189,8 @@ class Wheelhouse:
     def download_source(self, line: str, name: str, folder: Path) -> None:
         """Download a source package.
 
-        pip installs unlocked build requirements to read its metadata, but none of them end up in a wheel.
+        To read the package's metadata, pip installs build requirements whose versions are not locked. This is harmless,
+        because none of them end up in a wheel.
         """
         self.download([line], folder, f"--no-binary={name}", description=f"fetching the source of {name}")
 

@@ -56,8 +56,8 @@ _PREFIX = "vagus-hosts-"
 # systemd-nspawn's exit status when the host asked for a reboot.
 _REBOOT_STATUS = 133
 
-# Unlike other lab hosts, do not mount a new /sys: it would hide the cgroups that nspawn needs, and nspawn mounts the
-# host's /sys itself.
+# Unlike in other lab hosts, this script does not mount a new /sys. A new /sys would hide the cgroups that nspawn needs,
+# and nspawn mounts the host's /sys itself.
 _INIT = """
 set -e
 read -r pid _ < /proc/self/stat
@@ -106,10 +106,10 @@ ip link set lan{number} up
 
 
 class BootedHost(LabHost):
-    """A host that boots from its own overlay of the base root.
+    """A host that boots a shared Debian root file system, with its own writable layer (overlayfs) on top.
 
-    It inherits its addresses and `run` from `LabHost`; `run` uses the host's network namespace but this machine's
-    files. `address` is where ssh answers: the host's own address, or its router's.
+    The addresses and `run` come from `LabHost`. `run` uses the host's network namespace, but this machine's files.
+    `address` is the address for ssh: the host's own, or the address of the host's router.
     """
 
     init = _INIT
@@ -135,7 +135,7 @@ class BootedHost(LabHost):
             (self.directory / part).mkdir(mode=0o755)
         (self.directory / "base").symlink_to(fleet.base)
 
-    # --- A test host that boots a shared Debian root file system, with its own writable layer (overlayfs) on top. ----
+    # --- booting and power -------------------------------------------------------------------------------------------
 
     def boot(self) -> None:
         """Power the host on, and wait until systemd has finished booting."""

@@ -66,7 +66,7 @@ class JoinedFleet:
         host.power_cut()
         (host.directory / "base").unlink()
         (host.directory / "base").symlink_to(base_root("trixie"))
-        # Delete what apt installed under Debian 12; it is reinstalled from Debian 13 below.
+        # Delete the files that apt installed under Debian 12. The packages are installed again from Debian 13 below.
         for folder in ("var/lib/dpkg", "var/lib/apt", "var/cache", "usr/lib/x86_64-linux-gnu", "etc/mosquitto"):
             shutil.rmtree(host.directory / "up" / folder, ignore_errors=True)
         (host.directory / "up/etc/ld.so.cache").unlink()

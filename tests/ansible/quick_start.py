@@ -98,8 +98,8 @@ class Workstation:
         self._ssh.mkdir(mode=0o700, exist_ok=True)
         keys = [f"{host.address} {host.ssh('cat /etc/ssh/ssh_host_ed25519_key.pub').stdout}" for host in hosts.values()]
         (self._dir / "ssh/known_hosts").write_text("".join(keys))
-        # Make the quick start's `apt` commands a simulation without package sources. They then succeed only if the
-        # packages are already installed, which scripts/lib has done.
+        # Configure apt to only simulate, and give it no package sources. The quick start's `apt` commands then succeed
+        # only if the packages are already installed. scripts/lib installs them before the tests.
         (self._dir / "apt.conf").write_text(_APT_SIMULATE.format(lists=self._dir / "lists"))
 
     def follow(self, heading: str, *, online: bool = False) -> str:

@@ -174,8 +174,8 @@ def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
     fleet.run_on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
     for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.run_on(name, "tailscale debug prefs"))
-        # tokyo still has Tailscale's --accept-routes (RouteAll) on. Release 0.2 enabled it without recording the
-        # change, so uninstalling cannot undo it.
+        # tokyo still has Tailscale's --accept-routes (RouteAll) turned on. Release 0.2 enabled the option without
+        # recording the change, so uninstalling cannot turn the option off.
         assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name == "tokyo")
         left = left_behind(fleet.before[name], fleet.hosts[name].snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []

@@ -165,7 +165,7 @@ def test_key_rotation_resumes_after_it_was_killed(admin: Admin) -> None:
     admin.wait_until_proven("austin--tokyo")
 
 
-def test_standby_controller_can_add_and_remove_nodes_while_the_first_one_is_down(admin: Admin) -> None:
+def test_standby_controller_can_add_and_remove_nodes_while_the_main_controller_is_down(admin: Admin) -> None:
     admin.hosts["dallas"].power_cut()
     admin.controller = "paris"
     admin.run_on("paris", "vagusctl nodes remove austin")

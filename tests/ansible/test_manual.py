@@ -25,8 +25,8 @@ from vagus_lab.polling import until
 from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")
-# Maps the phrases with which the documentation says where a step runs to the test hosts. An empty tuple means the
-# machine that builds the release.
+# The documentation uses phrases such as "on every node" to state where a step runs. This maps each phrase to test
+# hosts. An empty tuple means the machine that builds the release.
 LOCATIONS: Mapping[str, tuple[str, ...]] = {
     "on every node": NODES,
     "on austin": ("austin",),

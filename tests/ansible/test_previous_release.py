@@ -90,7 +90,7 @@ def assert_kept(fleet: JoinedFleet, before: dict[str, set[str]]) -> None:
     assert {kind: lost for kind in before if (lost := before[kind] - after[kind])} == {}
 
 
-def test_fleet_on_release_0_3_fails_over_before_the_upgrade(fleet: JoinedFleet) -> None:
+def test_fleet_on_release_0_3_can_fail_over_and_back(fleet: JoinedFleet) -> None:
     assert_running(fleet, austin=OLD, tokyo=OLD)
     fail_over_and_back(fleet)
 
@@ -109,7 +109,7 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
     fail_over_and_back(fleet)
 
 
-def test_rollback_keeps_the_data_that_either_release_stored(fleet: JoinedFleet) -> None:
+def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet) -> None:
     add_user(fleet, "kenji")
     before = stored_data(fleet)
 

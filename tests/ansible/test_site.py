@@ -216,7 +216,7 @@ class ReportPoller:
         return max(b - a for a, b in pairwise([*self.received_at[name], self.polled_at]))
 
 
-def test_key_rotation_interrupts_the_reports_of_nodes_for_less_than_ten_seconds(
+def test_nodes_stop_reporting_for_less_than_ten_seconds_during_a_key_rotation(
     fleet: PlaybookFleet, record_property: Callable[[str, object], None]
 ) -> None:
     old = fleet.secrets()

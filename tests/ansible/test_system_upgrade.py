@@ -76,7 +76,7 @@ def test_controller_host_can_be_rolled_back_to_release_0_2_and_upgraded_again(fl
     fleet.wait_for_versions(austin=NOW, tokyo="0.2.0")
 
 
-def test_joining_again_repairs_an_old_node_that_a_python_upgrade_broke(fleet):
+def test_node_broken_by_a_python_upgrade_is_repaired_by_running_the_join_command_again(fleet):
     fleet.upgrade_debian("tokyo")
     fleet.run_on("tokyo", "systemctl is-active vagus-tunnel", fails=True)
     fleet.join("tokyo", "--again")

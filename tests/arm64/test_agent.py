@@ -103,7 +103,7 @@ def lab(shared: Lab) -> Iterator[Lab]:
         yield lab
 
 
-def test_agent_on_arm_fails_over_to_the_backup_and_returns(lab: Lab, root: Path) -> None:
+def test_agent_on_arm_fails_over_to_the_backup_and_back_to_the_overlay(lab: Lab, root: Path) -> None:
     agent = lab.process(PI.name, "agent")
     assert Path(f"/proc/{agent.pid}/exe").resolve().name.startswith("qemu-aarch64")
     system = node(lab, PI.name)["report"]["system"]
@@ -128,7 +128,7 @@ def test_agent_on_arm_fails_over_to_the_backup_and_returns(lab: Lab, root: Path)
     assert lab["pi2"].service in result.stdout
 
 
-def test_doctor_does_not_crash_under_arm_emulation(lab: Lab, root: Path) -> None:
+def test_doctor_command_does_not_crash_under_arm_emulation(lab: Lab, root: Path) -> None:
     result = lab[PI.name].run(vagus_agent(lab, root, "doctor"), check=False, timeout_s=START_S)
     assert result.returncode in (0, 1)
     assert "Traceback" not in result.stdout + result.stderr

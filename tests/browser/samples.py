@@ -320,8 +320,8 @@ def fleet_view(
 def rated(fleet: FleetView) -> FleetView:
     """Return the fleet as the API sends it, with the severities and labels that the samples leave out.
 
-    The controller's own rules compute them. A node's `stale`, `hot`, `low_memory` and `full_disk` flags are taken from
-    the sample, because only a running controller can determine them.
+    The severities and labels are computed with the controller's own rules. A node's `stale`, `hot`, `low_memory` and
+    `full_disk` flags are taken from the sample, because only a running controller can determine these flags.
     """
     faults, blind = faults_by_node(fleet.faults), fleet.observer.state == "blind"
 

@@ -74,7 +74,7 @@ def test_add_node_dialog_shows_an_install_command_that_can_be_copied(
     assert page.evaluate("navigator.clipboard.readText()") == LINE
 
 
-def test_only_nodes_that_were_added_with_an_install_command_can_be_removed(
+def test_remove_button_is_offered_only_for_nodes_added_with_an_install_command(
     page: Page, enrolment: FakeEnrolment, site: SiteHarness
 ) -> None:
     site.open(page, "/nodes/vps-fra")

@@ -30,7 +30,7 @@ def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: SiteHa
     expect(pending).to_be_hidden()
 
 
-def test_pairs_on_their_primary_path_are_hidden_until_a_box_is_ticked(
+def test_failover_page_hides_pairs_on_their_primary_path_by_default(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.open(page, "/failover")

@@ -198,7 +198,7 @@ def test_resuming_automatic_failover_asks_for_confirmation(
     assert operator.calls == [("resume", 4)]
 
 
-def test_summary_states_that_backups_work_only_if_every_pair_has_a_working_one(page: Page, site: SiteHarness) -> None:
+def test_fleet_summary_shows_how_many_pairs_have_no_working_backup(page: Page, site: SiteHarness) -> None:
     network = page.locator("#vitals li[data-key=network]")
     expect(network).to_contain_text("All on primary, standbys proven.")
     site.publish("fleet", samples.stuck())
@@ -212,7 +212,7 @@ def test_summary_states_that_backups_work_only_if_every_pair_has_a_working_one(p
     expect(network).to_contain_text("3 without a proven standby")
 
 
-def test_blocked_failover_is_shown_at_the_top_with_a_button_to_move_by_hand(
+def test_fleet_page_shows_a_blocked_failover_with_a_button_to_move_the_traffic(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     blocked = page.locator("#pauses li")
@@ -310,7 +310,9 @@ def test_links_of_a_hundred_sites_with_one_node_each_are_shown_as_a_matrix_of_si
 
 
 @pytest.mark.parametrize("operator", [samples.large], indirect=True)
-def test_clicking_two_sites_in_the_matrix_shows_the_links_between_their_nodes(page: Page, site: SiteHarness) -> None:
+def test_clicking_a_cell_of_the_site_matrix_shows_the_links_between_the_two_sites(
+    page: Page, site: SiteHarness
+) -> None:
     expect(page.locator("#links .count")).to_contain_text("4950 pairs · 294 need attention")
     rows = page.get_by_role("table", name="Pairs and their paths").locator("tbody tr")
     expect(rows).to_have_count(30)

@@ -110,7 +110,7 @@ def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site
     ]
 
 
-def test_refused_acknowledgement_shows_reason_in_dialog(
+def test_dialog_shows_why_the_controller_refused_to_acknowledge_an_incident(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
     site.operator.refusal = "this controller stands by; ask brain-2, which leads"

@@ -141,7 +141,7 @@ def test_missing_data_is_drawn_as_gap_not_as_zero(osaka_page: Page) -> None:
     assert load.evaluate(COUNT_SERIES_PIXELS, [0.36, 0.9]) > 50
 
 
-def test_node_page_explains_metrics_that_machine_does_not_report(page: Page, site: SiteHarness) -> None:
+def test_node_page_explains_why_a_metric_is_missing(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/nodes/{VPS}")
     expect(chart(page, "Temperature")).to_contain_text("This machine reports no temperature.")
     expect(chart(page, "Temperature").locator("canvas")).to_have_count(0)
@@ -221,9 +221,9 @@ def test_charts_are_redrawn_when_color_scheme_changes(osaka_page: Page) -> None:
 
 
 def test_new_chart_data_is_appended_to_existing_data(page: Page, site: SiteHarness) -> None:
-    """Tests `joined` in overtime.js, which appends newly fetched history to the history already shown.
+    """Tests the function `joined` in overtime.js, which appends newly fetched history to the history already shown.
 
-    If only one of the two has a metric, the other's time slots are filled with nulls.
+    A metric may exist in only the old or only the new history. Its missing values are then filled with nulls.
     """
     site.open(page, "/")
     result = page.evaluate(
@@ -362,7 +362,7 @@ def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> 
     expect(chart(osaka_page, "CPU by state").locator("tbody tr")).to_have_count(3)
 
 
-def test_page_of_a_healthy_node_blames_the_peer_whose_overlay_is_down(page: Page, site: SiteHarness) -> None:
+def test_page_of_a_healthy_node_names_the_peer_whose_overlay_is_down(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/nodes/{VPS}")
     expect(page.locator("#standing")).to_contain_text("All well: traffic to 1 of 3 peers is on backup.")
@@ -424,7 +424,7 @@ def test_unknown_node_shows_not_found_message(page: Page, site: SiteHarness) -> 
     expect(page.locator("#known")).to_be_hidden()
 
 
-def test_silent_node_page_shows_that_it_has_not_reported(page: Page, site: SiteHarness) -> None:
+def test_node_page_warns_when_the_node_has_stopped_reporting(page: Page, site: SiteHarness) -> None:
     healthy = samples.healthy()
     silent: Any = samples.verdict("liveness", OSAKA, "silent", Severity.WARNING, "no report for 40 s", since_s=40)
     nodes = tuple(

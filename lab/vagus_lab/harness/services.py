@@ -24,7 +24,10 @@ Settings = Mapping[str, Any]
 
 
 def merge(base: Settings, overrides: Settings) -> dict[str, Any]:
-    """Return `base` merged with `overrides`. Tables merge recursively, None removes a key, and other values replace."""
+    """Return `base` merged with `overrides`.
+
+    Nested dicts are merged recursively. An override of None removes the key, and any other override replaces the value.
+    """
     merged = dict(base)
     for key, value in overrides.items():
         if value is None:
@@ -247,8 +250,8 @@ def _addresses(host: LabHost, ipv6: bool) -> list[str]:
 def controller_settings(host: LabHost, nodes: Iterable[str], broker: LabHost, *, tls: bool) -> dict[str, Any]:
     """Return controller.toml as a dict, with all files in the host's `controller` directory."""
     directory = host.directory / "controller"
-    # On the broker's host the controller connects to localhost. The local agent uses another address, so a test can cut
-    # off the controller alone.
+    # On the broker's host, the controller connects to localhost, while the agent on that host uses another address. A
+    # test can therefore disconnect the controller without disconnecting the agent.
     brokers = [{"host": "127.0.0.1", "port": MQTT_TLS_PORT if tls else MQTT_PORT, "tls": tls}]
     if host is not broker:
         brokers = [{key: item[key] for key in ("host", "port", "tls")} for item in broker_addresses(host, broker, tls)]

@@ -62,8 +62,8 @@ def udp_recv(address: str, port: int, file: str) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
         sock.bind((address, port))
         while True:
-            # Use the kernel's receive timestamp, so that time that this process spends waiting for the disk or a CPU
-            # does not look like a pause in the traffic.
+            # Use the kernel's receive timestamp. This process may have to wait for the disk or a CPU, and such a wait
+            # must not look like a pause in the traffic.
             data, ancillary, _, _ = sock.recvmsg(64, socket.CMSG_SPACE(_TIMESPEC.size))
             queued_s = 0.0
             for _, kind, value in ancillary:

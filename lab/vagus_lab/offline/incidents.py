@@ -26,7 +26,7 @@ TICK_S = 0.5
 REPORT_INTERVAL_S = 2.0
 WALL = 1_900_000_000.0
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1", "tokyo-2"), "berlin": ("berlin-1", "berlin-2")}
-# Cache the builders, because messages are immutable and a test sends the same few over and over.
+# Cache the functions that build messages. Messages are immutable, and a test sends the same few many times.
 _link, _system, _member = cache(build.link), cache(build.system), cache(build.member)
 
 

@@ -42,9 +42,9 @@ KINDS: Final = {"vxlan": 42, "wireguard": 44, "tailscale": 45}
 _MTU: Final = {"vxlan": 1230, "wireguard": 1200, "tailscale": 1280}
 _NFTABLES_MODE: Final = ("a2", "c1")
 _POD_RULES: Final = (("input", "saddr"), ("forward", "saddr"), ("forward", "daddr"))
-# This rule stops Tailscale from sending its own packets through the pod networks until vagus is installed. Without it,
-# two relayed nodes would mistake a pod network for a direct path. Pod traffic itself runs over Tailscale, so their
-# packets would loop.
+# Until vagus is installed, this rule stops Tailscale from sending its own packets through the pod networks. Without the
+# rule, two nodes that Tailscale relays would use a pod network as a direct path. The pod networks themselves run over
+# Tailscale, so the packets would loop.
 _NO_LOOP: Final = (
     "table ip no-loop { chain out { type filter hook output priority 0; "
     "ip daddr 10.40.0.0/13 udp sport 41641 drop; }; }"
@@ -67,9 +67,9 @@ def pod_address(kind: str, host: LabHost) -> str:
 
 
 def cluster_ip(kind: str, host: LabHost) -> str:
-    """Return the cluster IP of the host's pod of this kind.
+    """Return the cluster IP of the service that leads to the host's pod in the pod network `kind`.
 
-    With an empty `kind`, the cluster IP leads to the host itself, like the one of an API server.
+    If `kind` is empty, the service leads to the host itself, as the service of the Kubernetes API server does.
     """
     return f"10.43.{KINDS.get(kind, 1)}.{host.number}"
 
@@ -151,9 +151,9 @@ class ClusterLab(ReferenceLab):
         host.run(["sh", "-ec", f"mkdir -p /run/flannel; rm -f {file}"])
         argv = [self._flannel, json.dumps(config), f"10.{KINDS[kind]}.{host.number}.0/24", "tailscale0", leases, file]
         flannel = host.spawn([str(argument) for argument in argv], name=f"flannel-{kind}")
-        # Each host runs several flannel instances. Each one empties these nftables chains at startup and refills them
-        # in the background. Wait until they are filled and then rename them, so that the next instance does not empty
-        # them.
+        # Each host runs several flannel instances. At startup, an instance empties these nftables chains and refills
+        # them in the background. Wait until the chains are filled and then rename them, so that the next instance does
+        # not empty them.
         chains = (("nat", "FLANNEL-POSTRTG", "MASQUERADE"), ("filter", "FLANNEL-FWD", "accept"))
         filled = [f"nft list chain ip {table} {chain} | grep -qi {rule}" for table, chain, rule in chains]
         ready = " && ".join((f"test -e {file}", *filled))
@@ -163,7 +163,10 @@ class ClusterLab(ReferenceLab):
             host.run(["nft", "rename", "chain", "ip", table, chain, f"{chain}-{next(_numbers)}"])
 
     def _start_services(self, host: LabHost) -> None:
-        """Install kube-proxy's NAT rules. They masquerade all service traffic except from a pod to a cluster IP."""
+        """Install kube-proxy's NAT rules.
+
+        The rules masquerade all traffic to services, except traffic from a pod to a cluster IP.
+        """
         rules = [
             *(f":{chain} -" for chain in ("KUBE-SERVICES", "KUBE-POSTROUTING")),
             *(f"-A {chain} -j KUBE-SERVICES" for chain in ("PREROUTING", "OUTPUT")),

@@ -90,8 +90,8 @@ def _go() -> str:
 class TailscaleLab(Lab):
     """A `Lab` whose overlay is real Tailscale. Its backup, broker, agents and controller are unchanged."""
 
-    # One-way delay from each host to the internet, in seconds. Tailscale does not look for a better route if the
-    # current one takes less than 5 ms.
+    # One-way delay from each host to the internet, in seconds. The delay is needed because Tailscale stops looking for
+    # a better route once its current route takes less than 5 ms.
     distance_s = 0.01
 
     def _set_up(self, new_hosts: Sequence[LabHost]) -> None:

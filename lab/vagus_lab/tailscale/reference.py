@@ -87,8 +87,8 @@ class ReferenceLab(HomesLab, TailscaleLab):
     def hide_pressure(self) -> None:
         """Hide /proc/pressure from the hosts. Benchmarks call this before the agents start.
 
-        Raspberry Pi OS has no pressure figures (PSI), and here every host would report those of the whole lab. The
-        hosts still see the whole lab's number of runnable tasks.
+        Raspberry Pi OS has no pressure stall information (PSI), and a lab host would report the pressure of the whole
+        machine. The machine's number of runnable tasks stays visible to the hosts.
         """
         for host in self.hosts.values():
             host.run(["sh", "-c", "[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure"])
@@ -101,7 +101,8 @@ class ReferenceLab(HomesLab, TailscaleLab):
             return all(peer.service in routes for peer in self.others(host))
 
         until(lambda: all(map(routed, self.hosts.values())), "Tailscale has a route to every service address")
-        # With Tailscale's own routes, etcd's connections would have 100.x source addresses.
+        # Add routes that set the source address. With only Tailscale's routes, etcd would connect from 100.x addresses
+        # instead of the service addresses.
         self.static_routes("overlay")
         self.start_etcd(*K3S_TIMERS)
 

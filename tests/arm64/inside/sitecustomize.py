@@ -1,11 +1,12 @@
-"""Workarounds that Python applies only inside qemu-user.
+"""Two workarounds that Python applies only when it runs inside qemu-user.
 
-Netlink sockets bypass the emulator. qemu-user translates netlink messages about links, addresses and routes, but
-rejects rules. No translation is needed, because both processors are little-endian and 64-bit. qemu tracks only the file
-descriptor that socket() returned, so a copy made with fcntl() escapes it.
+The first makes netlink sockets bypass the emulator. qemu-user translates netlink messages, and rejects those about
+routing rules. No translation is needed, because both processors are little-endian and 64-bit. qemu only translates on
+the file descriptor that socket() returned, so the workaround replaces that descriptor with a copy.
 
-Child processes inherit QEMU_CPU even when they get their own environment, as pip does from install-release. On qemu's
-default CPU model, Debian 13 runs ten times slower.
+The second passes QEMU_CPU to every child process, even to one that gets its own environment. For example,
+install-release starts pip that way. Without QEMU_CPU, qemu uses its default CPU model, on which Debian 13 runs ten
+times slower.
 """
 
 import fcntl
