@@ -144,7 +144,9 @@ def test_agent_loads_state_file_of_earlier_release(release: Path, tmp_path: Path
     assert {name: getattr(state, name) for name in written} == written
 
 
-def test_the_secrets_file_is_read_plain_and_encrypted(release: Path, tmp_path: Path) -> None:
+def test_secrets_file_of_an_earlier_release_is_readable_with_and_without_encryption(
+    release: Path, tmp_path: Path
+) -> None:
     from ansible.parsing.vault import VaultLib, VaultSecret
 
     from vagus_inventory import secret_file
@@ -209,7 +211,9 @@ def test_nodes_and_settings_added_on_an_earlier_releases_web_page_are_still_show
         until(lambda: not missing(), missing)
 
 
-def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, Any], tmp_path: Path) -> None:
+def test_upgraded_node_restores_its_wireguard_peers_without_a_broker(
+    joined_fleet: dict[str, Any], tmp_path: Path
+) -> None:
     file = tmp_path / "agent.toml"
     file.write_text(f'state_dir = "{tmp_path}"\n' + file.read_text())
     config = with_roster(load(file, files=True))
@@ -224,8 +228,8 @@ def test_a_joined_node_keeps_its_peers_without_a_broker(joined_fleet: dict[str, 
         netns.ip(*(f"address add {address} dev lo" for address in config.addresses))
         netns.run(*agent, "tunnel", "up", *options)
         stack.callback(netns.run, *agent, "tunnel", "down", *options)
-        # Give the WireGuard peers wrong allowed IPs. The agent corrects only peers that it added itself, so a
-        # correction proves that it could read their list from the old tunnel-peers.json.
+        # Give the WireGuard peers wrong allowed IPs. The agent corrects only the peers that are listed in
+        # tunnel-peers.json. So a correction proves that the agent could read the earlier release's file.
         for number, key in enumerate(keys):
             netns.run("wg", "set", interface, "peer", key, "allowed-ips", f"192.0.2.{number}/32")
         stack.callback(
@@ -307,7 +311,7 @@ def test_installer_does_not_treat_an_earlier_releases_files_as_edited_by_hand(re
 
 
 @since_0_3
-def test_agent_knows_the_pod_subnets_before_flannel_starts(release: Path, tmp_path: Path) -> None:
+def test_agent_loads_the_pod_subnets_that_an_earlier_release_saved(release: Path, tmp_path: Path) -> None:
     node = json.loads((release / "joined.json").read_text())["node"]
     (tmp_path / "pod-subnets.json").write_text(node[f"{joined.AGENT_STATE}/pod-subnets.json"])
     (tmp_path / "subnet.env").write_text(joined.SUBNET_ENV)

@@ -83,7 +83,7 @@ def incompatibilities(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]
         for key, default in settings.items():
             yield from _compare_default(f"setting {key} of the {program}", default, new["settings"][program], key)
         for key in new["settings"][program].keys() - settings.keys():
-            # A new setting may be required if its whole table is new.
+            # A new setting may be required only if its TOML table is new too. Old settings files then stay valid.
             table = key.rpartition(".")[0]
             if new["settings"][program][key] == "required" and any(
                 old_key.startswith(f"{table}.") for old_key in settings

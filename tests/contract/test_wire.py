@@ -85,7 +85,7 @@ def forward_differences(release: Path, protocol: Path) -> list[str]:
     ]
 
 
-def test_messages_of_earlier_release_keep_their_meaning(release: Path) -> None:
+def test_current_code_understands_messages_of_an_earlier_release(release: Path) -> None:
     assert backward_differences(release, PROTOCOL) == []
 
 
@@ -93,13 +93,13 @@ def test_earlier_release_understands_current_messages(release: Path) -> None:
     assert forward_differences(release, PROTOCOL) == []
 
 
-def test_messages_recorded_now_are_compatible_with_the_current_protocol(tmp_path: Path) -> None:
+def test_freshly_recorded_messages_pass_the_compatibility_check(tmp_path: Path) -> None:
     record(tmp_path / "today")
     assert backward_differences(tmp_path / "today", PROTOCOL) == []
 
 
 @pytest.mark.parametrize("file", sorted(WIRE.glob("*/datagrams.json")), ids=lambda path: path.parent.name)
-def test_packets_compressed_reports_and_upgrade_messages_keep_their_format(file: Path) -> None:
+def test_packet_and_message_formats_are_unchanged_since_earlier_releases(file: Path) -> None:
     current = datagrams.encode_samples()
     for name, sample in json.loads(file.read_text()).items():
         assert (

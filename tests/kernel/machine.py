@@ -76,7 +76,8 @@ def booted(folder: Path) -> Iterator[VirtualMachine]:
     host_end, guest_end = socket.socketpair()
     host_end.settimeout(VM_TIMEOUT_S)
     argv = ["setpriv", "--pdeathsig", "KILL", require_program("qemu-system-x86_64", "qemu-system-x86")]
-    # One CPU: a second may run a stale translation of code that the kernel has just patched ("Oops: int3").
+    # Emulate only one CPU. With two, QEMU may run an outdated copy of code that the kernel has just patched, and the
+    # kernel crashes with "Oops: int3".
     argv += ["-accel", "tcg", "-smp", "1", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot"]
     argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
     argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={VM_TIMEOUT_S:.0f}", "-device", "virtio-rng"]

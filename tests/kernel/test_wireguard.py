@@ -95,7 +95,7 @@ def test_doctor_learns_from_the_sandboxed_agent_how_each_peer_is_reached(fleet: 
     polling.until(reports_transports, lambda: fleet.doctor("a1"), VM_TIMEOUT_S)
 
 
-def test_sandboxed_agents_find_a_blocked_port_and_name_the_firewall(fleet: KernelFleet) -> None:
+def test_doctor_suggests_a_firewall_rule_that_opens_a_port_blocked_on_the_backup(fleet: KernelFleet) -> None:
     until_connected(fleet, "a1", "a2", "lan")
     fleet.run("a2", "nft add rule inet firewall input iifname tailscale0 tcp dport 7001 accept")
     serve = "import socket; s = socket.create_server(('', 7001)); s.accept()[0].recv(1); s.accept()"
@@ -158,7 +158,7 @@ def test_a_direct_pair_is_relayed_while_its_routers_cannot_reach_each_other(flee
     until_connected(fleet, "a1", "b", "direct")
 
 
-def test_pairs_follow_a_router_to_its_new_address(fleet: KernelFleet) -> None:
+def test_nodes_reconnect_after_a_router_gets_a_new_public_address(fleet: KernelFleet) -> None:
     fleet.run("router-a", "ip address flush dev wan0")
     for command in ("ip address add 198.18.1.2/24 dev wan0", "ip route add default via 198.18.1.10", "conntrack -F"):
         fleet.run("router-a", command)
@@ -167,7 +167,7 @@ def test_pairs_follow_a_router_to_its_new_address(fleet: KernelFleet) -> None:
     assert fleet.wg("b", "endpoints")["a1"].startswith("198.18.1.2:")
 
 
-def test_agents_restore_the_interface_its_addresses_and_the_relay_rules(fleet: KernelFleet) -> None:
+def test_agents_repair_a_deleted_or_misconfigured_wireguard_interface(fleet: KernelFleet) -> None:
     fleet.run("vps", "ip link delete wg-vagus")
     fleet.run("c", "sh -ec 'ip link set wg-vagus mtu 1000 down; ip address flush wg-vagus; ip rule del pref 5190'")
     fleet.run("c", "ip address flush dev lo scope global")
@@ -175,7 +175,7 @@ def test_agents_restore_the_interface_its_addresses_and_the_relay_rules(fleet: K
     until_connected(fleet, "b", "c", "relayed")
 
 
-def test_a_missing_kernel_module_is_named_and_the_remedy_works(fleet: KernelFleet) -> None:
+def test_doctor_reports_a_broken_relay_when_a_kernel_module_is_missing(fleet: KernelFleet) -> None:
     fleet.machine.write("/etc/modprobe.d/test.conf", "blacklist nft_fwd_netdev")
     fleet.systemctl("stop", "vagus-agent", "vps")
     fleet.run("vps", "nft delete table netdev vagus-relay-wg-vagus")
@@ -198,7 +198,7 @@ def test_node_with_an_outdated_systemd_unit_reports_the_capability_that_it_lacks
     assert "CAP_NET_RAW" in findings(fleet, "b")["discovery-refused"]
 
 
-def test_tunnel_down_leaves_no_interface_rule_route_or_socket(fleet: KernelFleet) -> None:
+def test_stopping_the_tunnel_removes_its_interface_rules_routes_and_sockets(fleet: KernelFleet) -> None:
     assert "Main process exited" not in fleet.machine.run("journalctl -u 'vagus-*'"), fleet.logs()
     fleet.systemctl("stop", "vagus-agent", "vps", "c")
     fleet.systemctl("stop", "vagus-tunnel", "vps", "c")

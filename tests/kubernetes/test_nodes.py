@@ -50,7 +50,7 @@ def test_k3s_and_kubeadm_credentials_can_list_nodes(server: ApiServer, subject: 
     assert nodes[2] == {"name": "k-vps", "ready": True, "control_plane": True, **own}
 
 
-def test_service_account_token_lists_nodes_and_wrong_token_is_reported(server: ApiServer) -> None:
+def test_agent_lists_nodes_with_a_service_account_token_and_reports_a_wrong_token(server: ApiServer) -> None:
     accounts, rbac = "/api/v1/namespaces/default/serviceaccounts", "/apis/rbac.authorization.k8s.io/v1"
     server.api(accounts, {"metadata": {"name": "vagus"}})
     rule = {"apiGroups": [""], "resources": ["nodes"], "verbs": ["list"]}
@@ -66,12 +66,12 @@ def test_service_account_token_lists_nodes_and_wrong_token_is_reported(server: A
     assert "rejects the credentials" in read_nodes(server, file)["error"]
 
 
-def test_agent_suggests_other_credentials_if_the_kubelets_may_not_list_nodes(server: ApiServer) -> None:
+def test_agent_suggests_kube_proxy_credentials_if_kubelet_credentials_cannot_list_nodes(server: ApiServer) -> None:
     result = read_nodes(server, server.kubeconfig("kubelet", "/O=system:nodes/CN=system:node:k-vps"))
     assert "use kube-proxy's" in result["error"]
 
 
-def test_node_list_is_paginated_and_limited_to_100_nodes(server: ApiServer) -> None:
+def test_agent_reads_up_to_100_kubernetes_nodes_and_reports_an_error_for_more(server: ApiServer) -> None:
     file, names = server.kubeconfig("user", KUBE_PROXY), [f"many-{number}" for number in range(98)]
     for name in names:
         server.add_node(name, "192.0.2.1")

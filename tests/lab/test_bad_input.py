@@ -208,8 +208,8 @@ def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
                 client.publish(topics.node(FLEET, "pi1", leaf), json.dumps(message).encode())
     for process in (lab.process("vps", "controller"), *(lab.process(name, "agent") for name in lab.hosts)):
         assert process.alive, process.tail()
-    # A corrupted message may have looked as if the agent had restarted with a new session ID. The controller returns to
-    # the real session only after the made-up one has been silent for five report intervals.
+    # A corrupted message may contain a made-up session ID, which looks like a restart of the agent. The controller
+    # accepts the real session ID again only after five report intervals without a message from the made-up session.
     time.sleep(6 * REPORT_S)
     until_healthy(lab)
     stability.check()
@@ -262,8 +262,8 @@ def assert_refused(lab: Lab, payload: bytes, text: str) -> None:
     stability.check()
     after = node(lab, "pi1")
     # The refused message must not make the controller issue a new decision. Decisions are numbered by epoch (the
-    # leader's term) and generation (a counter). The one exception is a new epoch, which the leader starts when it sees
-    # another controller use its current one.
+    # leader's term) and generation (a counter). There is one exception: the leader starts a new epoch when another
+    # controller seems to use the same epoch.
     assert after["epoch"] > before["epoch"] or after["generation"] == before["generation"]
 
 
@@ -311,12 +311,12 @@ def desired_from_leader(lab: Lab, ahead: int, assignments: dict[str, str]) -> by
     return seal(forged, node_key(lab.fleet_key, "pi1"))
 
 
-def test_forged_or_impossible_path_assignments_are_refused(lab: Lab) -> None:
+def test_agent_refuses_path_assignments_that_are_forged_or_name_an_unknown_peer_or_path(lab: Lab) -> None:
     epoch, generation = term_of(lab)
     later = (epoch, generation + 1000)
     assert_refused(lab, rogue_desired(lab, "pi1", later, {"pi2": "backup"}, key=b"m" * 32), "signature does not match")
-    # This message is signed for another node, so it would cause the same warning as the previous one. The agent does
-    # not repeat a warning within a minute, so check only that nothing changes.
+    # This message is signed for another node, so it would cause the same warning as the forged message above. The agent
+    # does not repeat a warning within a minute, so check only that nothing changes.
     with LabMqttClient(lab) as client:
         client.publish(desired_topic("pi1"), rogue_desired(lab, "pi2", later, {"pi1": "backup"}))
     unknown_peer, unknown_path = {"nobody": "backup"}, {"pi2": "carrier-pigeon"}

@@ -115,7 +115,7 @@ def sites(lab: Lab) -> tuple[ControllerSite, ControllerSite]:
     return vps, new
 
 
-def test_controller_decides_what_nodes_report_unless_a_node_overrides_it(
+def test_nodes_use_the_controllers_report_settings_unless_they_have_their_own(
     sites: tuple[ControllerSite, ControllerSite],
 ) -> None:
     vps, _ = sites

@@ -17,10 +17,11 @@ from vagus_lab.fleet import CONTROLLER, pairs, until, until_healthy, until_settl
 from vagus_lab.harness import EtcdWatch
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlows
 
-# The nodes of each test connection: (client, server, a third node that connects to the client's NodePorts). The first
-# client and server share a LAN, the second are connected directly, and the third through a relay.
+# The nodes of each test connection: (client, server, a third node that connects to the client's NodePorts). In the
+# first entry, client and server share a LAN. In the second they are connected directly, and in the third through a
+# relay.
 FLOW_ENDS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
-# The nodes on which Tailscale fails, one for each of its firewall modes.
+# The nodes on which Tailscale fails: one node for each of Tailscale's firewall modes.
 FAILING = ("a1", "c1")
 
 

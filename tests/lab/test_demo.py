@@ -88,7 +88,7 @@ def test_user_can_cut_and_restore_the_overlay_at_the_demos_prompt() -> None:
     assert len([line for line in restored if line.endswith("traffic on overlay")]) == 3
 
 
-def test_demo_runs_without_network_namespaces_or_network() -> None:
+def test_demo_runs_offline_and_without_permission_to_create_network_namespaces() -> None:
     bare = "ip link set lo up && exec setpriv --bounding-set=-sys_admin --inh-caps=-all "
     result = subprocess.run(
         ["unshare", "--net", "sh", "-c", f'{bare} "$0" --once', ROOT / ".venv/bin/vagus-demo"],

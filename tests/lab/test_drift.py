@@ -1,4 +1,7 @@
-"""Tests that a running agent repairs its routes and rules when others change them, and reports others' rules."""
+"""Tests that a running agent repairs its routes and rules when another program changes them.
+
+Rules that another program added are reported, but not removed.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ def observed(lab: Lab, name: str) -> Any:
     ],
     ids=["table flushed", "rules deleted", "foreign route with vagus's protocol number", "a stale metric"],
 )
-def test_changes_to_our_routes_and_rules_are_repaired_and_reported(lab: Lab, damage: tuple[str, ...]) -> None:
+def test_agent_repairs_and_reports_changes_to_its_routes_and_rules(lab: Lab, damage: tuple[str, ...]) -> None:
     before, since = routing_table(lab, "pi1"), HistorySince(lab)
     ip(lab, "pi1", *damage)
     until(lambda: since.events("drift", subject="pi1"), "the drift is reported", DETECT_S)
@@ -54,7 +57,7 @@ def test_changes_to_our_routes_and_rules_are_repaired_and_reported(lab: Lab, dam
     assert not since.moves()
 
 
-def test_route_marked_as_ours_in_another_table_is_removed_and_reported(lab: Lab) -> None:
+def test_agent_removes_a_stray_route_with_its_protocol_number_from_another_table(lab: Lab) -> None:
     since = HistorySince(lab)
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:

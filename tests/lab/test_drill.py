@@ -72,7 +72,7 @@ def test_drill_is_refused_while_another_pair_is_on_backup(lab: Lab) -> None:
     failback(lab, *OTHER)
 
 
-def test_drill_aborts_and_reverts_when_backup_is_cut(lab: Lab) -> None:
+def test_drill_aborts_and_returns_traffic_to_the_overlay_when_the_backup_is_cut(lab: Lab) -> None:
     with TcpStream(lab, *PAIR) as tcp:
         start_operation(lab, "drills", DRILL)
         until(lambda: pair(lab, *PAIR)["observed"] == ["backup", "backup"], lambda: f"out: {drills(lab)}")

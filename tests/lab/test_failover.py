@@ -189,7 +189,7 @@ def test_pair_moved_by_an_operator_stays_on_the_backup_until_the_operator_moves_
     assert since.ledger("switchover")[0]["reason"] == "maintenance in Tokyo"
 
 
-def test_move_to_a_backup_that_is_not_known_to_work_must_be_forced_with_a_reason(lab: Lab) -> None:
+def test_switchover_to_a_dead_backup_requires_force_and_a_reason(lab: Lab) -> None:
     since = HistorySince(lab)
     name = pair_name(*PAIR)
     lab.cut("backup", *PAIR)

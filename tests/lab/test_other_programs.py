@@ -62,7 +62,7 @@ def until_no_finding(lab: HomesLab) -> None:
     until(lambda: all(link["state"] == "up" and not link.get("obstacles") for link in links(lab)), lambda: links(lab))
 
 
-def test_traffic_to_peers_bypasses_a_full_tunnel_vpn_or_the_agent_reports_that_it_cannot(home: HomesLab) -> None:
+def test_traffic_to_peers_bypasses_a_full_tunnel_vpn(home: HomesLab) -> None:
     own, provider = tunnel_keys(2)
     conf, peer = home["pi1"].directory / "vpn0.conf", home["pi2"]
     services.write_private(
@@ -91,8 +91,8 @@ def test_traffic_to_peers_bypasses_a_full_tunnel_vpn_or_the_agent_reports_that_i
         sh(home, f"{down}; ip -6 rule add pref 100 to {peer.service6} blackhole")
         until(lambda: links(home)[0].get("diverted_to") == "unreachable", lambda: links(home))
         sh(home, "ip -6 rule del pref 100")
-        # Another program's rule sends the traffic a different way, but it still arrives. The agent reports traffic as
-        # "diverted" only if it is lost, so it must not do that here.
+        # Add another program's rule that sends the traffic a different way. The traffic still arrives. The agent must
+        # not report it as "diverted", because that state is only for traffic that is lost.
         sh(home, f"ip route add {peer.service} via {peer.underlay} table 77; ip rule add pref 99 lookup 77")
         sh(home, f"nft insert rule inet firewall input ip saddr {home['pi1'].service} accept", "pi2")
         until(lambda: links(home)[0].get("obstacles") == ["rule-before-ours"], lambda: links(home))

@@ -155,7 +155,7 @@ def test_page_shows_dead_overlay_and_the_failover(lab: Lab, page: Page, capsys: 
     expect(page.locator("#ledger")).to_contain_text("failover")
 
 
-def test_disconnected_page_warns_and_catches_up_without_reload(lab: Lab, page: Page, url: str) -> None:
+def test_page_warns_while_disconnected_and_updates_itself_after_reconnecting(lab: Lab, page: Page, url: str) -> None:
     visit(page, url + "/events")
     fleet = page.context.new_page()
     visit(fleet, url + "/")

@@ -68,7 +68,7 @@ def test_agents_fail_over_without_the_controller_which_moves_them_back_after_its
         assert udp.lost_s(orphaned_at) < MAX_LOSS_S
 
 
-def test_agents_that_may_not_move_by_themselves_wait_for_the_controller_to_return(lab: Lab) -> None:
+def test_agents_with_reflex_set_to_off_wait_for_the_controller_to_fail_over(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "off"})
     try:
         until_healthy(lab)
@@ -117,7 +117,7 @@ def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
     until_settled(lab, "overlay")
 
 
-def test_pair_with_advance_permission_fails_over_while_broker_is_frozen(lab: Lab) -> None:
+def test_agents_fail_over_with_the_controllers_advance_permission_while_the_broker_hangs(lab: Lab) -> None:
     since, broker = HistorySince(lab), lab.process("vps", "mosquitto")
     with TcpStream(lab, *PAIR) as tcp:
         broker.freeze()
@@ -145,7 +145,7 @@ def test_pair_without_controller_returns_to_overlay_when_backup_dies(lab: Lab) -
     lab.start_controller()
 
 
-def test_agents_that_may_always_move_by_themselves_fail_over_despite_a_pause(lab: Lab) -> None:
+def test_agents_with_reflex_set_to_always_fail_over_despite_a_pause(lab: Lab) -> None:
     restart_agents(lab, settings={"reflex": "always"})
     try:
         until_healthy(lab)

@@ -204,7 +204,7 @@ def settled(lab: Lab, path: str, nodes: tuple[str, str]) -> bool:
 
 
 @pytest.mark.parametrize("keeps_its_state", [False, True])
-def test_agent_killed_on_backup_keeps_its_routes_after_restart(lab: Lab, keeps_its_state: bool) -> None:
+def test_traffic_stays_on_the_backup_when_an_agent_is_killed_and_restarted(lab: Lab, keeps_its_state: bool) -> None:
     lab.cut("overlay", *PAIR)
     until_settled(lab, "backup", [PAIR])
     since = HistorySince(lab)
@@ -277,7 +277,7 @@ def test_frozen_host_is_declared_down_without_failing_over_its_pairs(lab: Lab) -
     until_settled(lab, "overlay")
 
 
-def test_rebooted_host_is_detected_and_resumes_its_assigned_path(lab: Lab) -> None:
+def test_host_uses_its_assigned_path_again_after_a_reboot(lab: Lab) -> None:
     name = pair_name("pi1", "pi3")
     lab.api("/api/v1/switchover", method="POST", body={"pair": name, "path": "backup", "reason": "a test"})
     until_settled(lab, "backup", [("pi1", "pi3")])

@@ -44,7 +44,7 @@ def test_nodes_learn_of_each_other_from_the_controller(lab: Lab) -> None:
     until(lambda: pairs(lab) == {"pi1--pi2", "pi1--vps", "pi2--vps"}, "three nodes are paired")
 
 
-def test_new_node_pairs_with_all_others_without_changing_their_config(lab: Lab) -> None:
+def test_existing_nodes_connect_to_a_new_node_without_changes_to_their_settings(lab: Lab) -> None:
     files = {name: (host.directory / "agent.toml").read_text() for name, host in lab.hosts.items() if name != "pi3"}
     since = HistorySince(lab)
     start(lab, "pi3")

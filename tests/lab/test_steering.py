@@ -460,7 +460,7 @@ def in_host(host: SteeringHost, command: Callable[..., int], *arguments: Any) ->
         return command(host.config, *arguments)
 
 
-def test_routes_show_and_clear_need_no_daemon(
+def test_routes_show_and_routes_clear_commands_work_without_a_running_agent(
     hosts: tuple[SteeringHost, SteeringHost], capsys: pytest.CaptureFixture[str]
 ) -> None:
     host1, _ = hosts

@@ -55,7 +55,7 @@ class FakeLeader:
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
-        # # Agents refuse decisions with an older epoch number, so start higher than any earlier test did.
+        # Agents refuse decisions with an older epoch number, so start higher than any earlier test did.
         self.term = (int(time.monotonic() * 1000), 0)
 
     def assign(self, path: PathName, *, trial: bool, within_s: float = WITHIN_S) -> tuple[int, int]:

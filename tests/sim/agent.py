@@ -80,7 +80,8 @@ class SimAgent:
         self.steering_s = 0.002
         # Seconds that an event is queued before the agent sends it to the broker.
         self.event_delay_s = 0.0
-        # The time since which the agent has been able to change routes: it is running, and its kernel accepts writes.
+        # The time since which the agent has been able to change routes. For that, the agent must be running and the
+        # kernel must accept writes.
         self.able_since = 0.0
         # The (peer, path) combinations over which the peer's service does not answer.
         self.deaf_services: set[tuple[str, str]] = set()

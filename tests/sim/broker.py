@@ -41,8 +41,8 @@ class _SimSession:
         self.client = client
         self.at_client = self.at_broker = True
         self.subscribed = False
-        # When the latest message reaches the broker (`up_at`) and the client (`down_at`). No later message is delivered
-        # before that time, which keeps the messages in order.
+        # The arrival time of the latest message at the broker (`up_at`) and at the client (`down_at`). A later message
+        # never arrives earlier, so the messages stay in order.
         self.up_at = self.down_at = 0.0
         self.up_held: list[tuple[str, bytes, bool, int]] = []
         self.down_held: list[tuple[Callable[..., None], tuple[object, ...]]] = []

@@ -23,7 +23,8 @@ Trace = Callable[[str, str], None]
 
 _PREFIXES = (f"{topics.ROOT}/{settings.FLEET}/nodes/", f"{topics.ROOT}/{settings.FLEET}/controllers/")
 
-# The most seconds that an operator's move in several stages may take, even if another controller has to finish it.
+# Time limit, in seconds, for an operator's move that has several stages. The limit also applies if another controller
+# has to finish the move.
 _PLAN_S = 30.0
 
 
@@ -51,7 +52,7 @@ class ControllerObserver(Protocol):
 class SimDisk(NamedTuple):
     """A controller's saved state.
 
-    `incident_id` is the highest incident ID at the save before the last one. This imitates the real database, which
+    `incident_id` is the highest incident ID in use, but it lags one save behind. This imitates the real database, which
     writes incidents later than the rest of the state.
     """
 
@@ -98,7 +99,8 @@ class SimController:
         self._pauses: list[tuple[str, float]] = []
         # The requester of the latest drill: the operator or the drill schedule.
         self.drilled_by = ""
-        # Seconds by which the wall clock is ahead of virtual time: now, and when the controller last read the clock.
+        # Seconds by which the wall clock is ahead of virtual time. `_wall_ahead` is the current offset, and
+        # `_wall_read` is the offset when the controller last read the clock.
         self._wall_ahead = self._wall_read = settings.MOMENTS["right"]
         self._observer = observer
         self._scheduler, self._broker, self._rng, self._trace = scheduler, broker, rng, trace

@@ -23,10 +23,9 @@ _DECIDED_S, _MOVED_S = 5.0, 18.0
 
 
 def detect(world: World) -> None:
-    """Let each agent notice, after a random delay, that a path has begun or ceased to drop large packets or block a
-    port.
+    """Let each agent notice, after a random delay, that a path's defect has appeared or disappeared.
 
-    Runs twice a second.
+    A defective path drops large packets or blocks a port. This function runs twice a second.
     """
     for (node, peer, path), wire in world.network.wires.items():
         agent = world.agents[node]
@@ -49,8 +48,9 @@ class UsabilityChecks:
 
     def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
         self._world, self._fail = world, fail
-        # When each use of an unusable path began. The key is (controller, pair, user, path), where the user is a node's
-        # name for its kernel route, or "the assignment" for the controller's decision.
+        # The time at which a pair began to use an unusable path. The key is (controller, pair, user, path). `user` is a
+        # node's name if that node's kernel routes over the path. It is "the assignment" if the controller assigns the
+        # path.
         self._since: dict[tuple[str, str, str, str], float] = {}
 
     def desired_published(self, controller: SimController, desired: Desired) -> None:

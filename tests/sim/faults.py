@@ -148,15 +148,19 @@ class Faults:
             self.broker.start(retained)
 
     def replay(self, leaf: str, position: float) -> None:
-        """Republish an old message, retained, whose topic ends with `leaf`. `position` (0 to 1) selects the message."""
+        """Publish an old message again, with the retain flag.
+
+        Only messages whose topic ends with `leaf` are considered. `position` selects one: 0 is the oldest, and just
+        under 1 is the newest.
+        """
         history = [message for message in self.broker.history if message[0].endswith(leaf)]
         if history:
             topic, payload = history[int(position * len(history))]
             parsed = topics.parse(topic)
             sender = self.controllers.get(parsed.controller) if isinstance(parsed, topics.ControllerTopic) else None
             if sender is not None and not sender.is_synced:
-                # Receivers believe a replayed controller message until the controller that wrote it corrects it. Here
-                # that controller is down or disconnected and could not do so, so skip the replay.
+                # Receivers believe a replayed controller message until its author publishes a correction. Here the
+                # author is down or disconnected and cannot publish one, so skip the replay.
                 return
             self.trace("fault", f"replays on {topic}")
             self.broker.inject(topic, payload)

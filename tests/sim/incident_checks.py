@@ -48,8 +48,8 @@ class IncidentChecks:
         # sent. The disk generation counts how often the controller's disk was lost or restored.
         self._notified: dict[tuple[str, int, int], tuple[Severity, bool]] = {}
         self._known: set[tuple[str, int, int]] = set()
-        # Both have the same keys as `_notified`. `_critical` holds each incident's critical problems. `_unnotified`
-        # counts how often the incident gained such a problem that no notification has reported yet.
+        # Both mappings have the same keys as `_notified`. `_critical` holds each incident's critical problems.
+        # `_unnotified` counts how often an incident gained a critical problem that no notification has reported yet.
         self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
         self._unnotified: Counter[tuple[str, int, int]] = Counter()
         self._inbox = NotificationInbox(world, self._is_real_fault)

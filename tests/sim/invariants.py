@@ -71,9 +71,9 @@ DESCRIPTIONS: Final = {
 # Extra seconds added to deadlines. A kernel write takes time, and an agent notices some changes only when it prepares
 # its next report.
 _SLACK_S: Final = 0.5
-# An agent that leaves a dead path with the controller's permission tells the controller in an event. For this many
-# seconds the event may still be on its way, so the controller must not yet record the move as one that the agent made
-# without permission ("adopt").
+# When an agent leaves a dead path with the controller's permission, the agent reports the move in an event. The event
+# may take this many seconds to arrive. During that time, the controller must not record the move as "adopt", which
+# means a move without permission.
 _IN_FLIGHT_S: Final = 1.0
 _BASE_MOVES: Final = 4
 _MOVES_PER_FAULT: Final = 1
@@ -120,8 +120,8 @@ class Invariants:
         # Maps (node, epoch, generation, controller and session) to the peers for which that message gave the node a
         # permit: the permission to leave a dead path by itself.
         self._permits: dict[tuple[str, int, int, str], set[str]] = {}
-        # Maps (node, peer) to the node's last move with such a permission: its time, and the epoch and controller that
-        # granted it.
+        # Maps (node, peer) to the last move that the node made with the controller's permission. The value is (time of
+        # the move, epoch of the permission, controller that granted it).
         self._permitted_moves: dict[tuple[str, str], tuple[float, int, str]] = {}
         self._move_checks = MoveChecks(world, self.fail, lambda node: self._record_of(world.agents[node]).confirmed)
         self._incident_checks = IncidentChecks(world, self.fail)
@@ -152,7 +152,11 @@ class Invariants:
         self._move_checks.manual_until = max(self._move_checks.manual_until, self._world.scheduler.now + lasts_s)
 
     def drill_requested(self) -> None:
-        """Record a requested drill. Each fault allows a pair one more move, so a drill (out and back) counts as two."""
+        """Record a requested drill.
+
+        The limit on a pair's moves grows by one with each fault. A drill moves a pair to the backup and back, so it
+        counts as two faults.
+        """
         self._faults += 2
         self._incident_checks.drill_requested()
 

@@ -66,7 +66,7 @@ def test_closed_or_silent_port_yields_no_certificate() -> None:
         ([], "127.0.0.1", [], ""),
     ],
 )
-def test_certificate_names_are_matched_by_address_or_hostname(
+def test_certificate_must_list_the_hostname_or_one_of_the_nodes_addresses(
     names: list[tuple[str, str]], host: str, addresses: list[str], expected: str
 ) -> None:
     assert missing_address(names, host, addresses) == expected

@@ -218,7 +218,7 @@ def test_controller_starts_even_if_its_disk_hangs(sd_card: SdCard, folder: Path,
     assert (sd_card.path / "vagus.db").exists()
 
 
-def test_hanging_disk_blocks_only_a_limited_number_of_readers(
+def test_only_a_limited_number_of_history_queries_wait_for_a_hanging_disk(
     sd_card: SdCard, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "_HANG_TIMEOUT_S", 0.5)
@@ -237,8 +237,8 @@ def test_hanging_disk_blocks_only_a_limited_number_of_readers(
         sd_card.set_frozen(False)
     for reader in readers:
         reader.join(DEFAULT_TIMEOUT_S)
-    # The store's writer thread hung too. Wait until it has recovered, because the store reads nothing from disk until
-    # then.
+    # The store's writer thread hung too. Wait for the writer to recover, because the store reads nothing from disk
+    # before then.
     until(lambda: not store.problem, lambda: store.problem)
     assert len(sd_card.call_inside(lambda: store.events(HistoryQuery(10)))) == 1
     store.stop()

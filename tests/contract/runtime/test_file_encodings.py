@@ -53,7 +53,7 @@ def test_password_from_a_file_still_works_if_an_old_release_stored_its_hash(line
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_hand_edited_accounts_and_state_files_are_read_in_windows_encodings(encoding: str, tmp_path: Path) -> None:
+def test_accounts_and_state_files_saved_in_windows_encodings_are_readable(encoding: str, tmp_path: Path) -> None:
     user = {"name": "ines", "role": "operator", "password": passwords.hash_password("a long password"), "serial": "1"}
     accounts = json.dumps({"v": 1, "users": [user | {"made_at": 0}]}, indent=1).encode()
     write_private(tmp_path / "accounts.json", ENCODINGS[encoding](accounts))
@@ -64,7 +64,7 @@ def test_hand_edited_accounts_and_state_files_are_read_in_windows_encodings(enco
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_password_on_standard_input_is_read_in_windows_encodings(encoding: str, tmp_path: Path) -> None:
+def test_password_in_a_windows_encoding_is_accepted_on_standard_input(encoding: str, tmp_path: Path) -> None:
     settings = tmp_path / "controller.toml"
     settings.write_text(
         f'fleet = "f"\nname = "c"\nfleet_key_file = "{tmp_path}/key"\n[http]\ntoken_file = "{tmp_path}/token"\n'

@@ -30,7 +30,7 @@ def folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def test_root_detects_files_that_the_service_user_cannot_read(folder: Path) -> None:
+def test_check_run_as_root_detects_files_that_the_service_user_cannot_read(folder: Path) -> None:
     file = folder / "agent.toml"
     file.write_text("")
     file.chmod(0o600)

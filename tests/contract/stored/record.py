@@ -51,7 +51,10 @@ def api_get(url: str, token: str, path: str) -> Any:
 
 
 def common_parts(first: Any, second: Any) -> Any:
-    """Return the parts that two responses share, which drops changing values such as ages and countdowns."""
+    """Return only the values that are equal in both responses.
+
+    Changing values, such as ages and countdowns, are dropped.
+    """
     if isinstance(first, dict) and isinstance(second, dict):
         return {
             key: common_parts(value, second[key])

@@ -1,6 +1,7 @@
-"""Decodes messages as an earlier release did, using its recorded JSON Schema.
+"""Decodes messages as an earlier release did, using the JSON Schema that was recorded for that release.
 
-Releases decode only with msgspec and their types, so rebuilding the types reproduces validation and defaults.
+Every release decodes messages with plain msgspec types. This module rebuilds the types from the schema, so it validates
+messages and fills in defaults just as the release did.
 """
 
 from __future__ import annotations
