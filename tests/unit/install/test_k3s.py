@@ -186,7 +186,7 @@ def test_k3s_worker_credentials_are_used_only_if_the_user_installed_the_systemd_
 
 
 @pytest.mark.parametrize("missing", [f"{SSD}/server", f"{SSD}/server/db", f"{SSD}/server/tls/etcd/client.key"])
-def test_missing_k3s_files_are_reported_and_nothing_is_removed(server, missing):
+def test_discovery_reports_missing_k3s_data_and_keeps_the_files_that_it_wrote_earlier(server, missing):
     before = server.files()
     server.path(missing).rename(server.path("/unmounted"))
     server.path(missing).symlink_to("nowhere")

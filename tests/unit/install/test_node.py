@@ -238,7 +238,7 @@ def test_firewall_and_tailscale_are_changed_only_with_the_users_consent(machine)
     assert not machine.path("/opt/vagus").exists()
 
 
-def test_tailscale_routes_are_not_accepted_if_they_shadow_the_lan(machine):
+def test_installer_does_not_accept_tailscale_routes_if_a_peer_advertises_the_local_lan(machine):
     machine.routes = [{"dst": "default", "dev": "eth0"}, {"dst": "192.168.1.0/24", "dev": "eth0"}]
     machine.peers = {"nas": {"PrimaryRoutes": ["192.168.1.0/24"]}}
     assert "Another machine advertises 192.168.1.0/24" in join(machine)[0]

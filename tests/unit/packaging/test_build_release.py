@@ -144,8 +144,9 @@ def test_compiled_wheel_needs_the_glibc_of_its_debian_release() -> None:
 
 
 def test_abi3_wheel_compiled_for_older_python_is_reused_for_newer(tmp_path: Path) -> None:
-    """Otherwise two targets would have different wheels with the same name, and one target's lock would require a file
-    that the release does not contain.
+    """Without this reuse, two build targets would have different wheels with the same file name.
+
+    A release can hold only one of them, so the lock file of the other target would require a missing wheel.
     """
     wheelhouse = Wheelhouse(tmp_path / "cache", lambda text: None)
     old, new = BuildTarget("armv7l", "3.11"), BuildTarget("armv7l", "3.13")

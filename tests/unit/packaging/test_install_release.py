@@ -462,7 +462,7 @@ def test_rollback_keeps_edited_settings_that_the_old_release_accepts(
     assert machine.saved_copies() == {}
 
 
-def test_rollback_reports_rejected_settings_when_no_saved_copy_exists(
+def test_rollback_warns_if_the_old_release_rejects_the_settings_and_no_saved_copy_exists(
     machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.settings.write_text("colour = 1\n")

@@ -121,7 +121,7 @@ def test_broker_that_refuses_the_login_is_retried_slowly_without_delaying_the_ot
     assert waits == pytest.approx([REFUSED_FIRST_S, 2 * REFUSED_FIRST_S, REFUSED_CAP_S, REFUSED_CAP_S])
 
 
-def test_broker_that_disconnects_immediately_still_triggers_backoff() -> None:
+def test_agent_backs_off_from_a_broker_that_drops_each_connection_immediately() -> None:
     rotation, now, attempts = Rotation(1), 0.0, 0
     while now < 60.0:
         broker, wait_s = rotation.next(now)

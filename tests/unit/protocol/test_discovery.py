@@ -55,7 +55,7 @@ def test_ping_counter_is_ignored_by_older_releases(ping, counter):
     assert read_counter(pack(ping, *TO)) is None
 
 
-def test_ping_bytes_and_addresses_of_relayed_peers_never_change():
+def test_ping_encoding_and_stand_in_addresses_for_relayed_peers_stay_the_same_across_releases():
     ping = Ping(1, 2, pong=True, observed=Endpoint(ip_address("192.0.2.1"), 51820), candidates=())
     assert pack(ping, *TO).hex() == "766764310d0000000000000001000000000000000204c0000201ca6c346ebbe9ce7ab691d7b342a1"
     assert pack(Ping(1, 2, pong=True), *TO, 3)[4:-12].hex() == f"11{1:016x}{2:016x}10{3:032x}0000"

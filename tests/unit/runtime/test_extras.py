@@ -19,7 +19,9 @@ def test_install_hint_runs_pip_with_the_current_interpreter(monkeypatch: pytest.
     assert extras.remedy("oidc") == "install it: '/home/pi/my env/bin/python' -m pip install 'vagus[oidc]'"
 
 
-def test_install_hint_in_a_release_points_to_install_release(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_install_hint_suggests_the_install_release_script_if_vagus_runs_from_a_release(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (tmp_path / "vagus-release.json").touch()
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     assert extras.remedy("etcd").endswith("./install-release --release . --parts etcd")

@@ -57,7 +57,7 @@ def test_lines_dropped_while_the_journal_is_blocked_are_counted_and_reported() -
     assert lines[-2] == f"<4>vagus: {10_000 - accepted} log lines dropped: the journal did not accept them"
 
 
-def test_journal_is_detected_only_if_the_variable_from_systemd_matches_the_output(tmp_path: Path) -> None:
+def test_output_counts_as_the_journal_only_if_it_matches_the_journal_stream_variable(tmp_path: Path) -> None:
     with (tmp_path / "log").open("w") as stream:
         stat = os.fstat(stream.fileno())
         assert is_journal({"JOURNAL_STREAM": f"{stat.st_dev}:{stat.st_ino}"}, stream.fileno())

@@ -163,7 +163,7 @@ def test_url_in_an_error_message_shows_only_its_scheme_and_host(value: str, expe
     assert format_value(value) == f'"{expected}"'
 
 
-def test_missing_secret_file_is_named_only_if_its_name_is_a_path(tmp_path: Path) -> None:
+def test_error_about_a_missing_file_hides_a_file_name_that_looks_like_a_secret(tmp_path: Path) -> None:
     for file, expected in ((tmp_path / MARKER, str(tmp_path / MARKER)), (Path(f"/{MARKER}="), "the given file")):
         with pytest.raises(ConfigError, match=f"^{expected}.*: does not exist"):
             read_line(file, secret=True)

@@ -211,8 +211,11 @@ def test_controller_may_fail_over_as_soon_as_its_wait_after_reconnecting_is_over
     assert harness.assignment("a", "b").path == "backup"
 
 
-def test_demoted_controller_forgets_its_waiting_and_stuck_pairs() -> None:
-    """A standby does not evaluate pairs. If it remembered a waiting pair, that pair's incident would never end."""
+def test_demoted_controller_stops_listing_pairs_as_stuck_or_waiting_to_move() -> None:
+    """A standby does not evaluate pairs.
+
+    If it still listed a pair as waiting to move, the incident about that pair would never end.
+    """
     harness = ControllerHarness()
     harness.cut("overlay", "a--b")
     harness.cut("backup", "a--b")
@@ -486,10 +489,10 @@ def test_recommended_failover_runs_only_after_operator_approval() -> None:
 
 
 def test_leader_raises_its_epoch_when_agents_have_already_seen_that_epoch() -> None:
-    """Agents refuse decisions that seem old by their epoch (a number that orders the leaders' terms).
+    """An epoch is a number that grows with each new leader. Agents use it to refuse old decisions.
 
-    If the broker and the controller both lost their state, only the agents' reports reveal that an epoch is being
-    reused.
+    If the broker and the controller both lost their state, the leader may reuse an epoch. The leader can notice this
+    only from the agents' reports.
     """
     harness = ControllerHarness()
     epoch = harness.desired("a").epoch
@@ -578,7 +581,7 @@ def test_fleet_summary_does_not_claim_all_is_well_during_an_incident() -> None:
     assert head(dead) == ("The overlay of a ↔ b is down; traffic moved to the backup", Severity.WARNING)
 
 
-def test_load_fault_clears_when_the_agent_shuts_down() -> None:
+def test_high_load_is_no_longer_shown_as_a_fault_after_the_agent_shuts_down() -> None:
     harness = ControllerHarness()
     for _ in range(10):
         harness.now += 2.0

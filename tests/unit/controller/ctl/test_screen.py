@@ -126,7 +126,7 @@ def test_worst_links_and_nodes_are_listed_first() -> None:
     assert screen.index(f"\n{OSAKA} ") < screen.index(f"\n{BERLIN} ")
 
 
-def test_path_used_by_only_one_end_gets_its_own_marker() -> None:
+def test_link_row_marks_both_paths_when_the_two_ends_use_different_paths() -> None:
     healthy = samples.healthy()
     split_pair = replace(healthy.pairs[0], observed=("overlay", "backup"))
     screen = render_screen(watch_state(replace(healthy, pairs=(split_pair, *healthy.pairs[1:]))))

@@ -25,8 +25,8 @@ def first_snapshot(deltas: Deltas, fleet: FleetView) -> FleetView:
 def test_applying_a_delta_turns_first_snapshot_into_the_second(first: FleetView, second: FleetView) -> None:
     deltas = Deltas()
     snapshot = first_snapshot(deltas, first)
-    # Poll after 10 s, when every rate limit on updates has expired. No age in the two snapshots differs by exactly 10
-    # s, which would look like the mere passing of time and would not be sent.
+    # Poll after 10 s, when no rate limit holds back an update any more. An age that had grown by exactly 10 s would
+    # count as unchanged and would not be sent. The generated snapshots contain no such age.
     change = deltas.poll(StaticSnapshot(second), 10.0)
     assert change is not None
     assert apply_change(snapshot, change) == replace(second, nodes=tuple(map(without_links, second.nodes)))

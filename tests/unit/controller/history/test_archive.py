@@ -181,7 +181,9 @@ def test_sparklines_are_restored_after_a_restart(make_harness: HarnessFactory) -
     assert after[-1] == 1.0
 
 
-def test_chart_uses_the_finest_resolution_still_kept_for_the_range(make_harness: HarnessFactory) -> None:
+def test_chart_uses_the_finest_resolution_that_suits_the_length_and_age_of_its_time_range(
+    make_harness: HarnessFactory,
+) -> None:
     harness = make_harness()
     harness.run(1)
     now = int(harness.wall)

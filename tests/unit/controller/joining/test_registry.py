@@ -261,7 +261,7 @@ def test_each_node_behind_nat_gets_a_different_listen_port() -> None:
         *((each, [each], "") for each in ("192.168.1.7", "100.64.0.7", "fd7a:115c:a1e0::7", "10.42.1.0", "10.88.0.7")),
     ],
 )
-def test_only_a_public_ipv4_address_is_guessed_to_be_an_endpoint(
+def test_controller_guesses_the_endpoint_of_a_node_only_from_a_public_ipv4_address(
     client: str, addresses: list[str], endpoint: str
 ) -> None:
     assert endpoints.guess(JOIN, client, addresses, is_local=False) == endpoint

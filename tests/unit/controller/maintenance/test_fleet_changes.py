@@ -73,7 +73,7 @@ def test_editing_an_inline_toml_table_is_refused() -> None:
 
 
 @pytest.mark.parametrize("address", ["b.example.org.", "192.0.2.7", "2001:db8::1", "a--b." + "c" * 50 + ".org"])
-def test_name_derived_from_the_address_of_a_standby_controller_is_valid(address: str) -> None:
+def test_any_address_of_a_standby_controller_is_turned_into_a_valid_name(address: str) -> None:
     assert is_name(standby_name(address))
 
 
@@ -111,7 +111,7 @@ def test_joined_node_is_kept_even_if_its_invitation_expired_on_the_other_control
 # --- Fleet-wide settings on a node -----------------------------------------------------------------------------------
 
 
-def test_settings_in_a_nodes_own_file_override_fleet_settings_even_if_they_are_defaults() -> None:
+def test_value_in_a_nodes_own_file_overrides_the_fleet_setting_even_if_it_equals_the_default() -> None:
     fleet = ReportSettings(interval_s=5.0, mounts=("/data",), processes=())
     assert fleet_settings.merge_report(ReportConfig(), {"mounts"}, fleet) == ReportConfig(interval_s=5.0, processes=())
     assert fleet_settings.merge_report(ReportConfig(), (), ReportSettings(mounts=("/data",))) == ReportConfig(

@@ -58,7 +58,7 @@ def test_reloadable_setting_applies_without_a_restart(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", NEEDS_RESTART)
-def test_setting_that_needs_a_restart_is_named_and_not_applied(name: str) -> None:
+def test_reload_lists_a_setting_that_needs_a_restart_and_does_not_apply_it(name: str) -> None:
     assert plan(RUNNING, replace(RUNNING, **NEEDS_RESTART[name])) == (RUNNING, (), (name,))
 
 
@@ -136,7 +136,7 @@ def test_reload_changes_how_long_to_wait_for_the_other_end_to_confirm_an_outage(
     assert state(1.0) != "up"
 
 
-def test_reload_changes_how_many_silent_nodes_make_the_controller_doubt_its_connection() -> None:
+def test_reload_changes_the_share_of_silent_nodes_at_which_the_controller_suspects_its_own_link() -> None:
     def observer(blind_share: float) -> str:
         harness = ControllerHarness()
         harness.engine.reconfigure(replace(harness.config, liveness=config.LivenessConfig(blind_share=blind_share)))

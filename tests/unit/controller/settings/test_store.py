@@ -62,7 +62,7 @@ def test_maintenance_window_in_the_settings_file_overrides_the_same_one_added_la
     assert [(window.at, window.id) for window in store.windows()] == [(TOKYO.at, window_id)]
 
 
-def test_any_settings_version_can_be_restored_including_after_undo(tmp_path: Path) -> None:
+def test_any_earlier_version_of_the_settings_can_be_restored(tmp_path: Path) -> None:
     store = make_settings_store(tmp_path)
     first, second = add_window(store, SUNDAY), add_window(store, TOKYO)
     assert (first, second) == (1, 2)

@@ -268,7 +268,7 @@ def test_crash_looping_agent_never_passes_the_health_check(fleet: RolloutHarness
     assert any("a has started" in problem for problem in gate.failure_reasons())
 
 
-def test_failed_health_check_restarts_the_time_for_which_a_batch_must_stay_healthy(fleet: RolloutHarness) -> None:
+def test_one_failed_health_check_resets_the_time_that_a_batch_has_been_healthy(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
     gate = start_gate(fleet, "a", before=before)
@@ -409,7 +409,7 @@ def test_drill_fails_when_one_end_cannot_verify_the_move(fleet: RolloutHarness) 
     assert drill.result_lines(result)[0].startswith("a--b: aborted: ")
 
 
-def test_drill_fails_if_all_pairs_were_skipped_or_it_stopped(fleet: RolloutHarness) -> None:
+def test_drill_counts_as_failed_if_it_was_stopped_or_skipped_every_pair(fleet: RolloutHarness) -> None:
     skipped = {
         "pair": "a--b",
         "path": "",

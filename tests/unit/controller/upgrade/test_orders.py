@@ -149,7 +149,7 @@ def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(harness, fault):
     assert not harness.fleet.stopped
 
 
-def test_node_that_disallows_remote_upgrades_is_skipped_and_named(harness):
+def test_rollout_skips_a_node_that_disallows_remote_upgrades_and_names_it_in_the_error(harness):
     del harness.followers["b"]
     # Right after a restart the controller has heard from no node. It must still find out that only b does not accept
     # remote upgrades.

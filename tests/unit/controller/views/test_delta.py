@@ -229,7 +229,7 @@ def test_large_fleet_is_checked_for_changes_in_batches_that_cover_all_pairs() ->
     assert all(pair.status == "held" for pair in page.pairs.values())
 
 
-def test_pair_marked_as_changed_is_sent_ahead_of_its_turn() -> None:
+def test_pair_marked_as_changed_is_sent_without_waiting_for_the_scan_of_all_pairs() -> None:
     quiet = samples.large(60, dead=0)
     deltas, page = open_page(quiet)
     last = quiet.pairs[-1]
@@ -244,7 +244,7 @@ def test_pair_marked_as_changed_is_sent_ahead_of_its_turn() -> None:
     assert page.pairs[last.name].assigned == "backup"
 
 
-def test_update_after_a_full_load_includes_changed_nodes_without_rebuilding_everything() -> None:
+def test_after_a_page_has_loaded_updates_render_only_part_of_a_large_fleet() -> None:
     fleet = samples.large(60, dead=0)
     # Each change in the fleet gets the next number. Pretend that the nodes changed one after another.
     counts = {node.name: count for count, node in enumerate(fleet.nodes, 1)}

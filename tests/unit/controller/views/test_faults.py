@@ -93,7 +93,7 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     assert availability_total(fleet).overlay_down_s == pytest.approx(38, abs=2)
 
 
-def test_summary_waits_before_claiming_that_etcd_kept_its_leader() -> None:
+def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.cut("austin-1", "berlin-1", "overlay")
     fleet.run(3)
@@ -111,7 +111,9 @@ def test_summary_waits_before_claiming_that_etcd_kept_its_leader() -> None:
         (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page.", True),
     ],
 )
-def test_single_pair_outage_gets_matching_severity_and_advice(paths, mode, severity, advice, lost) -> None:
+def test_severity_and_advice_for_an_outage_of_one_pair_depend_on_whether_it_can_fail_over(
+    paths, mode, severity, advice, lost
+) -> None:
     fleet = SimulatedFleet({**THREE, "lima": ("lima-1",)}, mode=mode)
     for path in paths:
         fleet.cut("austin-1", "lima-1", path)
@@ -151,7 +153,7 @@ PAIRS = list(combinations(sorted(SITE_OF), 2))
         ),
     ],
 )
-def test_failing_pairs_are_attributed_to_the_smallest_part_of_the_fleet_that_fits(is_affected, expected) -> None:
+def test_failing_pairs_are_grouped_by_the_node_or_site_that_they_have_in_common(is_affected, expected) -> None:
     pairs = [pair for pair in PAIRS if is_affected(pair, {SITE_OF[node] for node in pair})]
     groups = Grouping(lambda: PAIRS, SITE_OF.__getitem__).groups(pairs)
     assert [(group.scope, group.targets) for group in groups] == expected

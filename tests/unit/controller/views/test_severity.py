@@ -108,7 +108,7 @@ def test_headline_does_not_call_a_silent_node_hot(monkeypatch: pytest.MonkeyPatc
     assert not nodes_of(fleet)["tokyo-1"].hot
 
 
-def test_stopped_node_is_stale_at_once_and_its_last_metrics_are_ignored() -> None:
+def test_metrics_of_a_node_are_ignored_as_soon_as_its_agent_stops() -> None:
     node = replace(
         samples.troubled().nodes[2],
         liveness=samples.verdict("liveness", OSAKA, "offline", INFO, "its agent has stopped"),

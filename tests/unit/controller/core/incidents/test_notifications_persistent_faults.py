@@ -56,7 +56,7 @@ def test_reboot_is_displayed_but_sends_no_notification() -> None:
     assert not harness.notifications
 
 
-def test_agent_restarting_without_reporting_does_not_count_as_recovered() -> None:
+def test_agent_that_keeps_restarting_without_reporting_causes_only_one_notification() -> None:
     harness = PagingHarness()
     harness.mute.add("a")
     for _ in range(8):
@@ -118,7 +118,7 @@ def test_a_node_that_is_never_installed_is_notified() -> None:
         ((build.member(*"abc"), None, None), "unknown", Severity.WARNING),
     ],
 )
-def test_unknown_or_lost_quorum_is_notified_with_matching_severity(
+def test_severity_of_a_quorum_notification_depends_on_whether_quorum_is_lost_or_unknown(
     members: tuple[Etcd | None, ...], state: str, severity: Severity
 ) -> None:
     harness = PagingHarness()
@@ -143,7 +143,7 @@ def test_an_outage_of_the_broker_is_not_blamed_on_nodes_or_quorum() -> None:
 
 
 @pytest.mark.parametrize("role", ["server", "ca", "client"])
-def test_certificate_is_reported_before_it_expires_and_blamed_afterwards(role: str) -> None:
+def test_certificate_causes_a_warning_before_it_expires_and_is_blamed_for_a_later_outage(role: str) -> None:
     harness = PagingHarness()
     harness.extra["a"] = {"certificates": (Certificate(role=role, where="there", expires_s=14.5 * DAY_S),)}
     assert not harness.collect_notifications(60)
@@ -172,7 +172,7 @@ def test_expiring_broker_certificate_is_notified_once_although_every_node_report
     assert harness.engine.certificates.verdict.state == "valid"
 
 
-def test_expired_etcd_certificate_stays_the_cause_when_it_becomes_unreadable() -> None:
+def test_etcd_outage_is_blamed_on_an_expired_certificate_that_agents_can_no_longer_read() -> None:
     harness = PagingHarness()
     soon = (Certificate(where="10.0.0.1:2380", expires_s=1.0),)
     harness.extra = {node: {"etcd": build.member(node, *set(NODES) - {node}, certificates=soon)} for node in NODES}

@@ -463,7 +463,7 @@ def test_pause_with_forged_signature_does_not_block_failover(controller_name: st
     assert harness.pair("a--b").assigned == "backup"
 
 
-def test_handed_over_state_is_rejected_on_the_topic_of_a_different_controller() -> None:
+def test_handed_over_state_is_rejected_if_it_arrives_on_another_controllers_mqtt_topic() -> None:
     harness = HandoverHarness()
     harness.pause()
     payload = harness.outbox.retained.pop(ORDERS)

@@ -1,6 +1,7 @@
-"""Tests assignments, which tell a node the path to use for each peer.
+"""Tests assignments, the controller's decisions about which path a node uses for each peer.
 
-Covers how they are published, how a new leader inherits them, and the reason shown for a pair that cannot move.
+Covers how assignments are published, and how a new leader inherits them. Also covers the reason that is shown for a
+pair that cannot move.
 """
 
 from __future__ import annotations
@@ -117,7 +118,7 @@ def test_new_leader_inherits_the_newest_assignment_even_if_it_is_unconfirmed() -
     assert harness.failover.intents[PAIR].trial_from == ""
 
 
-def test_inherited_failback_replaces_an_older_saved_move() -> None:
+def test_new_leader_prefers_the_previous_leaders_failback_to_its_own_saved_failover() -> None:
     harness = PolicyHarness()
     harness.failover.intents[PAIR] = Intent(path="backup", origin="auto")
     predecessor_with(("a", 1, Assignment(path="overlay"))).inherit(harness.fleet, harness.failover, harness.now)

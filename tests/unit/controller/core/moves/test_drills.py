@@ -331,7 +331,7 @@ def test_clock_jump_does_not_start_a_scheduled_drill() -> None:
 
 
 def test_drill_stops_immediately_when_both_paths_die(harness: DrillHarness) -> None:
-    """If both paths are dead, one of the nodes has probably died, so the drill does not wait for its answer."""
+    """If both paths are dead, one of the nodes has probably died. The drill does not wait for that node to answer."""
     harness.drill()
     harness.answer()
     harness.run(1)

@@ -205,7 +205,7 @@ def test_move_verified_by_only_one_end_is_rolled_back_if_the_old_path_recovers()
 
 
 @pytest.mark.parametrize("dead", [True, False])
-def test_agents_that_cannot_verify_a_move_are_only_moved_off_a_dead_path(dead: bool) -> None:
+def test_move_that_agents_cannot_verify_is_confirmed_only_if_the_old_path_is_dead(dead: bool) -> None:
     harness = ExecutorHarness(dead_paths={(AB, "overlay")} if dead else set())
     harness.start((step(),), urgent=dead)
     for node, peer in (AB, AB[::-1]):

@@ -1,4 +1,4 @@
-"""Tests the prediction of which failures the fleet would survive, from the nodes' reports to the answer.
+"""Tests how the controller predicts, from the nodes' reports, which failures the fleet would survive.
 
 tests/lab/test_homes.py checks these predictions against real failures.
 """
@@ -70,7 +70,7 @@ def test_quorum_needs_one_member_that_reaches_a_majority(dead: list[str], has_qu
 
 
 @pytest.mark.parametrize("second_relay", [False, True])
-def test_without_tailscale_relayed_pairs_need_a_relay(second_relay: bool) -> None:
+def test_with_tailscale_down_relayed_pairs_survive_losing_the_vps_only_with_a_second_relay(second_relay: bool) -> None:
     harness = SurvivalHarness(SITES | ({"vps2": "cloud2"} if second_relay else {}))
     harness.cut("overlay")
     scenario = harness.run().scenario("vps")
@@ -151,7 +151,7 @@ def test_agent_that_reaches_the_broker_via_tailscale_must_fail_over_by_itself() 
     assert risks(harness.run(), "overlay") == {"reflex-off": ("a1--a2", "a2--b1", "a2--c1", "a2--vps")}
 
 
-def test_a_standby_controller_helps_only_while_the_broker_lives() -> None:
+def test_standby_controller_can_replace_a_lost_leader_but_not_a_lost_broker() -> None:
     harness = SurvivalHarness().run()
     harness.engine.leadership.name = "a2-controller"
 
@@ -324,7 +324,7 @@ def test_pods_that_are_cut_off_are_reported(reads_nodes: bool) -> None:
 
 
 @pytest.mark.parametrize("cause", ["error", "silence"])
-def test_outdated_kubernetes_node_list_is_marked_and_not_compared(cause: str) -> None:
+def test_outdated_kubernetes_node_list_is_not_used_to_flag_problems_on_nodes(cause: str) -> None:
     harness = troubled_fleet()
     harness.pod_states.clear()
     if cause == "error":
