@@ -16,7 +16,7 @@ from vagus_controller.models.views import MoveWarning
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
 
-def test_pair_page_shows_both_ends_of_each_path(page: Page, site: SiteHarness) -> None:
+def test_pair_page_shows_each_path_as_seen_from_both_nodes(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{BERLIN} ↔ {OSAKA}")
@@ -30,7 +30,7 @@ def test_pair_page_shows_both_ends_of_each_path(page: Page, site: SiteHarness) -
     expect(page.locator("#standing")).to_contain_text("On backup")
 
 
-def test_page_warns_that_a_cut_is_detected_later_on_a_metered_path(page: Page, site: SiteHarness) -> None:
+def test_page_warns_that_detecting_a_cut_takes_longer_on_a_metered_path(page: Page, site: SiteHarness) -> None:
     fleet = samples.healthy()
     [pair, *others] = sorted(fleet.pairs, key=lambda entry: entry.name != BERLIN_OSAKA)
     [overlay, backup] = pair.paths

@@ -114,9 +114,9 @@ def wait_for_notifications(page: Page, count: int) -> None:
 
 
 def wait_for_stream(page: Page, site: SiteHarness) -> None:
-    """Wait until the page has processed all messages so far.
+    """Wait until the page has processed all earlier messages of the event stream.
 
-    Messages arrive in order, so this sends two more and waits until their effects are visible.
+    Messages arrive in order. This helper therefore sends two more messages, and waits until the page shows them.
     """
     for view, banners in ((samples.standby(), 1), (samples.healthy(), 0)):
         site.publish("fleet", view)

@@ -11,7 +11,7 @@ from unit.controller.core.incidents.relay_harness import EIGHTEEN_NODES, RelayHa
 
 
 @pytest.mark.parametrize("operator", [lambda: RelayHarness().view(AT)], indirect=True)
-def test_user_can_click_through_to_a_relay_node_and_the_pairs_that_it_relays(page: Page, site: SiteHarness) -> None:
+def test_page_links_to_a_relay_node_and_from_there_to_the_relayed_pairs(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-count")).to_contain_text("none needs attention")
     for pair, expected in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):

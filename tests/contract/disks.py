@@ -40,9 +40,10 @@ class MountNamespace:
         return result.stdout.strip()
 
     def call_inside(self, call: Callable[[], T]) -> T:
-        """Run `call` in a thread inside the mount namespace. Threads that it starts inherit the namespace.
+        """Run `call` in a thread inside the mount namespace. Threads started by `call` inherit the namespace.
 
-        Code that resolves symlinks, such as SQLite, needs this because it cannot use `path`.
+        Use this method for code that resolves symlinks, such as SQLite. Such code cannot reach the folder through
+        `path`.
         """
 
         def enter() -> T:

@@ -119,9 +119,9 @@ def test_agent_waits_for_service_addresses_and_then_starts(host: Netns, agent: A
 
 
 def test_agent_accepts_service_address_on_any_interface(host: Netns, agent: AgentProcess) -> None:
-    """The addresses here have the prefixes /24 and /64 instead of /32 and /128, which must not matter either.
+    """The agent must also accept any prefix length, so the test uses /24 and /64 instead of /32 and /128.
 
-    The IPv6 address also becomes usable only after the kernel's duplicate address detection.
+    The IPv6 address becomes usable only after the kernel's duplicate address detection.
     """
     agent.wait_for_status("STATUS=waiting")
     host.ip("addr add 10.99.0.1/24 dev overlay0", "addr add fd99::1/64 dev overlay0")

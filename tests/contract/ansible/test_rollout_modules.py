@@ -104,7 +104,7 @@ def incident_brief(number: int) -> IncidentBrief:
     )
 
 
-def test_rollout_sorts_the_nodes_to_upgrade_and_checks_their_health_afterwards(
+def test_rollout_upgrades_the_canary_node_first_and_then_checks_its_health(
     operator: RolloutOperator, api: dict[str, str]
 ) -> None:
     arguments = {"nodes": NAMES, "version": NEW, "canary": NAMES[-1], "last": [NAMES[0]]}

@@ -99,7 +99,9 @@ def test_store_reports_read_only_disk_and_recovers(opened: StoreOpener, small_di
     assert reopened.load_state("controller") == b"2"
 
 
-def test_charts_survive_a_full_disk(small_disk: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_chart_data_collected_while_the_disk_is_full_is_saved_later(
+    small_disk: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     site = ArchiveHarness(ChartDatabaseFile(small_disk / "vagus.db"))
     site.run(130)
     assert site.archive.problem == ""

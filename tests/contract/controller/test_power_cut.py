@@ -61,8 +61,8 @@ def test_broker_starts_and_stores_messages_again_after_its_database_was_damaged(
     publish_retained(tmp_path, "after")
     with run_broker(tmp_path) as client:
         assert subprocess.check_output(["mosquitto_sub", *client, "-C", "1"], timeout=DEFAULT_TIMEOUT_S) == b"after\n"
-    # A database that Mosquitto cannot start with is set aside under another name. An empty or half-zeroed one does not
-    # keep it from starting.
+    # A database that keeps Mosquitto from starting is renamed. Mosquitto can start with a database that is empty or
+    # half filled with zeros, so these two cases need no renaming.
     if damage not in ("empty", "half zeros"):
         assert (tmp_path / "mosquitto.db.damaged").read_bytes() == damaged
 

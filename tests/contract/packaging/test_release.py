@@ -254,7 +254,7 @@ def test_tampered_wheel_is_refused_even_with_updated_checksum_file(
 
 
 @pytest.mark.usefixtures("installed")
-def test_a_release_whose_agent_does_not_load_is_never_active(releases: dict[str, Path], root: Path) -> None:
+def test_release_is_not_activated_if_its_agent_fails_on_import(releases: dict[str, Path], root: Path) -> None:
     error = expect_refusal(root, releases["3.0"], *AGENT, "--activate")
     assert error == "install-release: release 3.0 does not start on this node: ImportError: a part is missing\n"
     assert active_version(root) == "1.0"
@@ -300,14 +300,14 @@ sys.exit(module.main(sys.argv[1:]))
 
 
 @pytest.mark.usefixtures("installed")
-def test_different_build_of_the_active_version_is_refused(
+def test_installer_refuses_to_replace_the_active_version_with_different_files(
     releases: dict[str, Path], root: Path, tmp_path: Path
 ) -> None:
     source = copy_source_tree(tmp_path / "source", "1.0")
     (source / "agent/vagus_agent/extra.py").write_text("CHANGED = True\n")
     other = build(make_wheelhouse(), source, tmp_path, [TARGET], may_compile=False)
     assert "installed from different files (vagus)" in expect_refusal(root, other, *AGENT)
-    # Once that version is inactive, it can be reinstalled from the other build.
+    # After 2.0 has been activated, version 1.0 is no longer in use. The modified build of 1.0 may then replace it.
     install(root, releases["2.0"], *AGENT, "--activate")
     assert install(root, other, *AGENT)["changed"] is True
     assert (root / f"releases/1.0/lib/python{NODE.python}/site-packages/vagus_agent/extra.py").exists()

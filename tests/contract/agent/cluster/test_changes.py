@@ -221,7 +221,7 @@ def test_backup_traffic_is_exempt_from_tailscales_drop_rule_but_not_from_the_hos
     assert harness.shell("iptables -S") == before
 
 
-def test_no_rule_is_added_to_a_chain_that_tailscale_flushed(harness: ClusterHarness) -> None:
+def test_agent_adds_no_firewall_rule_to_a_chain_that_tailscale_just_flushed(harness: ClusterHarness) -> None:
     """A rule in the flushed chain would prevent Tailscale from deleting that chain."""
     harness.shell(f"iptables-restore --noflush <<END\n{TAILSCALE}END")
     with harness.node.inside():
@@ -274,7 +274,7 @@ def test_tailscale_may_reach_a_pod_by_tcp_but_not_by_udp(harness: ClusterHarness
     assert "Permission denied" in harness.shell(lookup.format("udp"))
 
 
-def test_routing_rule_that_shields_pods_from_tailscale_can_be_copied_to_another_priority(
+def test_copy_of_the_routing_rule_for_pods_is_read_back_with_its_new_priority(
     harness: ClusterHarness,
 ) -> None:
     async def copy() -> bool:

@@ -30,8 +30,8 @@ def nftables(chain: str, rule: str) -> str:
 
 IPV4_RULES = iptables("iptables-nft", "10.42.0.0/16", "224.0.0.0/4")
 IPV6_RULES = iptables("ip6tables-nft", "fd42::/56", "ff00::/8")
-# Creates a NAT table in iptables-legacy. The agent then has to assume that flannel's rules may be there, unless it
-# finds rules of flannel in nftables.
+# Creates a NAT table in iptables-legacy. If the agent finds no flannel rules in nftables, it must then assume that they
+# are in iptables-legacy.
 LEGACY_TABLE = "ip6tables-legacy -t nat -N OTHER\n"
 FORWARDING = "ip6tables-nft -N FLANNEL-FWD; ip6tables-nft -A FLANNEL-FWD -s fd42::/56 -j ACCEPT\n"
 POSTROUTING = "ip6tables-nft -t nat -A POSTROUTING"

@@ -267,7 +267,7 @@ def test_probe_notices_a_new_leader_a_lost_quorum_and_the_recovery(
     recorder.until(lambda e: read_works(e) and bool(e.leader_id), "quorum again")
 
 
-def test_probe_reads_less_often_on_a_healthy_follower(three_members: EtcdCluster) -> None:
+def test_probe_sends_fewer_test_reads_to_a_healthy_follower_than_to_the_leader(three_members: EtcdCluster) -> None:
     def reads(probe: EtcdProbe, probes: int) -> int:
         with mock.patch.object(probe, "_read", wraps=probe._read) as read:
             assert all(read_works(probe.probe_once()) for _ in range(probes))
@@ -336,10 +336,10 @@ def test_probing_adds_no_entries_to_the_raft_log(
     assert recorder.latest().raft_index == before.raft_index
 
 
-def test_probe_still_checks_reads_when_etcd_denies_the_status_request(start_probe: ProbeFactory) -> None:
-    """The fake server refuses requests as etcd 3.4.42, 3.5.28 and 3.6.0 do for users other than root.
+def test_probe_still_tests_reading_from_etcd_when_the_status_request_is_denied(start_probe: ProbeFactory) -> None:
+    """The fake server imitates etcd 3.4.42, 3.5.28 and 3.6.0 with authentication turned on.
 
-    They do so only if authentication is on.
+    These versions refuse the status request of every user except root.
     """
 
     def refuse(code: grpc.StatusCode, message: str) -> grpc.RpcMethodHandler:
@@ -368,7 +368,7 @@ def test_probe_still_checks_reads_when_etcd_denies_the_status_request(start_prob
 
 
 def test_each_grpc_channel_opens_its_own_connection(single_member: EtcdCluster, start_probe: ProbeFactory) -> None:
-    """If channels shared a connection, a dead one would make a stopped member look like one that requires TLS."""
+    """With a shared connection that has died, a stopped etcd member would look like a member that requires TLS."""
     for _ in range(2):
         start_probe(single_member.settings()).until(read_works, "a read")
     port = int(single_member.clients[0].rpartition(":")[2])
@@ -436,7 +436,10 @@ def test_configured_user_is_harmless_when_etcd_auth_is_off(
 
 
 def issue_certificates(root: Path, member_days: int = 2) -> None:
-    """Create certificates for 127.0.0.1: member and client signed by the CA "ca", stranger by the CA "other"."""
+    """Create three certificates for 127.0.0.1.
+
+    The CA "ca" signs "member" and "client"; the CA "other" signs "stranger".
+    """
     for authority in ("ca", "other"):
         issue_certificate(root, authority, 900, ca=True)
     for name, authority in (("member", "ca"), ("client", "ca"), ("stranger", "other")):
@@ -529,7 +532,9 @@ def test_missing_or_inconsistent_tls_files_are_named_in_errors(
     assert "does it use TLS" in reason(ca_file=existing)
 
 
-def test_quorum_loss_is_attributed_to_expired_peer_certificate(tmp_path: Path, start_probe: ProbeFactory) -> None:
+def test_notification_blames_a_lost_quorum_on_the_expired_etcd_peer_certificate(
+    tmp_path: Path, start_probe: ProbeFactory
+) -> None:
     """As in k3s, the etcd members use a separate CA among themselves, so their peer ports reject the agent."""
     issue_certificates(tmp_path, member_days=90)
     ca, peer = str(tmp_path / "ca.crt"), issue_certificate(tmp_path, "peer", 5, "other")
@@ -572,7 +577,9 @@ def test_quorum_loss_is_attributed_to_expired_peer_certificate(tmp_path: Path, s
 
 
 @pytest.mark.parametrize("role", ["client", "ca"])
-def test_an_expired_client_or_ca_certificate_is_named(tmp_path: Path, start_probe: ProbeFactory, role: str) -> None:
+def test_notification_names_the_file_of_an_expired_client_or_ca_certificate(
+    tmp_path: Path, start_probe: ProbeFactory, role: str
+) -> None:
     issue_certificates(tmp_path, member_days=90)
     ca, cert, key = (str(tmp_path / name) for name in ("ca.crt", "client.crt", "client.key"))
     flags = ("--cert-file", str(tmp_path / "member.crt"), "--key-file", str(tmp_path / "member.key"))
@@ -624,7 +631,7 @@ def test_etcd_certificate_need_not_list_the_service_address_if_members_talk_over
 
 
 @pytest.mark.parametrize(("service_address", "needed"), [("127.0.0.1", True), ("10.118.0.1", False)])
-def test_etcd_certificate_must_list_the_service_address_if_the_member_connects_from_there(
+def test_etcd_certificate_must_list_the_service_address_if_etcd_connects_from_that_address(
     service_address: str, needed: bool
 ) -> None:
     members = [EtcdMember(id=f"{n}", name=f"pi-{n}", peer_urls=(f"https://127.0.0.{n}:2380",)) for n in (2, 3)]

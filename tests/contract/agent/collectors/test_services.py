@@ -165,7 +165,7 @@ def test_https_check_verifies_the_certificate_against_ca_file(certificate: Path)
     asyncio.run(main())
 
 
-def test_checks_run_independently_and_report_state_changes() -> None:
+def test_hanging_service_check_does_not_delay_the_other_checks() -> None:
     async def main() -> None:
         changes: list[tuple[str, bool]] = []
         async with serving(http_response("200 OK")) as web, serving() as silent:
@@ -196,7 +196,7 @@ def test_checks_run_independently_and_report_state_changes() -> None:
     asyncio.run(main())
 
 
-def test_verifying_a_move_runs_the_peers_checks_and_reports_only_new_failures() -> None:
+def test_only_service_checks_that_start_failing_after_a_move_count_against_the_move() -> None:
     async def main() -> None:
         results: list[tuple[str, ...]] = []
         async with serving(http_response("200 OK")) as web, serving(http_response("500 Oops")) as broken:

@@ -78,7 +78,7 @@ def test_doctor_reports_a_broker_that_never_responds() -> None:
         ]
 
 
-def test_dead_broker_is_a_problem_unless_another_broker_is_reachable_without_the_overlay() -> None:
+def test_doctor_tolerates_a_dead_broker_only_if_another_is_reachable_without_the_overlay() -> None:
     dead = local_broker(free_port())
     with Mosquitto() as broker, MqttRecorder(broker.port) as watcher:
         assert expect_problem(dead).code == "broker-unreachable"

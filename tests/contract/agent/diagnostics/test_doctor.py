@@ -83,11 +83,11 @@ def run_doctor(host: Netns) -> FindingSet:
     }
 
 
-def test_doctor_finds_nothing_on_a_healthy_node(host: Netns) -> None:
+def test_doctor_finds_no_problems_on_a_healthy_node(host: Netns) -> None:
     assert run_doctor(host) == set()
 
 
-def test_missing_k3s_files_are_reported(host: Netns, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_missing_k3s_files(host: Netns, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery_problem, "FILE", tmp_path / "k3s-problem.json")
     discovery_problem.FILE.write_text('{"code": "k3s-data-missing", "text": "no data", "remedy": "mount it"}')
     assert run_doctor(host) == {("note", "k3s", "no data")}
@@ -120,7 +120,7 @@ def test_doctor_reports_another_programs_rule_that_diverts_traffic_to_a_peer(hos
     [("ipproto tcp", " ipproto 6"), ("fwmark 0x100/0x3f00", " fwmark 0x100/0x3f00")],
     ids=["protocol", "mark"],
 )
-def test_doctor_only_notes_a_rule_that_diverts_just_one_protocol_or_packet_mark(
+def test_rule_that_diverts_only_some_packets_is_reported_as_a_note_and_not_as_a_problem(
     host: Netns, condition: str, expected: str
 ) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")

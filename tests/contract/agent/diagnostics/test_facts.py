@@ -156,7 +156,7 @@ def test_misplaced_or_missing_service_address_is_detected(host: Netns) -> None:
     assert "address-missing" in obstacle_codes(read_facts(host))
 
 
-def test_tailscales_drop_rule_is_reported_only_if_packets_can_reach_it(host: Netns) -> None:
+def test_tailscales_drop_rule_is_reported_only_if_the_firewall_jumps_to_its_chain(host: Netns) -> None:
     for command in (
         "nft add table ip filter",
         "nft add chain ip filter ts-input",

@@ -42,7 +42,7 @@ def test_damaged_state_file_is_moved_aside_and_reported(tmp_path: Path) -> None:
     assert StateFile(str(tmp_path)).load() == (SelectorState(), "")
 
 
-def test_number_of_the_last_decision_is_recovered_from_a_newer_releases_state_file(tmp_path: Path) -> None:
+def test_agent_recovers_the_last_decision_number_from_a_state_file_in_a_newer_format(tmp_path: Path) -> None:
     """After a downgrade, the agent still rejects older decisions but accepts the latest one again."""
     newer = b'{"epoch":3,"generation":7,"author":"brain 1f","assignments":{"b":{"path":"backup"}},"moves":[]}'
     (tmp_path / "state.json").write_bytes(newer)

@@ -78,7 +78,9 @@ def test_connections_over_udp_and_to_dual_stack_servers_are_listed() -> None:
 
 @pytest.mark.usefixtures("either_source")
 @pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, SERVER), (socket.AF_INET6, "::1")])
-def test_listeners_and_used_ports_are_listed(family: socket.AddressFamily, address: str) -> None:
+def test_listening_sockets_and_ports_with_open_connections_are_listed(
+    family: socket.AddressFamily, address: str
+) -> None:
     with (
         closing(Netns()) as host,
         host.inside(),

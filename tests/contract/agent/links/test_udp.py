@@ -85,7 +85,7 @@ def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
 @pytest.mark.parametrize(
     ("tailscale", "mtu", "size"), [(TailscaleConfig(), 1420, 1280), (None, 1420, 1420), (None, 1500, 1500)]
 )
-def test_a_full_size_probe_is_as_large_as_the_largest_packet(
+def test_full_size_probe_is_as_large_as_the_mtu_allows(
     own: str, peer: str, headers: int, tailscale: TailscaleConfig | None, mtu: int, size: int
 ) -> None:
     config = Config(

@@ -84,7 +84,7 @@ def chunked(body: bytes) -> bytes:
         (b"HTTP/1.0 200 OK\r\n\r\n" + STATUS, False),
     ],
 )
-def test_status_is_read_however_the_end_of_the_http_body_is_marked(
+def test_tailscale_status_is_read_with_every_kind_of_http_body_framing(
     socket_path: str, response: bytes, hold: bool
 ) -> None:
     status, relays, request = asyncio.run(run_probe(socket_path, response, hold=hold))
@@ -193,7 +193,7 @@ def test_nodes_own_tailscale_state_is_unknown_if_its_preferences_cannot_be_read(
     ],
     ids=["nothing", "built-without-serve", "serve", "malformed"],
 )
-def test_ports_that_tailscaled_serves_itself_are_found(socket_path, prefs, serve_config, expected):
+def test_agent_finds_the_ports_on_which_tailscaled_runs_its_own_services(socket_path, prefs, serve_config, expected):
     async def serve(reader, writer):
         request = await reader.readuntil(b"\r\n\r\n")
         body = json.dumps({"RouteAll": False, **prefs}) if b"/prefs " in request else serve_config

@@ -219,9 +219,10 @@ def test_nat_flow_gets_a_new_source_address_after_traffic_moves_to_another_path(
 
 
 def test_nat_entries_valid_on_every_path_are_not_flushed(net: NatNetwork) -> None:
-    """Two kinds of NAT entry do not depend on the path, and recreating one would break its connection.
+    """Two kinds of NAT entry do not depend on the path. Flushing such an entry would break its connection.
 
-    One kind translates to the router's service address. The other leads from the peer into the router's LAN.
+    The first kind rewrites the source to the router's service address. The second kind belongs to a connection from the
+    peer into the router's LAN.
     """
     net.router.run(
         "nft", "insert", "rule", "inet", "t", "post", "udp", "sport", "5555", "snat", "ip", "to", "10.99.0.1"
@@ -295,7 +296,7 @@ asyncio.run(main())
 """
 
 
-def test_agent_warns_and_keeps_running_if_it_may_not_flush_nat_entries(net: NatNetwork) -> None:
+def test_agent_warns_and_keeps_running_if_it_lacks_permission_to_flush_nat_entries(net: NatNetwork) -> None:
     drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"]
     output = net.router.run(*drop, sys.executable, "-c", _UNPRIVILEGED, pickle.dumps(CONFIG).hex())
     reason = "not permitted: needs CAP_NET_ADMIN"

@@ -206,7 +206,7 @@ def test_route_can_limit_the_tcp_segment_size(host: RealKernelHost) -> None:
     run_on_host(host, work)
 
 
-def test_route_replaces_one_with_same_destination_and_metric(host: KernelHost) -> None:
+def test_new_route_replaces_an_old_route_with_the_same_destination_and_metric(host: KernelHost) -> None:
     async def work() -> None:
         for direct, via in ((DIRECT, VIA), (DIRECT6, VIA6)):
             moved = Route(via.family, via.destination, direct.metric, "unicast", via.device, via.gateway, via.source)
@@ -564,7 +564,7 @@ def test_restart_keeps_valid_routes_and_removes_stale_ones(host: KernelHost) -> 
     run_on_host(host, work)
 
 
-def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: KernelHost) -> None:
+def test_agent_removes_and_reports_its_leftover_routes_in_other_routing_tables(host: KernelHost) -> None:
     strays = (
         StrayRoute(77, Route(4, "10.99.0.2/32", 10, device="overlay0")),
         StrayRoute(77, Route(4, "10.99.0.2/32", 9999, "unreachable")),
@@ -605,9 +605,7 @@ def test_our_leftover_routes_in_other_tables_are_removed_and_reported(host: Kern
     ],
     ids=["path", "gateway", "metric", "path6"],
 )
-def test_leftover_route_that_the_settings_do_not_call_for_is_removed_and_reported(
-    host: KernelHost, stale: Route
-) -> None:
+def test_restarted_agent_removes_and_reports_a_route_that_it_no_longer_needs(host: KernelHost, stale: Route) -> None:
     host.add_link("nobody0")
 
     async def work() -> None:
@@ -658,7 +656,7 @@ def test_another_programs_conflicting_route_is_reported_but_not_replaced(host: K
     run_on_host(host, work)
 
 
-def test_another_programs_rule_that_diverts_traffic_to_a_peer_is_named(host: KernelHost) -> None:
+def test_error_names_another_programs_rule_that_diverts_a_peers_traffic(host: KernelHost) -> None:
     async def work() -> None:
         host.put_route(Route(4, "10.99.0.0/24", 1, device="backup0"), protocol=STATIC, table=77)
         capturing_rule = Rule(4, 100, 77, protocol=STATIC)
@@ -710,7 +708,10 @@ def test_rule_that_diverts_traffic_to_a_peers_subnet_is_reported_but_does_not_bl
 
 
 def test_agent_removes_a_route_of_its_own_that_appears_in_another_table(host: KernelHost) -> None:
-    """Such a route can appear when someone restores all routing tables. Other programs' routes there must stay."""
+    """Such a route can appear when someone restores all routing tables.
+
+    The agent must not remove the routes of other programs from the same table.
+    """
     own_route, foreign = Route(4, "10.99.0.9/32", 7, device="backup0"), Route(4, "10.99.0.8/32", 7, device="backup0")
 
     async def work() -> None:

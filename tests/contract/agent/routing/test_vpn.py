@@ -103,7 +103,7 @@ def test_reverse_path_filter_is_not_blamed_when_a_blackhole_rule_drops_the_traff
     assert (obstacle.code, "rule 100" in obstacle.text) == ("misrouted", True)
 
 
-def test_agent_stops_moving_its_rule_ahead_of_a_competing_rule_after_nine_times(start_node) -> None:
+def test_agent_raises_the_priority_of_its_rule_at_most_nine_times_to_beat_a_vpns_rule(start_node) -> None:
     node = start_node()
     failed = [bool(node.reconcile_after(UP[0]).failed) for _ in range(12)]
     assert failed == [False] * 9 + [True] * 3
@@ -121,7 +121,7 @@ def test_agent_stops_moving_its_rule_ahead_of_a_competing_rule_after_nine_times(
         ({}, "100 prohibit", "unreachable"),
     ],
 )
-def test_lost_traffic_is_blamed_on_a_routing_rule_that_the_agent_cannot_get_ahead_of(
+def test_agent_blames_lost_traffic_on_a_routing_rule_that_it_cannot_override(
     start_node, settings, rule: str, device: str
 ) -> None:
     node = start_node(**settings)

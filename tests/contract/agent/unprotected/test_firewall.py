@@ -61,8 +61,8 @@ MASQUERADING = {
         "iptables -t nat -A POSTROUTING -s 172.17.0.2 -d 172.17.0.2 -p tcp --dport 80 -j MASQUERADE; " + DOCKER,
         "172.17.0.0/16",
     ),
-    # With random ports, a connection opened before vagus protected it would get another source port after a move. To
-    # prevent that, the agent has to take over the connection's conntrack entry.
+    # This rule picks source ports at random. A connection that was opened before vagus protected it would get a new
+    # source port after a move. To keep the port, the agent has to take over the connection's conntrack entry.
     "random-ports": (DOCKER + " --random-fully", "172.17.0.0/16"),
     "docker-ipv6": ("ip6tables -t nat -A POSTROUTING -s fd17::/64 ! -o br0 -j MASQUERADE", "fd17::/64"),
     "docker-nftables": (
@@ -235,7 +235,7 @@ def summarize(results):
 
 
 @pytest.mark.parametrize(("rules", "sources"), MASQUERADING.values(), ids=MASQUERADING)
-def test_masqueraded_connections_survive_moves_once_protection_is_turned_on(network, rules, sources):
+def test_masqueraded_connections_survive_moves_when_the_agent_rewrites_their_source(network, rules, sources):
     ipv6 = ":" in sources
     network.shell(rules)
     before = network.shell("nft -s list ruleset")
@@ -298,7 +298,7 @@ def test_masqueraded_connections_are_reported_even_if_the_agent_cannot_evaluate_
     assert summarize(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
 
 
-def test_rule_with_thousands_of_addresses_is_skipped(network):
+def test_agent_ignores_a_masquerading_rule_that_lists_thousands_of_addresses(network):
     network.shell(nat_table("ip saddr 172.17.0.0/16 masquerade"))
     addresses = ", ".join(f"10.{number // 250}.{number % 250}.1" for number in range(5000))
     network.shell(f"nft -f - <<END\ninsert rule inet host post ip saddr {{ {addresses} }} masquerade\nEND")
@@ -356,14 +356,14 @@ def test_agent_still_warns_about_blocked_forwarding_while_tailscale_is_down(netw
     assert summarize(network.check_prefix()) == [("forwarding-blocked", INNER_NETWORK[0])]
 
 
-def test_containers_whose_traffic_is_forwarded_only_to_tailscale_are_reported(network):
+def test_agent_warns_if_the_firewall_forwards_container_traffic_only_to_tailscale(network):
     network.shell(f"{DOCKER}; {TAILSCALE}{REPLIES}iptables -P FORWARD DROP")
     assert summarize(network.check(PROTECTED)) == [("forwarding-blocked", INNER_NETWORK[0])]
     network.shell("iptables -A FORWARD -i br0 -j ACCEPT")
     assert network.check(PROTECTED) == []
 
 
-def test_node_with_ip_forwarding_off_is_reported(network):
+def test_agent_warns_if_a_subnet_needs_ip_forwarding_but_forwarding_is_off(network):
     network.node.sysctl("net.ipv4.ip_forward", 0)
     assert summarize(network.check_prefix()) == [("forwarding-off", INNER_NETWORK[0])]
     assert network.check(prefixes={"b": (ip_network("172.17.0.1/32"),)}) == [], "this address needs no forwarding"

@@ -199,7 +199,7 @@ def test_retained_messages_are_republished_after_broker_restart() -> None:
         assert {item.topic: item.payload for item in message} == {PRESENCE: encode(BIRTH), OBSERVED: b"observed 2"}
 
 
-def test_events_queued_while_offline_are_sent_in_order_and_the_oldest_are_dropped() -> None:
+def test_agent_keeps_the_newest_events_while_offline_and_sends_them_in_order_later() -> None:
     with (
         Mosquitto() as broker,
         MqttRecorder(broker.port) as watcher,
@@ -240,7 +240,7 @@ def test_unacknowledged_events_are_sent_to_the_next_broker_when_the_first_freeze
         message = decode(received.payload, Event)
         assert isinstance(message, Event)
         assert message.seq == 1
-        # The age counts from when the event happened, not from when it was resent.
+        # The event's age is measured from the time when the event happened. Sending the event again does not reset it.
         assert elapsed - 0.5 <= message.age_s <= time.monotonic() - frozen + 0.5
 
 

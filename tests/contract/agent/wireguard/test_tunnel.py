@@ -221,8 +221,8 @@ def test_deleted_service_address_is_restored_only_while_its_systemd_unit_runs(
     (tmp_path / unit).touch()
     netns.ip("address del 10.99.0.4/32 dev lo")
     assert restore() == ["service address 10.99.0.4 on lo"]
-    # Stop the unit. On a slow machine, the agent may already have put back the address that the unit's own ExecStop
-    # removed, so the agent has to remove that address again.
+    # Stop the systemd unit. The unit removes the address when it stops. On a slow machine, the agent may put the
+    # address back before it notices the stop. The agent must then remove the address again.
     (tmp_path / unit).unlink()
     for _ in range(3):
         assert restore() == []

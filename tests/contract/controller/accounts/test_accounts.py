@@ -127,7 +127,9 @@ def test_cross_site_sign_in_and_sign_out_are_rejected(new_browser: ClientFactory
     assert client.get("/api/v1/me").status_code == 200
 
 
-def test_an_unknown_user_and_a_wrong_password_look_the_same(api_server: ApiServer, new_browser: ClientFactory) -> None:
+def test_sign_in_gives_the_same_response_for_an_unknown_user_and_a_wrong_password(
+    api_server: ApiServer, new_browser: ClientFactory
+) -> None:
     responses = [
         sign_in(new_browser(), user, password)
         for user, password in (("operator", "not it"), ("nobody", PASSWORD), ("", ""), ("x" * 5000, "y" * 5000))
@@ -168,7 +170,7 @@ def test_login_page_escapes_the_next_parameter(new_browser: ClientFactory) -> No
 # --- Password guessing -----------------------------------------------------------------------------------------------
 
 
-def test_password_guessing_is_throttled_except_for_known_browsers(
+def test_password_guessing_is_throttled_except_for_browsers_that_signed_in_before(
     api_server: ApiServer, new_browser: ClientFactory
 ) -> None:
     known_browser = signed_in(new_browser())
@@ -705,7 +707,9 @@ def test_users_command_reports_errors_without_traceback(
     assert "Traceback" not in output
 
 
-def test_users_command_can_add_only_operators_before_first_start(console: Callable[..., Any], tmp_path: Path) -> None:
+def test_users_command_refuses_to_add_a_viewer_before_the_controllers_first_start(
+    console: Callable[..., Any], tmp_path: Path
+) -> None:
     assert "creates the first one when it starts" in console("list")[1]
     assert "start the controller once" in console("add", "bob", "--role", "viewer", stdin="a long password")[1]
     code, output = console("add", "ines", "--role", "operator", stdin="a long password")

@@ -368,7 +368,7 @@ def test_a_large_body_is_refused(client: httpx.Client) -> None:
     assert "limited to 16384 bytes" in assert_problem(response, 413)
 
 
-def test_plan_request_accepts_up_to_1000_pair_names(api_server: ApiServer, client: httpx.Client) -> None:
+def test_request_to_move_many_pairs_accepts_up_to_1000_names(api_server: ApiServer, client: httpx.Client) -> None:
     long = f"{'x' * 63}--{'y' * 63}"
     response = client.post("/api/v1/plans", json={"path": "backup", "pairs": [PAIR] * 500 + [long] * 500})
     assert "no pair 'xxx" in assert_problem(response, 404)
@@ -377,7 +377,7 @@ def test_plan_request_accepts_up_to_1000_pair_names(api_server: ApiServer, clien
     assert api_server.operator.calls == []
 
 
-def test_request_to_move_many_pairs_accepts_up_to_1000_names(client: httpx.Client) -> None:
+def test_unsupported_http_method_returns_405_and_lists_the_allowed_methods(client: httpx.Client) -> None:
     response = client.put("/api/v1/pauses")
     assert "openapi.json" in assert_problem(response, 405)
     assert set(response.headers["allow"].split(", ")) == {"GET", "POST", "OPTIONS"}
@@ -468,7 +468,7 @@ def test_every_response_has_strict_security_headers(client: httpx.Client) -> Non
         assert "server" not in headers
 
 
-def test_token_file_is_created_reused_and_validated(tmp_path: Path) -> None:
+def test_token_file_is_created_once_and_refused_if_it_is_insecure(tmp_path: Path) -> None:
     file = tmp_path / "token"
     token = load_token(str(file))
     assert len(token) >= 32
@@ -697,7 +697,7 @@ def fleet_summaries(data: bytes) -> list[tuple[str, str]]:
     return summaries
 
 
-def test_fleet_changes_are_throttled_but_the_last_is_delivered() -> None:
+def test_stream_limits_the_rate_of_fleet_updates_but_always_delivers_the_last_update() -> None:
     async def run(loop: asyncio.AbstractEventLoop) -> None:
         feed = ChangeFeed()
         clients = [StreamSubscriber() for _ in range(5)]

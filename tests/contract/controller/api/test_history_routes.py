@@ -109,7 +109,9 @@ def test_a_node_without_history_has_an_empty_chart(client: httpx.Client) -> None
     assert get_json(client, f"links/{PAIR}/history")["ends"][0]["shares"]["direct"] is None
 
 
-def test_sparklines_cover_every_reporting_node(api_server: ApiServer, client: httpx.Client) -> None:
+def test_sparklines_endpoint_returns_data_for_every_node_that_sends_reports(
+    api_server: ApiServer, client: httpx.Client
+) -> None:
     assert get_json(client, "sparklines")["nodes"] == {}
     last = time.time()
     archive_reports(api_server, last - 239, 240)

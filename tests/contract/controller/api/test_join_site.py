@@ -190,7 +190,7 @@ def test_slow_downloads_do_not_hold_the_file_in_memory(join_server: JoinServer, 
     until(lambda: open_copies() == 0, "abandoned downloads close their files")
 
 
-def test_download_of_a_file_that_shrinks_is_cut_off(join_server: JoinServer) -> None:
+def test_download_is_aborted_if_the_file_shrinks_while_it_is_being_sent(join_server: JoinServer) -> None:
     wheel = Path(join_server.join.release, "wheels/a.whl")
     os.truncate(wheel, 1 << 26)
     with slow_download(join_server, wheel_path(join_server, "line")) as response:
@@ -247,7 +247,7 @@ def test_install_command_fails_when_the_controller_is_unreachable(join_server: J
     join_server.start()
 
 
-def test_only_release_files_are_served_and_only_with_valid_secret(join_server: JoinServer) -> None:
+def test_join_server_serves_only_release_files_and_requires_a_valid_secret(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     assert curl(line, "/release/wheels/a.whl") == (0, b"wheel" * 200_000)
     for path in ("/release/../secret", "/release/%2e%2e/secret", "/release/secret", "/release/", "/x", "/claim"):
@@ -302,7 +302,7 @@ def test_install_command_cannot_be_created_without_a_release_and_join_settings(j
         joiner.add("tokyo", "", "", again=False, who="ann")
 
 
-def test_broker_users_are_updated_when_nodes_are_added_removed_or_expire(
+def test_broker_user_is_created_for_a_new_node_and_deleted_on_removal_or_expiry(
     join_server: JoinServer, tmp_path: Path
 ) -> None:
     def users() -> list[str]:
@@ -318,7 +318,7 @@ def test_broker_users_are_updated_when_nodes_are_added_removed_or_expire(
     assert users() == ["controller"]
 
 
-def test_node_list_is_rewritten_twice_in_case_a_change_was_missed(join_server: JoinServer) -> None:
+def test_node_list_file_is_written_again_5_and_30_seconds_after_a_change(join_server: JoinServer) -> None:
     nodes_file = Path(join_server.config.http.accounts) / "nodes.json"
     join_server.create_line("tokyo")
     written = []

@@ -111,7 +111,7 @@ def test_reason_why_the_provider_refused_a_sign_in_is_shown_with_html_escaped(
     assert "not at &lt;b&gt;night&lt;/b&gt;" in response.text
 
 
-def test_deeply_nested_cookie_is_refused(client: httpx.Client) -> None:
+def test_oidc_callback_refuses_a_cookie_that_contains_deeply_nested_json(client: httpx.Client) -> None:
     cookie = (b'{"x":' + b"[" * 20_000).hex()
     response = client.get("/login/oidc/callback", headers={"Cookie": f"{STATE_COOKIE}={cookie}"})
     assert response.status_code == 403
@@ -294,7 +294,7 @@ OIDC = OidcConfig(issuer="https://id.example.org", client_id="vagus", operators=
         ({"sub": "x" * 500}, "x" * 64 + "@id.example.org"),
     ],
 )
-def test_user_is_named_by_verified_email_or_else_by_a_name_that_includes_the_provider(
+def test_oidc_username_is_the_verified_email_or_else_includes_the_providers_host(
     claims: dict[str, Any], name: str
 ) -> None:
     assert name_from_claims(OIDC, claims) == name

@@ -76,7 +76,7 @@ def test_each_route_accepts_only_the_allowed_callers(callers: Callers) -> None:
                     assert (reply.status_code not in (401, 403)) == (name in allowed), (route, name)
 
 
-def test_api_token_cannot_restore_old_settings_that_it_may_not_change_directly(
+def test_api_token_cannot_change_notification_settings_by_restoring_an_old_version(
     callers: Callers, webhook: WebhookReceiver
 ) -> None:
     operator, token = callers["operator"], callers["operator token"]

@@ -140,7 +140,7 @@ def test_move_to_an_unavailable_path_or_to_the_current_path_is_refused(harness: 
     assert harness.client.post("/switchover", json=body).status_code in (202, 409)
 
 
-def test_move_of_many_pairs_is_refused_if_it_selects_none_or_is_ambiguous(harness: RefusalHarness) -> None:
+def test_request_to_move_many_pairs_is_refused_if_the_selection_is_empty_or_ambiguous(harness: RefusalHarness) -> None:
     body = {"path": "overlay", "scope": "fleet"}
     harness.assert_refused("switchover --fleet --to overlay", "/plans", body, "nothing to move to overlay", "already")
     harness.assert_refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on primary (overlay)")
@@ -191,7 +191,7 @@ def test_move_to_a_backup_that_is_not_known_to_work_must_be_forced_with_a_reason
     assert f"the probe port is blocked (forced although backup {wording.NOT_PROVEN}" in entry["reason"]
 
 
-def test_commands_are_refused_while_another_move_or_plan_is_running(harness: RefusalHarness) -> None:
+def test_new_moves_and_drills_are_refused_while_the_whole_fleet_is_being_moved(harness: RefusalHarness) -> None:
     body = {"path": "backup", "scope": "fleet", "reason": "work"}
     assert harness.client.post("/plans", json=body).status_code == 202
     harness.assert_refused(

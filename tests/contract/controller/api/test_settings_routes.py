@@ -214,7 +214,7 @@ def test_thresholds_can_be_set_exported_and_removed(
     assert "the thresholds for the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
-def test_api_accepts_names_times_and_numbers_in_the_forms_that_people_type(
+def test_api_accepts_names_in_any_case_and_informally_written_times_and_numbers(
     api_server: ApiServer,
     api: httpx.Client,
     ctl: Callable[..., subprocess.CompletedProcess[str]],

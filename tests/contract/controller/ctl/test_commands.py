@@ -375,7 +375,7 @@ def test_help_does_not_truncate_command_summaries(ctl: CtlRunner) -> None:
     assert "..." not in result.stdout.partition("Commands:")[2]
 
 
-def test_command_reports_when_it_finds_nothing_about_the_given_name(ctl: CtlRunner) -> None:
+def test_events_and_incidents_commands_print_a_message_when_nothing_matches_the_name(ctl: CtlRunner) -> None:
     assert "no events about nobody; `vagusctl nodes`" in ctl("events", "nobody").stdout
     assert "no incident about nobody" in ctl("incidents", "nobody").stdout
 
@@ -471,7 +471,7 @@ def completions(ctl: CtlRunner, line: str, **extra_env: str) -> list[str]:
     return result.stdout.split()
 
 
-def test_names_are_completed_from_the_controller(api_server: ApiServer, ctl: CtlRunner) -> None:
+def test_shell_completion_offers_names_fetched_from_the_controller(api_server: ApiServer, ctl: CtlRunner) -> None:
     healthy = samples.healthy()
     pairs = [pair.name for pair in healthy.pairs]
     assert completions(ctl, "vagusctl failback ") == pairs

@@ -123,7 +123,9 @@ def test_database_without_utf8_encoding_is_refused(opened: StoreOpener, postgres
     assert database.query("select count(*) from pg_tables where schemaname = 'public'") == [(0,)]
 
 
-def test_two_controllers_do_not_share_a_database(opened: StoreOpener, own_database: PostgresDatabase) -> None:
+def test_second_controller_cannot_write_to_a_database_that_is_already_in_use(
+    opened: StoreOpener, own_database: PostgresDatabase
+) -> None:
     first = opened(own_database)
     second = opened(own_database)
     assert (

@@ -44,7 +44,10 @@ def run_provision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ProvisionR
 
 
 def unpack_node(directory: Path, node: str) -> dict[str, tarfile.TarInfo]:
-    """Extract the tar file that `provision` wrote for a node into DIRECTORY/on-NODE, and return its members by name."""
+    """Extract the tar file that `provision` wrote for `node` into the folder `on-<node>`.
+
+    Return the tar entries by name.
+    """
     file, root = directory / f"nodes/{node}.tar", directory / f"on-{node}"
     root.mkdir()
     subprocess.run(["tar", "-x", "-C", str(root), "-f", str(file)], check=True)
@@ -80,7 +83,10 @@ def broker(run_provision: ProvisionRunner, tmp_path: Path) -> Iterator[int]:
 
 
 def can_publish(port: int, etc: Path, service: str, user: str, topic: str) -> bool:
-    """Return whether `user` may publish to `topic`, with the password of `service` and the CA found in `etc`."""
+    """Return whether `user` may publish to `topic`.
+
+    The password is read from the folder `etc / service`, and the CA certificate from the folder `etc`.
+    """
     password = (etc / service / "mqtt-password").read_text().strip()
     login = ["-h", "127.0.0.1", "-p", str(port), "--cafile", str(etc / "ca.pem"), "-u", user, "-P", password]
     command = ["mosquitto_pub", *login, "-V", "5", "-q", "1", "-t", topic, "-m", "x"]
@@ -190,7 +196,7 @@ def test_provision_without_openssl_fails_and_writes_nothing(
     assert set(read_tree(tmp_path)) == {"controller.toml"}
 
 
-def test_provision_refuses_a_broker_managed_by_ansible(
+def test_provision_refuses_to_overwrite_broker_files_that_ansible_manages(
     run_provision: ProvisionRunner, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "broker").mkdir()

@@ -215,7 +215,7 @@ def test_agent_bug_report_works_with_broken_settings(
     assert agent(["bug-report", str(tmp_path / "missing/report.txt")]) == 1
 
 
-def test_bug_report_hides_secrets_that_were_put_in_the_wrong_place(
+def test_bug_report_hides_secrets_that_were_entered_in_the_wrong_setting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings, report = tmp_path / "controller.toml", tmp_path / "report.txt"

@@ -108,7 +108,7 @@ def test_controller_can_wait_until_all_retained_messages_have_arrived(protocol: 
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
-def test_broker_keeps_the_largest_state_that_a_leader_can_leave_for_its_successor(
+def test_broker_retains_the_leaders_state_message_even_at_its_maximum_size(
     protocol: Literal["5", "3.1.1"],
 ) -> None:
     orders = b"x" * MAX_ORDERS
@@ -168,7 +168,7 @@ def test_payloads_arrive_intact_with_any_qos_and_properties(
 
 
 def test_publish_writes_to_the_socket_before_returning() -> None:
-    """The test blocks the event loop after publishing, so only an immediate write reaches the watcher."""
+    """The test blocks the event loop after publishing. The message can then arrive only if it was written at once."""
 
     async def run() -> None:
         async with broker_session(local_broker(broker.port)) as (session, _):

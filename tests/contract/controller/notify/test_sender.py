@@ -106,7 +106,7 @@ def test_markdown_services_display_the_text_literally(chat: WebhookReceiver, url
     assert "@everyone" not in sent
 
 
-def test_slack_message_is_escaped_with_markup_disabled(chat: WebhookReceiver) -> None:
+def test_slack_message_is_html_escaped_and_has_markdown_turned_off(chat: WebhookReceiver) -> None:
     send(SLACK)
     assert chat.received[0]["mrkdwn"] is False
     assert chat.received[0]["attachments"][0]["text"] == html.escape(TEXT, quote=False)
