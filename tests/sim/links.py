@@ -46,8 +46,8 @@ class LinkOwner(Protocol):
 
 # At or above this round-trip packet loss, too few probes get through and the link counts as dead.
 _DEAD_LOSS = 0.9
-# A link counts as up below `_DEGRADED_LOSS` and as degraded above it. Above `_FLAPPING_LOSS` it also goes down now and
-# then.
+# A link counts as up if its packet loss is below `_DEGRADED_LOSS`, and as degraded otherwise. If the loss is above
+# `_FLAPPING_LOSS`, the link also goes down now and then.
 _DEGRADED_LOSS = 0.04
 _FLAPPING_LOSS = 0.35
 # Seconds that the real prober takes to measure how long a move interrupted traffic.
@@ -105,8 +105,8 @@ class CoarseLinks:
         self._verifications = 0
         # Maps (node, peer) to the serial number of the running measurement of a traffic interruption.
         self._measuring: dict[tuple[str, str], int] = {}
-        # For each link: the state that it is scheduled to enter, and a counter of scheduled changes. A change is
-        # dropped if the counter shows that a newer one was scheduled.
+        # `_target` holds the state that each link is scheduled to enter. `_transition` counts each link's scheduled
+        # changes, so that an older change can be dropped when a newer one exists.
         self._target: dict[Key, LinkState] = {}
         self._transition: dict[Key, int] = {}
         self._alive: dict[Key, bool] = {}

@@ -21,8 +21,8 @@ _QUORUM_KNOWN_S: Final = 8.0
 # Seconds that a controller may take to stop a drill, or to withdraw its permission for agents to fail over by
 # themselves. This is two rounds of the controller's main loop, plus slack.
 _INTERRUPTED_S: Final = 1.2
-# Simulated events that stop or resume an agent, which its peers see as a change of their links. The event "rest"
-# repairs all nodes at the end of a run.
+# Simulated events that stop or resume an agent. The agent's peers then see their links to it fail or recover. The event
+# "rest" repairs all nodes at the end of a run.
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws", "rest")
 
 

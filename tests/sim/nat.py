@@ -255,12 +255,13 @@ class NatFleet:
     def __init__(self, seed, **kinds):
         self.scheduler, self.rng = Scheduler(), random.Random(seed)
         self.sites, self.nodes = {}, {}
-        # Both hold (from site, to site) tuples. `blocked` drops all packets. `filtered` drops only WireGuard packets
-        # and lets discovery pings through.
+        # `blocked` and `filtered` hold (from site, to site) tuples. Between `blocked` sites, all packets are dropped.
+        # Between `filtered` sites, WireGuard packets are dropped but discovery pings pass.
         self.blocked, self.filtered = set(), set()
         self.loss, self.pings = 0.0, 0
         self.has_ipv4 = True
-        # Both map (from, to) to the send times of traffic packets: all that were sent, and those that arrived.
+        # Send times of traffic packets, by (sender, receiver). `streams` lists all packets, and `arrived` only the
+        # delivered packets.
         self.streams, self.arrived = {}, {}
         for name, kind in kinds.items():
             site = self.sites[name] = NatSite(self, name, len(self.sites) + 1, kind)

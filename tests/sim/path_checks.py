@@ -11,18 +11,18 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# Seconds that a pair may stay on a dead path: ten to detect the failure on an idle link, five for a new leader to learn
-# the fleet's state, and five for one move that fails.
+# Seconds that a pair may stay on a dead path. This allows 10 s to detect the failure on an idle link, 5 s for a new
+# leading controller to learn the fleet's state, and 5 s for one failed move.
 _MAX_DEAD_S: Final = 20.0
 # Above this round-trip loss, a path may fail the agents' tests, so it does not count as an alternative.
 _MAX_USABLE_LOSS: Final = 0.3
-# A node whose kernel writes take more seconds than this may miss deadlines, so its pairs are not checked.
+# A node that needs more than this many seconds to write a route may miss deadlines, so its pairs are not checked.
 _SLOW_S: Final = 0.5
 # Seconds after an agent's restart during which the ends of a pair may use different paths. The restart resets the
 # agent's timeout for an unconfirmed move, so its peer may roll that move back first.
 _TRIAL_S: Final = 10.0
-# Seconds for which the ends of a pair may use different paths: one probe interval, plus the delivery of a message to an
-# agent that may still have to connect.
+# Seconds for which the ends of a pair may use different paths. This allows one probe interval (0.25 s), plus 0.15 s for
+# an agent to connect to the broker and receive a message.
 _MAX_DISAGREE_S: Final = 0.25 + 0.15
 
 

@@ -59,7 +59,7 @@ def _run_chunk(job: tuple[Sequence[int], bool | None]) -> BatchResult:
 def run_seeds(
     seeds: Sequence[int], jobs: int, probed: bool | None = None, chunk: int = _CHUNK
 ) -> Iterator[BatchResult]:
-    """Run the seeds in `jobs` processes, and yield a tally for each `chunk` of schedules as it finishes."""
+    """Run the seeds in `jobs` processes, in batches of `chunk` seeds. Yield each batch's result as it finishes."""
     work = [(seeds[first : first + chunk], probed) for first in range(0, len(seeds), chunk)]
     if jobs == 1:
         yield from map(_run_chunk, work)
@@ -69,7 +69,10 @@ def run_seeds(
 
 
 def shrink(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, ...]:
-    """Remove faults from a failing schedule, and return the numbers of those needed to violate `invariant`."""
+    """Remove as many faults as possible from a failing schedule, so that it still violates `invariant`.
+
+    Return the numbers of the remaining faults.
+    """
     fault_numbers = list(schedules.draw(seed, probed=probed).fault_numbers)
     step = max(len(fault_numbers) // 2, 1)
     while True:
@@ -115,7 +118,7 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
 
 
 def explain(failure: SeedFailure, probed: bool | None = None) -> str:
-    """Return the failure's text, followed by the command that replays its shrunk schedule."""
+    """Return the failure's text, and a command that reproduces the failure with as few faults as possible."""
     fault_numbers = shrink(failure.seed, failure.invariant, probed)
     return f"{failure}\n    {replay_command(failure.seed, fault_numbers, probed)}"
 

@@ -1,7 +1,8 @@
-"""Draws a schedule, which is a list of timed faults, from a seed.
+"""Generates a schedule, which is a random list of timed faults, from a seed.
 
-The same seed always gives the same list. The list can be shrunk, because every fault is independent of the others and
-anything still broken at its end is repaired.
+The same seed always gives the same list. To find the cause of a failure, faults can be removed from the list
+("shrinking"). This works because no fault depends on another, and whatever is still broken after the last fault is
+repaired.
 """
 
 from __future__ import annotations
@@ -28,14 +29,15 @@ class ScheduledFault:
 class FaultSchedule:
     """The fleet and the faults of one simulation run.
 
-    `end_state` is one of `END_STATES` and says what stays broken after the last fault. `probed` selects real probers
-    for the link states. `etcd` runs an etcd member on every node. `mode` is the controllers' failover mode. `opted_out`
-    names the node whose configuration forbids automatic moves, or is "".
+    `end_state` is one of `END_STATES` and names what stays broken after the last fault. `mode` is the controllers'
+    failover mode. `opted_out` names the node whose configuration forbids automatic moves, or is "". `without` is (node,
+    peer, path): the node lacks that path to the peer, although the peer has it.
 
-    `without` is (node, peer, path): the node lacks that path to the peer, although the peer has it. `twins` gives all
-    controllers the same name. `fencing` tests that agents reject outdated decisions, by using only controller faults,
-    replayed messages and disks restored from old copies. `adopts` makes controllers keep the moves that agents made on
-    their own.
+    With `probed`, the link states come from real probers. With `etcd`, every node runs an etcd member. With `twins`,
+    all controllers have the same name. With `adopts`, controllers keep the moves that agents made on their own.
+
+    With `fencing`, the run tests that agents reject outdated decisions. Such a run uses only controller faults,
+    replayed messages and disks restored from old copies.
     """
 
     seed: int

@@ -96,7 +96,7 @@ def next_ping(fleet, ahead=1):
     return pack(Ping(name_hash("a1"), nonce, candidates=(STRANGER,)), KEY, "v1", "backup")
 
 
-def test_an_intercepted_ping_cannot_be_delivered_later():
+def test_intercepted_ping_gets_no_answer_when_a_stranger_sends_it_later():
     fleet, _ = record_packets()
     withheld = next_ping(fleet)
     assert replay(fleet.nodes["v1"].mesh, [withheld], STRANGER, fleet.now + MONTH_S) == []

@@ -30,8 +30,8 @@ from vagus_protocol.messages import Desired, LinkState
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
-# The simulation must detect each deliberate bug within this many seeds. A bug in the drill code gets four times as
-# many, because seeds without a drill or with only two nodes are skipped for it.
+# The simulation must detect each deliberate bug within this many seeds. The limit is four times as high for a bug in
+# the drill code, because its test skips the seeds that have no drill or only two nodes.
 _SEEDS = 1500
 
 
@@ -279,7 +279,7 @@ def _never_resolves_incidents(patch: pytest.MonkeyPatch) -> None:
 
 
 def _keeps_trouble_in_two_incidents(patch: pytest.MonkeyPatch) -> None:
-    """Leave a problem in its old incident too when an incident with a wider cause takes it over."""
+    """Keep a problem in its old incident when the problem moves to another incident, so that it appears in both."""
     move = correlation.Correlation._move
 
     def mutant(

@@ -95,7 +95,7 @@ def test_mesh_recovers_from_random_faults_behind_random_routers(seed):
 
 @pytest.mark.parametrize("older", ["v", "a", "abc", "vb"])
 @pytest.mark.parametrize("seed", range(2))
-def test_discovery_works_with_release_0_3(seed, older):
+def test_nodes_discover_each_other_when_some_run_release_0_3(seed, older):
     run_random_schedule(seed, older)
 
 
@@ -107,8 +107,8 @@ def test_fleet_of_18_nodes_connects_and_then_sends_few_discovery_pings():
     fleet.run(400)
     fleet.pings = 0
     fleet.run(300)
-    # The 18 nodes form 153 pairs. One ping and one pong every 20 s make 30 packets per pair in 300 s. The other 20 are
-    # allowed for searching direct routes and for queries to the VPS.
+    # The 18 nodes form 153 pairs. One ping and one pong every 20 s make 30 packets per pair in 300 s. The limit of 50
+    # leaves 20 packets per pair for attempts to connect directly and for queries to the VPS.
     assert fleet.pings / 153 < 50
 
 
@@ -220,7 +220,7 @@ def test_pair_uses_the_nearest_relay_that_works(near, far):
 
 
 @pytest.mark.parametrize(("cut", "other"), ["vw", "wv"])
-def test_node_that_cannot_reach_one_relay_reaches_it_through_the_other(cut, other):
+def test_traffic_to_an_unreachable_vps_is_relayed_by_the_other_vps(cut, other):
     fleet = settled_fleet(v=VPS, w=VPS, a=SiteSpec(), c=CARRIER_GRADE)
     for peer in ("v1", "w1", "a1"):
         fleet.stream("c1", peer, every_s=0.5)

@@ -193,7 +193,7 @@ class World(Faults):
             self.scheduler.after(1.0, self._approve)
 
     def _impair(self) -> None:
-        """Make the overlay too poor for etcd without cutting it: add 15% loss, or route it through a distant relay."""
+        """Degrade the overlay so that etcd cannot use it: add 15% packet loss, or send it through a distant relay."""
         relayed = self.rng.random() < 0.4
         for a, b, path in self.network.wires:
             if path == "overlay" and relayed and a < b:

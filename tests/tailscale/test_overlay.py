@@ -49,7 +49,7 @@ def test_real_traffic_passes_over_both_tailscale_and_the_backup(lab: TailscaleLa
     )
 
 
-def test_tailscale_tunnels_through_the_backup_unless_a_rule_prohibits_it(lab: TailscaleLab) -> None:
+def test_tailscale_sends_its_packets_through_the_backup_unless_a_routing_rule_forbids_it(lab: TailscaleLab) -> None:
     """vagus adds the routing rule with priority 5190 to keep Tailscale's own packets out of the backup tunnel.
 
     Without the rule, Tailscale starts to send through the backup within a minute. The commands that `vagus-agent
@@ -131,7 +131,10 @@ def test_exit_node_that_captures_backup_traffic_is_reported(lab: TailscaleLab) -
 
 
 def test_doctor_reports_that_tailscales_firewall_drops_packets_from_peers(lab: TailscaleLab) -> None:
-    """Tailscale's firewall drops peers that use their 100.x addresses as service addresses."""
+    """Tailscale's firewall drops packets from 100.x addresses that arrive over the backup.
+
+    This affects peers that use their Tailscale address as their service address.
+    """
     pi1 = lab["pi1"]
     settings = lab.agent_settings(pi1)
     for peer in settings["peers"]:

@@ -46,9 +46,9 @@ class VpsAndPi(ClusterLab):
         until_healthy(self)
 
     def without_tailscale_scenario(self):
-        """Return the controller's forecast for a Tailscale outage, or an empty forecast if it has none.
+        """Return the controller's forecast for a Tailscale outage.
 
-        There is none while an agent restarts, because the fleet then has no pair.
+        While one of the two agents restarts, the fleet has no pair and thus no forecast. The result is then empty.
         """
         scenarios = self.api("/api/v1/survival")["scenarios"]
         return next((entry for entry in scenarios if entry["name"] == "overlay"), {"answer": "unknown", "risks": []})

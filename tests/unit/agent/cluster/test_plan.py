@@ -67,7 +67,7 @@ def test_tailscale_routes_that_are_not_pod_subnets_of_peers_are_ignored() -> Non
     assert learn_owners({}, ROUTED, b=[SUBNET_B, *others], c=[OWN_SUBNET], stranger=[SUBNET_C]) == {SUBNET_B: "b"}
 
 
-def test_pod_subnet_keeps_its_owner_until_routes_show_a_change() -> None:
+def test_agent_remembers_which_peer_owns_a_pod_subnet_until_routes_show_a_change() -> None:
     owners = {SUBNET_B: SubnetOwner("b", "tailscale")}
     assert learn_owners(owners, ROUTED) == {SUBNET_B: "b"}
     assert learn_owners(owners, ROUTED, c=[SUBNET_B]) == {SUBNET_B: "c"}
@@ -89,7 +89,7 @@ def test_pod_subnets_are_not_forgotten_when_flannel_lists_none_at_all() -> None:
     assert pods.routed_by_tailscale([ROUTED], pods.update_owners(owners, [ROUTED], CONFIG.peers, {})) == {}
 
 
-def test_pod_subnets_of_non_peers_are_listed_separately() -> None:
+def test_pod_subnets_that_belong_to_no_peer_are_listed_as_other_subnets() -> None:
     assert pods.other_subnets(VXLAN, pods.update_owners({}, [VXLAN], CONFIG.peers[:1], {})) == [SUBNET_C]
     assert pods.other_subnets(ROUTED, {}) == []
 
@@ -154,7 +154,7 @@ def test_agent_only_warns_if_flannel_uses_an_address_that_vagus_does_not_move() 
     assert [*plan.find_risks(CONFIG, network, {}, wanted)] == ["pods-not-steered"]
 
 
-def test_doctor_names_the_disabled_setting_that_fixes_a_pod_risk() -> None:
+def test_doctor_suggests_the_setting_that_fixes_a_pod_network_problem() -> None:
     lost = messages.PodLink(peer="b", subnet=str(SUBNET_B), state="no-route")
     network = messages.PodNetwork(
         network="10.42.0.0/16", subnet="", backend="vxlan", risks=("vxlan-bound",), links=(lost,)
@@ -178,7 +178,7 @@ def proof_states(
     return list(dict.fromkeys(seen))
 
 
-def test_pod_subnet_is_down_only_if_it_answered_before() -> None:
+def test_pod_subnet_counts_as_down_only_if_it_has_answered_a_ping_before() -> None:
     proof = PingState()
     assert proof_states(proof, 0, 100) == ["unknown"]
     assert proof_states(proof, 100, 40, answers=True)[-1] == "up"

@@ -48,13 +48,13 @@ def make_host_files(root: Path, *processes: tuple[str, str], files: dict[str, st
         ({"etc/default/etcd": "ETCD_ELECTION_TIMEOUT=1000"}, (0.5, 5.0)),
     ],
 )
-def test_etcd_arg_overrides_the_etcd_defaults_of_k3s(
+def test_etcd_arg_option_of_k3s_overrides_the_default_etcd_timers(
     tmp_path: Path, files: dict[str, str], timers: tuple[float, float]
 ) -> None:
     assert etcd_timers.read(member="pi1-3f2a91bc", **make_host_files(tmp_path, K3S, files=files)) == timers
 
 
-def test_quota_is_read_from_the_k3s_configuration(tmp_path: Path) -> None:
+def test_etcd_database_size_limit_is_read_from_the_k3s_configuration(tmp_path: Path) -> None:
     paths = make_host_files(tmp_path, K3S, files={"etc/rancher/k3s/config.yaml": K3S_CONFIG})
     assert etcd_settings.find(**paths)[etcd_settings.QUOTA_BYTES] == 8 * 2**30
 

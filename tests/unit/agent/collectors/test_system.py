@@ -141,7 +141,7 @@ def test_probe_parses_the_metrics_of_an_overloaded_pi(host: FakeHost) -> None:
     assert disk.await_s == pytest.approx(0.04)
 
 
-def test_traffic_is_reported_only_for_physical_interfaces_and_those_of_paths(host: FakeHost) -> None:
+def test_traffic_is_reported_only_for_physical_interfaces_and_interfaces_that_vagus_uses(host: FakeHost) -> None:
     host.write("sys/class/net/eth0/device/vendor", "0x1af4\n")
     probe = SystemProbe(ReportConfig(), str(host.proc), str(host.sys), interfaces=("wg0",))
     extra_lines = " veth12: 5 0 0 0 0 0 0 0 5 0 0 0 0 0 0 0\n   wg0: {} 0 0 0 0 0 0 0 1000 0 0 0 0 0 0 0\n"
@@ -261,7 +261,7 @@ def test_missing_swap_and_network_are_reported_as_none(host: FakeHost) -> None:
     assert system.memory_bytes is not None
 
 
-def test_counter_that_decreased_yields_no_rate(host: FakeHost) -> None:
+def test_no_rate_is_computed_from_a_kernel_counter_that_decreased(host: FakeHost) -> None:
     probe = host.make_probe()
     probe.read(0.0)
     host.write("proc/stat", PI_STAT.replace("1000 200 300 8000 400", "1050 200 300 8050 390", 1))
@@ -317,7 +317,7 @@ def test_temperature_is_the_hottest_cpu_sensor(host: FakeHost) -> None:
     assert (system.temperature_c, system.temperature_limit_c) == (64.5, 100.0)
 
 
-def test_sensors_that_appear_later_are_found(host: FakeHost) -> None:
+def test_temperature_sensor_that_appears_after_startup_is_found(host: FakeHost) -> None:
     probe = host.make_probe()
     assert probe.read(0.0).temperature_c is None
     host.write("sys/class/thermal/thermal_zone0/type", "cpu-thermal\n")
@@ -455,7 +455,7 @@ def test_usage_of_watched_processes_is_summed_by_name(host: FakeHost) -> None:
     assert (processes["k3s"].count, processes["k3s"].cpu) == (2, 1.5)
 
 
-def test_probe_handles_a_vanished_process_and_a_reused_pid(host: FakeHost) -> None:
+def test_watched_process_is_no_longer_reported_after_it_exits_even_if_its_pid_is_reused(host: FakeHost) -> None:
     host.set_process(10, "etcd", started=5, ticks=100)
     probe = host.make_probe("etcd")
     probe.read(0.0)

@@ -95,7 +95,7 @@ def test_explanation_for_a_dead_link_is_dropped_once_the_link_is_up() -> None:
     assert [obstacle.code for obstacle in still_applicable(detected, LinkState.UP)] == ["small-mtu"]
 
 
-def test_nat_is_not_blamed_if_the_peer_is_off_or_its_wireguard_packets_arrive() -> None:
+def test_doctor_does_not_blame_nat_if_the_peer_is_offline_or_wireguard_packets_arrive() -> None:
     settings = node(PI)
     assert remedies_by_code(settings, facts(settings, "pi", answering=frozenset())) == {}
     assert remedies_by_code(settings, facts(settings, "pi", tunnels=facts(settings).tunnels)) == {}
@@ -137,7 +137,9 @@ def test_doctor_reports_a_problem_with_fewer_than_two_working_paths(links: tuple
 
 
 @pytest.mark.parametrize(("proven_s", "remedy"), [(None, "both firewalls must allow"), (30.0, "restore overlay")])
-def test_a_path_that_worked_before_is_not_blamed_on_the_firewall(proven_s: float | None, remedy: str) -> None:
+def test_doctor_does_not_blame_the_firewall_for_a_dead_path_that_worked_before(
+    proven_s: float | None, remedy: str
+) -> None:
     links = (link("pi", "overlay", "down", proven_s=proven_s), link("pi", "backup", current=True))
     [finding] = doctor.check_standbys(node(PI), AgentStatus(links=links))
     assert remedy in finding.remedy

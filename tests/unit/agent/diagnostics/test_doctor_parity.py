@@ -57,7 +57,8 @@ def test_every_check_function_is_registered_in_the_table_of_checks() -> None:
 
 
 def test_agent_runs_every_registered_check() -> None:
-    # The agent runs only one function per row, preferring `link`. A row with both `path` and `peer` would lose one.
+    # For each row of the table of checks, the agent runs only one function: `link` if the row has one, otherwise `path`
+    # or `peer`. If a row had both `path` and `peer`, one of the two would never run.
     assert all((row.path or row.peer or row.link) and not (row.path and row.peer) for row in table.CHECKS)
 
 

@@ -161,7 +161,7 @@ def test_each_host_problem_has_a_code_a_description_and_a_fix(
     assert str(obstacle) == f"{obstacle.text}; {obstacle.remedy}"
 
 
-def test_service_address_is_reported_if_it_exists_only_on_the_interface_of_another_path() -> None:
+def test_backup_has_a_problem_if_the_service_address_exists_only_on_the_overlay_interface() -> None:
     assert find_obstacles(healthy_facts(CONFIG, address_devices={"10.118.0.1": frozenset({"dummy0"})})) == []
     assert find_obstacles(healthy_facts(CONFIG, address_devices={"10.118.0.1": frozenset({"lo", "tailscale0"})})) == []
     on_the_overlay = healthy_facts(CONFIG, address_devices={"10.118.0.1": frozenset({"tailscale0"})})
@@ -176,7 +176,7 @@ def test_routing_rule_of_another_program_is_reported_only_for_the_path_that_it_b
     assert find_obstacles(facts, BACKUP)[0].code == "rule-before-ours"
 
 
-def test_other_routing_rules_are_not_blamed_while_the_rule_of_vagus_is_missing() -> None:
+def test_other_routing_rules_are_not_blamed_while_vagus_has_not_added_its_own_rule() -> None:
     assert (
         find_obstacles(healthy_facts(CONFIG, lookups={"10.118.0.2": RouteLookup("", "eth0", 254)}, shadowing={4: ()}))
         == []
@@ -309,7 +309,7 @@ def test_tailscales_drop_rule_is_reported_for_the_backup_if_nodes_use_cgnat_addr
         ("-A INPUT ! -i wg+ -s 100.64.0.0/10 -j DROP", False),
     ],
 )
-def test_drop_rule_applies_only_to_matching_interfaces(line: str, on_wg0: bool) -> None:
+def test_firewall_drop_rule_counts_only_for_the_interfaces_that_it_matches(line: str, on_wg0: bool) -> None:
     assert applies_to_device(line, "wg0") is on_wg0
 
 
@@ -420,7 +420,7 @@ def test_ipv6_allowed_ip_is_not_required_on_a_node_without_an_ipv6_service_addre
     assert find_obstacles(facts, own=("10.118.0.1",)) == []
 
 
-def test_any_wireguard_peer_may_hold_the_allowed_ip_if_the_tunnel_address_is_unknown() -> None:
+def test_allowed_ips_of_all_wireguard_peers_are_searched_if_a_peer_has_no_tunnel_address() -> None:
     plain = Peer(name="tokyo", addresses=TOKYO.addresses)
     assert list(check_allowed_ips(CONFIG, plain, BACKUP, healthy_facts(CONFIG))) == []
     lacking = facts_with_peers(TunnelPeer(KEY, "", networks("10.118.0.2/32")))
@@ -453,7 +453,7 @@ def test_backup_network_that_is_routed_to_an_exit_node_is_reported() -> None:
     assert find_obstacles(facts, OVERLAY) == []
 
 
-def test_silent_endpoint_is_reported_only_if_the_peer_answers_on_another_path() -> None:
+def test_silent_wireguard_endpoint_is_reported_only_if_the_peer_answers_on_another_path() -> None:
     silent = facts_with_peers(
         TunnelPeer(KEY, "203.0.113.2", networks("10.60.0.2/32", "10.118.0.2/32", "fd76::2/128"), True)
     )
@@ -465,7 +465,7 @@ def test_silent_endpoint_is_reported_only_if_the_peer_answers_on_another_path() 
     assert find_obstacles(healthy_facts(CONFIG, answering=frozenset({"tokyo"}))) == []
 
 
-def test_peer_with_changed_address_is_reported_within_a_minute() -> None:
+def test_wireguard_endpoint_that_stops_answering_is_reported_within_a_minute() -> None:
     """Waiting for WireGuard's session to expire would take three minutes."""
     tracker, [peer], backup = SilenceDetector(), CONFIG.peers, CONFIG.paths[1]
 

@@ -44,7 +44,7 @@ def test_peer_without_an_assignment_uses_its_primary_path() -> None:
     assert harness.paths == {"b": "overlay", "c": "backup"}
 
 
-def test_outdated_assignment_is_refused_and_reported() -> None:
+def test_agent_refuses_an_outdated_assignment_and_reports_the_refusal() -> None:
     harness = SelectorHarness()
     harness.assign((2, 2), b="backup")
     harness.assign((2, 1), b="overlay")
@@ -256,7 +256,9 @@ def test_agent_restores_its_paths_after_a_reboot(history: list[tuple[object, ...
 
 @settings(max_examples=examples(50))
 @given(steps)
-def test_every_peer_has_one_valid_path_that_is_reported_correctly(history: list[tuple[object, ...]]) -> None:
+def test_agent_always_uses_a_configured_path_for_each_peer_and_reports_that_path(
+    history: list[tuple[object, ...]],
+) -> None:
     harness = SelectorHarness()
     replay(harness, history)
     harness.run(0.1)

@@ -197,7 +197,7 @@ def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead() -> None:
     assert harness.paths["b"] == "backup"
 
 
-def test_agent_that_could_not_roll_back_stays_on_the_new_path_if_the_move_is_sent_again() -> None:
+def test_repeated_move_request_does_not_send_traffic_back_to_the_dead_old_path() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=TRIAL)
     harness.break_link("b", "overlay")
@@ -210,7 +210,7 @@ def test_agent_that_could_not_roll_back_stays_on_the_new_path_if_the_move_is_sen
     assert harness.paths["b"] == "backup"
 
 
-def test_agent_rolls_back_from_a_dead_path_before_the_deadline_only_without_a_controller() -> None:
+def test_unconfirmed_move_to_a_dead_path_is_rolled_back_early_only_if_no_controller_leads() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), within_s=60.0, b=TRIAL)
     harness.break_link("b", "backup")
@@ -223,7 +223,7 @@ def test_agent_rolls_back_from_a_dead_path_before_the_deadline_only_without_a_co
     assert harness.observed.reflex == {}, "the peer is back on its confirmed path"
 
 
-def test_agent_does_not_try_a_dead_path_that_it_left_by_itself() -> None:
+def test_agent_refuses_to_move_back_to_a_dead_path_that_it_left_by_itself() -> None:
     harness = SelectorHarness()
     harness.set_leader(False)
     harness.break_link("b", "overlay")

@@ -125,8 +125,9 @@ def test_both_ends_detect_a_cut_link_within_the_documented_time(seed: int, momen
     network.run(1)
     delays = {node: change.at - cut for node, change in network.down_changes()}
     assert set(delays) == {"a", "b"}
-    # The limit for a 2 ms round trip is the sum of: the wait for the next probe (0.65 × the probe interval), that
-    # probe's timeout, the four pauses between five quick follow-up probes, and a final wait for a late reply.
+    # The limit applies to a round trip of 2 ms. Its four terms are, in order: the wait for the next probe (0.65 × the
+    # probe interval); that probe's timeout; the four pauses between five quick follow-up probes; a final wait for a
+    # late reply.
     assert max(delays.values()) <= 0.1625 + 0.022 + 0.048 + 0.08 + 1e-6
     assert abs(delays["a"] - delays["b"]) < 0.02
     assert network.state("a", "b", "backup") is UP
@@ -337,7 +338,7 @@ def test_kernel_send_error_marks_link_down_and_notifies_peer() -> None:
     assert prober.changes[-1].reason == "interface o is gone"
 
 
-def test_forged_replayed_and_foreign_packets_change_nothing() -> None:
+def test_forged_replayed_or_malformed_probes_do_not_change_the_state_of_a_link() -> None:
     network = healthy_network()
     prober = network.probers["a"]
     before = [(link.state, link.rtt, link.peer_state) for link in prober.links]
@@ -492,7 +493,7 @@ def test_verification_waits_longer_on_a_slow_path() -> None:
     assert network.now - started < 2.1
 
 
-def test_new_verification_replaces_the_running_one() -> None:
+def test_new_path_verification_cancels_the_previous_one_for_the_same_peer() -> None:
     network = healthy_network()
     network.verify("a", "b", "overlay")
     proofs, _ = run_verification(network, "backup")

@@ -54,7 +54,7 @@ def detection_time(seed, rtt_s, senders):
 
 @pytest.mark.parametrize("rtt_s", [0.002, 0.04, 0.16, 0.28])
 @pytest.mark.parametrize(("senders", "tolerance_s"), [("ab", 0.01), ("a", 0.135), ("b", 0.135)])
-def test_probes_without_replies_delay_detection_by_at_most_half_a_probe_interval(
+def test_one_way_probes_delay_failure_detection_by_at_most_half_a_probe_interval(
     monkeypatch, rtt_s, senders, tolerance_s
 ):
     assert settled_network(0, rtt_s).beat_senders() == {"a", "b"}
@@ -74,7 +74,7 @@ def test_agent_of_an_older_release_gets_only_ordinary_probes(monkeypatch):
     )
 
 
-def test_probes_are_answered_when_only_one_end_probes_at_full_rate():
+def test_one_way_probes_are_not_used_when_only_one_end_probes_at_full_rate():
     network = settled_network()
     set_watchers(network, "a")
     network.run(1)
@@ -93,7 +93,7 @@ def test_changing_the_probe_rate_causes_no_false_alarm(seed):
     assert not network.changes
 
 
-def test_ends_ask_for_replies_again_after_a_one_way_probe_is_lost():
+def test_both_ends_return_to_ordinary_probes_after_a_one_way_probe_is_lost():
     network = settled_network()
     link = network.probers["a"].links[0]
     if link.beats == pace.BEATS:
@@ -119,7 +119,7 @@ def test_loss_of_one_way_probes_marks_the_link_degraded(seed):
     assert not network.beat_senders()
 
 
-def test_stalled_agent_reads_queued_probes_before_calling_them_overdue():
+def test_agent_does_not_blame_the_peer_for_probes_that_it_read_late_itself():
     network = settled_network()
     network.stalled_until["b"] = network.now + 0.3
     network.run(2)

@@ -145,7 +145,7 @@ def test_dead_link_is_detected_sooner_when_the_peer_reports_it_too(seed: int) ->
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("backup_extra_s", [-0.03, 0.0, 0.05])
-def test_one_lost_packet_on_a_flawless_link_moves_nothing(seed: int, backup_extra_s: float) -> None:
+def test_one_lost_packet_does_not_mark_a_healthy_link_down(seed: int, backup_extra_s: float) -> None:
     network = stalling_network(seed, backup_extra_s, one_way_s=0.08)
     network.run(5 + network.random.random())
     pending_drops = [True]

@@ -41,13 +41,13 @@ def test_slow_tunnel_startup_is_not_reported_as_an_outage(overlay: float, backup
 
 
 @pytest.mark.parametrize(("paths", "within_s"), [(["overlay"], 13), (["backup"], 26), (["overlay", "backup"], 26)])
-def test_a_path_that_never_works_is_reported(paths: list[str], within_s: float) -> None:
+def test_path_that_is_dead_from_the_start_is_marked_down_at_both_ends(paths: list[str], within_s: float) -> None:
     network = fresh_network(**dict.fromkeys(paths, 1e9))
     network.run(within_s)
     assert all(len(network.down_changes(path)) == 2 for path in paths)
 
 
-def test_only_one_end_of_a_new_pair_begins_the_handshake() -> None:
+def test_only_one_end_sends_the_first_probe_over_a_new_tunnel() -> None:
     network = fresh_network(backup=5)
     network.run(0.5)
     assert sorted(prober.links[1].sent for prober in network.probers.values()) == [0, 1]
@@ -113,7 +113,7 @@ def test_dead_link_at_startup_is_not_blamed_on_a_node_that_reports_late() -> Non
 
 
 @pytest.mark.parametrize(("install_s", "incidents"), [(300, 0), (1000, 1)])
-def test_node_added_to_the_inventory_is_not_reported_while_it_is_being_installed(install_s, incidents):
+def test_newly_added_node_causes_no_incident_while_it_is_being_installed(install_s, incidents):
     harness = IncidentHarness({"home": ("a", "b")})
     harness.fleet._expected = frozenset(harness.names)
     harness.fleet.expect("c")

@@ -134,7 +134,7 @@ def test_large_probes_are_not_sent_to_peers_that_do_not_support_them() -> None:
 
 
 @pytest.mark.parametrize("end", ["a", "b"])
-def test_one_end_counts_as_many_probes_received_as_the_other_counts_sent(end: str) -> None:
+def test_sender_and_receiver_count_the_same_number_of_probes(end: str) -> None:
     net = ProbeNetwork(("a", "b"))
     net.run(20.0)
     other = "b" if end == "a" else "a"

@@ -73,7 +73,7 @@ def test_connection_counts_as_traffic_only_when_new_or_retransmitting(monkeypatc
     assert harness.poll(3.0) == {"c"}
 
 
-def test_any_connection_counts_as_traffic_without_a_byte_counter(monkeypatch) -> None:
+def test_any_open_connection_counts_as_traffic_if_the_tunnel_has_no_byte_counter(monkeypatch) -> None:
     harness = TrafficHarness(monkeypatch)
     del harness.sent_bytes[C]
     harness.connections = {C.packed: False}

@@ -146,13 +146,13 @@ def test_a_peer_is_found_by_its_service_address(routes: dict[str, Any]) -> None:
     assert relay(other, peer(**routes, **DIRECT)) is Relay.DIRECT
 
 
-def test_a_peer_is_found_by_its_second_address() -> None:
+def test_tailscale_peer_is_also_found_by_its_ipv6_service_address() -> None:
     assert relay(peer(AllowedIPs=["fd00:118::2/128"], PrimaryRoutes=None, **DIRECT)) is Relay.DIRECT
     assert relay(peer(AllowedIPs=["fd00:118::/32"], PrimaryRoutes=None, **DIRECT)) is Relay.DIRECT
     assert relay(peer(AllowedIPs=["100.64.0.2/32"], PrimaryRoutes=None, **DIRECT)) is None
 
 
-def test_exit_node_default_route_does_not_match_every_peer() -> None:
+def test_exit_node_is_not_mistaken_for_another_peer_because_of_its_default_route() -> None:
     assert relay(peer(AllowedIPs=["100.64.0.9/32", "0.0.0.0/0", "::/0"], PrimaryRoutes=["0.0.0.0/0"], **DIRECT)) is None
 
 

@@ -82,7 +82,7 @@ def pair(request: pytest.FixtureRequest) -> PortCheckHarness:
 
 @pytest.mark.parametrize("outcome", FILTERS)
 @pytest.mark.parametrize("path", PATHS)
-def test_firewall_is_detected_when_added_and_cleared_when_removed(
+def test_path_counts_as_blocked_only_while_a_firewall_filters_the_port(
     pair: PortCheckHarness, path: str, outcome: SynOutcome
 ) -> None:
     pair.filters = {path: outcome}
@@ -102,7 +102,9 @@ def test_port_filtered_on_all_paths_marks_no_path_as_blocked(pair: PortCheckHarn
 
 
 @pytest.mark.parametrize("outcome", FILTERS)
-def test_path_is_unblocked_once_the_port_is_filtered_on_all_paths(pair: PortCheckHarness, outcome: SynOutcome) -> None:
+def test_path_no_longer_counts_as_blocked_once_all_paths_filter_the_port(
+    pair: PortCheckHarness, outcome: SynOutcome
+) -> None:
     pair.filters = {"backup": outcome}
     assert pair.run(110)
     pair.filters["overlay"] = outcome
@@ -204,7 +206,7 @@ def test_ports_are_rarely_probed_on_a_metered_path_except_after_a_move(pair: Por
     assert sum(syn.path == "backup" for _, syn in pair.sent) == 11
 
 
-def test_message_between_agents_is_parsed_as_a_large_probe() -> None:
+def test_message_between_agents_can_be_carried_inside_a_large_probe() -> None:
     key = b"k" * 32
     data = probe.enclose(1, 2, b"{}", key)
     packet = probe.unpack(data, key)

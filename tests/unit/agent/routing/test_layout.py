@@ -109,7 +109,7 @@ def test_peer_gets_one_route_per_path_and_an_unreachable_route_as_the_last_resor
     ]
 
 
-def test_source_of_a_route_is_the_nodes_service_address_of_the_same_family() -> None:
+def test_routes_use_the_nodes_ipv4_or_ipv6_service_address_as_their_source() -> None:
     sources = {(r.family, r.kind, r.source) for r in wanted_routes(config(BERLIN), UP, {"berlin": "backup"}).routes}
     assert sources == {
         (4, "unicast", "10.99.0.1"),
@@ -153,7 +153,7 @@ def test_routes_over_a_missing_interface_are_omitted_and_reported() -> None:
     )
 
 
-def test_address_family_without_service_address_is_skipped_and_reported() -> None:
+def test_node_without_an_ipv6_service_address_skips_ipv6_routes_and_reports_why() -> None:
     layout = wanted_routes(config(BERLIN, addresses=("10.99.0.1",)), UP, {})
     assert {route.family for route in layout.routes} == {4}
     assert layout.missing == ("fd99::2/128 of berlin is not routed: this node has no service address of that family",)

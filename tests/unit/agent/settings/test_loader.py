@@ -332,7 +332,7 @@ def test_certificates_without_a_tls_broker_are_rejected(tmp_path: Path) -> None:
     assert "mqtt.brokers: certificates are set, but no broker has tls = true" in load_errors(tmp_path, raw)[0]
 
 
-def test_service_address_inside_its_own_nodes_prefix_is_accepted(tmp_path: Path) -> None:
+def test_service_address_of_a_peer_may_lie_inside_a_subnet_of_the_same_peer(tmp_path: Path) -> None:
     raw = tomllib.loads(MINIMAL)
     set_key(raw, "peers.1.addresses", ["192.168.30.1"])
     assert load(write_config(tmp_path, raw)).peers[1].addresses == (ip_address("192.168.30.1"),)
@@ -442,7 +442,7 @@ def test_broker_host_may_be_an_address_or_a_host_name(tmp_path: Path, host: str)
     assert load(write_config(tmp_path, raw)).mqtt.brokers[0].host == host
 
 
-def test_referenced_files_must_exist_only_when_file_checks_are_on(tmp_path: Path) -> None:
+def test_missing_key_and_certificate_files_are_errors_only_when_files_are_checked(tmp_path: Path) -> None:
     raw = tomllib.loads(FULL)
     for key in ("keys_file", "mqtt.password_file", "mqtt.ca_file", "etcd.ca_file", "etcd.cert_file", "etcd.key_file"):
         set_key(raw, key, str(tmp_path / "none" / key))

@@ -99,7 +99,7 @@ def test_reload_warns_that_new_keys_need_a_restart(agent: ManagerHarness) -> Non
     assert agent.events[0] == (f"{wording.NEEDS_RESTART}: the keys in keys_file", logging.WARNING)
 
 
-def test_changes_to_the_node_list_are_applied_and_described_once(agent: ManagerHarness) -> None:
+def test_each_change_to_the_node_list_is_applied_and_produces_one_event(agent: ManagerHarness) -> None:
     moved = replace(TOKYO, addresses=(ip_address("10.99.0.4"),))
     for peers in ((TOKYO,), (TOKYO,), (moved,), ()):
         agent.set_roster(*peers)

@@ -239,7 +239,7 @@ def test_longer_or_shorter_probe_interval_applies_right_after_reload() -> None:
         assert set(network.states("a").values()) == {LinkState.UP}
 
 
-def test_reload_changes_how_many_probes_confirm_the_next_failure() -> None:
+def test_reloaded_probe_burst_setting_applies_to_the_next_link_failure() -> None:
     network = ProberNetwork(node_config("a", "b"), node_config("b", "a"))
     network.run(3)
     network.probers["a"].reconfigure(node_config("a", "b", probe=ProbeConfig(burst=3)), network.now, 0.7)

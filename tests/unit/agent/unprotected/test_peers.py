@@ -82,7 +82,7 @@ def test_forwarding_to_a_peers_lan_is_reported_as_unchecked_until_the_peer_answe
     assert forwarding.own_prefixes(2) == (), "a removed prefix is withdrawn"
 
 
-def test_the_largest_messages_fit_into_the_smallest_mtu():
+def test_largest_query_and_answer_between_agents_fit_into_one_packet():
     prefix = "2001:2db8:1234:5678:1234:5678:1234:0/112"
     for message in (
         TrafficQuery(prefixes=(prefix,) * MAX_PREFIXES),
@@ -121,7 +121,7 @@ def test_forecast_lists_a_risk_only_once_if_all_nodes_share_it():
     assert all(name in risk.text for name in harness.sites)
 
 
-def test_forecast_mentions_agents_that_do_not_look_for_traffic_that_cannot_move():
+def test_outage_forecast_names_the_nodes_whose_traffic_was_not_checked():
     harness = SurvivalHarness()
     harness.reports["a2"] = {"unprotected": None}
     assert text.not_checked(["a2"]) in harness.run().survival().notes

@@ -44,7 +44,7 @@ def test_long_text_is_cut_in_the_event_but_not_in_the_log(
     assert (len(sent[0].text), len(caplog.messages[0])) == (1000, 1500)
 
 
-def test_one_event_is_sent_when_a_read_starts_to_hang_and_one_when_it_stops(
+def test_one_event_is_sent_when_reading_a_disk_starts_to_hang_and_one_when_the_hang_ends(
     publisher: EventPublisher, sent: list[Event]
 ) -> None:
     health = HealthEvents(publisher)

@@ -71,7 +71,7 @@ def test_large_report_omits_reasons_for_healthy_links() -> None:
 
 
 @pytest.mark.parametrize("length", [8, 26, 40, 63])
-def test_the_largest_report_of_a_relay_is_accepted(length: int) -> None:
+def test_largest_possible_report_of_a_relay_node_can_be_decoded(length: int) -> None:
     full = largest_report("no reply")
     names = [str(number).rjust(length, "n") for number in range(MAX_LINKS // 2)]
     links = tuple(
@@ -90,7 +90,7 @@ def probed_link(peer: str, path: str, state: LinkState) -> LinkMonitor:
     return link
 
 
-def test_end_of_a_suspected_link_failure_is_reported_only_if_its_start_was() -> None:
+def test_recovery_of_a_suspect_link_is_published_only_if_the_suspicion_was_published() -> None:
     """After an event that a link may be failing, the agent must report promptly that the link is fine."""
     up, suspect, down = LinkState.UP, LinkState.SUSPECT, LinkState.DOWN
     backup, overlay = probed_link("b", "backup", up), probed_link("b", "overlay", up)

@@ -173,7 +173,7 @@ def test_tunnels_are_added_only_for_newly_listed_nodes_with_valid_keys(key) -> N
 @pytest.mark.parametrize(
     ("overrides", "reason"), [({"tunnels": {}}, "10.88.0.3/32 of"), ({"paths": {"backup": ()}}, "key as")]
 )
-def test_a_tunnel_address_or_key_belongs_to_one_peer(overrides, reason) -> None:
+def test_listed_node_is_refused_if_another_peer_has_its_tunnel_address_or_key(overrides, reason) -> None:
     rival = replace(WITH_KEY, name="cairo", addresses=("10.99.0.4",), **overrides)
     assert f"{reason} berlin" in roster.merge(TOKYO, make_roster(WITH_KEY, rival)).refused["cairo"]
 
@@ -201,7 +201,7 @@ def test_vagus_takes_over_an_existing_wireguard_peer_whose_key_is_in_the_setting
     assert peer_changes({KEY_1: PeerState()}, in_file=["berlin"]) == [PeerChange(KEY_1, *BERLIN_WANTED)]
 
 
-def test_own_wireguard_peers_are_recognised_without_saved_state() -> None:
+def test_agent_recognises_the_wireguard_peers_that_it_created_even_without_saved_state() -> None:
     path = replace(TOKYO.paths[1], tunnel=TunnelConfig(addresses=(), key_file="/k"))
     known_peers = roster.merge(TOKYO, make_roster(WITH_KEY)).config.peers
     for extra_network, owned in (("248.3.0.0/16", {KEY_1}), ("192.168.7.0/24", set())):
@@ -265,7 +265,7 @@ def test_every_node_that_signed_its_addresses_is_listed_and_gets_the_list() -> N
     assert harness.outbox.published.count(topics.roster("test", "a")) == before
 
 
-def test_addresses_signed_or_sent_by_another_node_are_ignored() -> None:
+def test_controller_ignores_a_nodes_addresses_if_another_node_signed_or_sent_them() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a"))
     publish_card(harness, "b", signed_card("b", signer="a"))
@@ -274,7 +274,7 @@ def test_addresses_signed_or_sent_by_another_node_are_ignored() -> None:
     assert roster_names(harness.outbox, "a") == ["a"]
 
 
-def test_an_address_stays_with_the_node_that_had_it_first() -> None:
+def test_controller_does_not_list_a_node_that_claims_the_address_of_another_node() -> None:
     harness = ControllerHarness()
     publish_card(harness, "b", signed_card("b", "10.99.0.7"))
     harness.run(1)
@@ -300,7 +300,7 @@ def test_offline_node_stays_in_the_node_list_when_a_new_controller_takes_over() 
     assert published.epoch == harness.engine.leadership.epoch > epoch
 
 
-def test_controller_numbers_its_decisions_above_any_that_a_node_has_seen() -> None:
+def test_controller_picks_a_higher_epoch_than_any_node_has_seen() -> None:
     harness = ControllerHarness()
     publish_card(harness, "a", signed_card("a", epoch=40))
     harness.run(1)
