@@ -1,11 +1,14 @@
-"""Configures Hypothesis to write no files into the repository and to have no deadlines, which busy machines miss."""
+"""Configures Hypothesis for the unit tests.
+
+Hypothesis writes no files into the repository. Examples have no time limit, because a busy machine would exceed it.
+"""
 
 from hypothesis import settings
 
 from seed_share import examples
 
-# By default, Hypothesis draws the same examples in every CI run. Here tests/conftest.py seeds it from the commit
-# instead.
+# By default, Hypothesis draws the same examples in every CI run. `derandomize=False` turns that off, and
+# tests/conftest.py derives the random seed from the commit.
 settings.register_profile(
     "vagus", deadline=None, database=None, print_blob=True, derandomize=False, max_examples=examples(100)
 )

@@ -69,7 +69,7 @@ def test_keys_can_be_rotated_with_the_example_inventory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["0123", "12:30", "no", "off", "2026-12-18", "1e3", "1.10", "7", "0x1F", "Küche / 1."])
-def test_string_variable_is_not_coerced_by_yaml(text: str, tmp_path: Path) -> None:
+def test_site_name_stays_text_even_if_yaml_would_read_it_as_a_number_or_boolean(text: str, tmp_path: Path) -> None:
     assert (
         agent_settings(edited_inventory(tmp_path, "vagus_site: Austin", f"vagus_site: {text}"), "austin")["site"]
         == text
@@ -157,7 +157,7 @@ vagus_controller_settings={"failover": {"mode": "recommend", "adopt_reflex": fal
 
 
 def test_inventory_in_ini_format_is_accepted(tmp_path: Path) -> None:
-    """The inventory has child groups, and hosts that are named by an IP address or like `deskpi2.local`."""
+    """The inventory has child groups. Its host names include IP addresses and names with a dot (`deskpi2.local`)."""
     inventory = tmp_path / "hosts"
     inventory.write_text(INI_INVENTORY)
     assert action_problems(AnsibleHarness(inventory)) == []

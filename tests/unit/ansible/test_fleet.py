@@ -493,7 +493,7 @@ def test_playbook_reports_changes_that_would_break_a_node_outside_the_inventory(
     ]
 
 
-def test_joined_node_can_be_exported_to_the_inventory_and_keeps_its_password() -> None:
+def test_node_added_by_a_join_line_keeps_its_password_when_exported_to_the_inventory() -> None:
     added = AddedView(
         name=OSAKA.name,
         site=OSAKA.site,

@@ -153,7 +153,9 @@ def pair(**changes: Any) -> dict[str, Any]:
         ({"nodes": [node("tokyo", online=False)]}, [], ["tokyo is fresh: reports"]),
     ],
 )
-def test_key_rotation_requires_a_stable_fleet(fleet: dict[str, Any], plans: list[Any], expected: list[str]) -> None:
+def test_key_rotation_is_refused_while_the_fleet_is_not_stable(
+    fleet: dict[str, Any], plans: list[Any], expected: list[str]
+) -> None:
     view = {"nodes": [node("tokyo")], "pauses": [], "pairs": [pair()]} | fleet
     assert readiness.rotation_blockers(view, plans) == expected
 

@@ -117,7 +117,9 @@ def test_throttle_returns_the_exact_time_to_wait() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), st.booleans()), max_size=60))
-def test_token_bucket_never_allows_more_than_burst_plus_refill(steps: list[tuple[float, bool]]) -> None:
+def test_token_bucket_never_gives_out_more_than_its_capacity_plus_the_refilled_tokens(
+    steps: list[tuple[float, bool]],
+) -> None:
     bucket, now, allowed = TokenBuckets(3, 10), 0.0, 0
     for elapsed_s, give_back in steps:
         now += elapsed_s

@@ -180,7 +180,7 @@ def test_docs_list_every_chart_metric_with_unit_and_title() -> None:
     }
 
 
-def test_the_manual_lists_every_sensor() -> None:
+def test_docs_list_every_sensor_with_its_default_threshold() -> None:
     manual = "".join(page.read_text() for page in DOCS.glob("*.md"))
     for sensor in SENSORS:
         default = "none" if sensor.threshold is None else sensor.show(sensor.threshold)

@@ -1,6 +1,7 @@
 """Tests the cached copy of the fleet's state that a client receives first when it opens the live update stream.
 
-The copy must agree with the updates that other clients have received, and say how old each of its parts is.
+The copy must agree with the updates that other clients have received. It must also include the age of each node's and
+each pair's data.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ def test_new_client_gets_the_same_fleet_state_as_clients_that_followed_the_updat
     deltas, snapshot_cache = Deltas(), SnapshotCache()
     now = 0.0
     for fleet in views:
-        # `poll` limits how often it reports changes. Wait out that limit, so that `backfill` returns all the rest.
+        # `poll` limits how often it reports changes, so let enough time pass. `backfill` then returns every change that
+        # `poll` left out.
         now += 10.0
         for change in (deltas.poll(StaticSnapshot(fleet), now), deltas.backfill(StaticSnapshot(fleet), now, 10_000)):
             if change is not None:

@@ -55,7 +55,7 @@ def test_status_of_a_group_depends_on_which_of_its_nodes_are_up(states: dict[str
     assert group_status(fleet, group_members(fleet, HOME_GROUP)) is expected
 
 
-def test_group_is_disrupted_only_while_traffic_uses_a_dead_path() -> None:
+def test_group_of_nodes_is_shown_as_disrupted_only_while_traffic_uses_a_dead_path() -> None:
     moved = samples.troubled()
     assert group_status(moved, group_members(moved, HOME_GROUP)) is GroupStatus.OK
     stuck = tuple(

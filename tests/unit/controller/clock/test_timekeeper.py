@@ -202,8 +202,11 @@ def test_times_of_events_from_a_first_boot_in_1970_are_corrected(file: Path) -> 
     assert abs(stored_times(file)["first"] - TRUE_TIME) < 10
 
 
-def test_event_times_are_not_changed_if_a_long_stable_clock_jumps(file: Path) -> None:
-    """The clock was right before such a jump. It happens when a suspended virtual machine resumes, for example."""
+def test_event_times_are_not_changed_if_the_clock_jumps_after_days_without_a_jump(file: Path) -> None:
+    """A clock that was stable for days was right before the jump.
+
+    Such a jump happens, for example, when a suspended virtual machine resumes.
+    """
     clocks = FakeClocks()
     harness = TimekeeperHarness(clocks, file)
     harness.run(5)

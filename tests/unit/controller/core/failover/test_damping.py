@@ -105,7 +105,7 @@ def test_wait_before_failback_doubles_if_the_path_fails_again_soon() -> None:
     assert [decision.kind for decision in moves(harness.run(12, UP))] == ["failback"]
 
 
-def test_rolled_back_failback_does_not_double_the_wait() -> None:
+def test_failback_that_is_rolled_back_does_not_double_the_wait_before_the_next_one() -> None:
     harness = PolicyHarness(failback_hold_s=10.0, damping=config.DampingConfig(half_life_s=1.0))
     harness.run(5, DOWN)
     harness.run(10)

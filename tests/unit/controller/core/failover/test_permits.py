@@ -59,7 +59,7 @@ def test_agents_may_not_fail_over_in_recommend_mode_or_above_the_move_limit(sett
     assert not permits(harness)
 
 
-def test_agents_may_not_fail_over_while_a_move_is_verified_or_after_it_failed() -> None:
+def test_agents_may_not_fail_over_while_a_move_is_being_verified_or_soon_after_it_fails() -> None:
     harness = ControllerHarness()
     harness.trial_response["a"] = "failed"
     harness.plan("operator", pairs=("a--b",), path="backup")

@@ -143,7 +143,7 @@ def test_failback_waits_until_the_primary_stays_healthy_for_the_hold_time() -> N
     assert (decision.kind, decision.path, decision.origin) == ("failback", "overlay", "default")
 
 
-def test_briefly_suspect_link_delays_failback_without_restarting_the_wait() -> None:
+def test_brief_suspected_failure_delays_a_failback_but_does_not_restart_its_timer() -> None:
     harness = PolicyHarness(failback_hold_s=10.0)
     harness.report_both(DOWN)
     harness.decide()
@@ -377,7 +377,7 @@ def test_new_leader_keeps_a_pair_on_the_path_that_it_already_uses() -> None:
     assert harness.path == "backup"
 
 
-def test_new_leader_records_nothing_for_a_pair_back_on_primary() -> None:
+def test_new_leader_records_no_move_for_a_pair_that_is_back_on_its_primary_path() -> None:
     harness = PolicyHarness()
     for path in ("backup", "overlay"):
         _observe_path(harness, "a", path)
@@ -387,7 +387,7 @@ def test_new_leader_records_nothing_for_a_pair_back_on_primary() -> None:
     assert harness.path == "overlay"
 
 
-def test_new_leader_ignores_an_agents_own_move_if_configured_to() -> None:
+def test_new_leader_ignores_a_move_made_by_an_agent_if_adopt_reflex_is_off() -> None:
     harness = PolicyHarness(adopt_reflex=False)
     _observe_path(harness, "a", "backup", by_reflex=True)
     harness.failover.follow(harness.fleet, harness.now)
@@ -428,7 +428,7 @@ def test_pair_is_not_moved_again_while_its_last_move_is_being_verified() -> None
     assert harness.decision_kinds() == ["failback"]
 
 
-def test_move_that_fails_verification_is_undone_and_retried_ever_later() -> None:
+def test_move_that_fails_verification_is_undone_and_retried_with_growing_delays() -> None:
     harness = PolicyHarness()
     harness.report_both(DOWN)
     # While the current path is dead, the retry delay is capped at a minute.

@@ -90,7 +90,7 @@ def test_pair_leaves_the_metered_path_once_the_backup_has_stayed_healthy() -> No
     assert moves(harness.run_with(60, overlay=DOWN)) == [], "the pair stays on the backup"
 
 
-def test_failback_prefers_primary_when_it_recovers_with_backup() -> None:
+def test_pair_returns_to_the_primary_path_if_primary_and_backup_recover_together() -> None:
     harness = ThreePathHarness()
     harness.run_with(2, overlay=DOWN, backup=DOWN)
     assert moves(harness.run_with(int(HOLD_S) + 2)) == [("failback", "overlay")]

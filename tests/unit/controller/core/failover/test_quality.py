@@ -217,7 +217,10 @@ def test_etcd_members_tolerate_half_as_much_packet_loss_as_other_pairs() -> None
 
 
 def test_pair_leaves_a_lossy_path_only_after_enough_probes_were_sent() -> None:
-    """Loss of 5.6% against 1% is a significant difference after a minute of probes, but not after half a minute."""
+    """The overlay loses 5.6% of the probes and the backup 1%.
+
+    That difference is statistically significant after a minute of probes, but not after half a minute.
+    """
     harness = PolicyHarness(quality=AUTO)
     harness.link_fields = {
         "overlay": HEALTHY_OVERLAY | {"loss_10s": 0.05, "loss_60s": 0.056},
@@ -355,19 +358,19 @@ def run_degraded_fleet(share: float, count: int = 9) -> tuple[list[Decision], in
     return decisions, len(pairs)
 
 
-def test_small_share_of_degraded_pairs_fails_over() -> None:
+def test_degraded_pairs_fail_over_if_they_are_a_small_part_of_the_fleet() -> None:
     decisions, pairs = run_degraded_fleet(0.2)
     assert kinds(decisions) == ["failover"] * round(0.2 * pairs)
 
 
-def test_degraded_pairs_fail_over_if_they_are_a_small_part_of_the_fleet() -> None:
+def test_degraded_pairs_do_not_move_when_there_are_too_many_of_them() -> None:
     decisions, pairs = run_degraded_fleet(0.6)
     assert {decision.kind for decision in decisions} == {"hold"}
     assert {decision.guard for decision in decisions} == {GuardName.SHARE}
     assert f"of {pairs} pairs" in decisions[-1].reason
 
 
-def test_degraded_pairs_do_not_move_when_there_are_too_many_of_them() -> None:
+def test_single_degraded_pair_fails_over_even_in_a_fleet_of_three_nodes() -> None:
     decisions, _ = run_degraded_fleet(0.4, count=3)
     assert kinds(decisions) == ["failover"]
 

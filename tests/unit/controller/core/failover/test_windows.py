@@ -122,7 +122,7 @@ def test_informal_day_and_time_formats_are_normalised(typed: str, canonical: str
     assert parse(typed) == parse(canonical)
 
 
-def test_a_window_covers_its_node_or_site_in_any_spelling() -> None:
+def test_window_matches_its_node_or_site_regardless_of_case_and_spacing() -> None:
     site = Window(at="* 00:00-24:00", scope="site", target="são  paulo ", reason="new router")
     node = Window(at="* 00:00-24:00", scope="node", target="B", reason="new disk")
     windows, wall = Windows((site, node)), SUNDAY.timestamp()
@@ -172,7 +172,9 @@ def test_failover_is_held_for_a_node_with_automatic_moves_off(node: str) -> None
 
 @pytest.mark.parametrize("mover", PAIR)
 @pytest.mark.parametrize("node", PAIR)
-def test_move_made_by_an_agent_is_later_failed_back_even_if_automatic_moves_are_off(node: str, mover: str) -> None:
+def test_pair_moved_by_an_agent_returns_to_its_primary_path_even_if_automatic_moves_are_off(
+    node: str, mover: str
+) -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.announce(node, automatic=False)
     harness.report_both(DOWN)

@@ -192,7 +192,7 @@ def test_links_through_a_dead_relay_belong_to_the_incident_of_that_relay(
 
 
 @pytest.mark.parametrize("sites", [FIVE_NODES, EIGHTEEN_NODES])
-def test_a_relay_whose_tunnel_dies_is_one_incident(sites: dict[str, tuple[str, ...]]) -> None:
+def test_dead_tunnel_on_a_relay_opens_only_one_incident(sites: dict[str, tuple[str, ...]]) -> None:
     harness = RelayHarness(sites)
     harness.cut_relayed()
     harness.run(2)
@@ -233,7 +233,9 @@ def test_links_that_stay_down_after_their_node_recovers_are_blamed_on_the_dead_r
         (VIA_VPS | {"rtt_s": 0.05}, ["failover"]),
     ],
 )
-def test_without_quorum_members_leave_derp_only_for_a_better_path(backup: dict[str, Any], expected: list[str]) -> None:
+def test_etcd_members_that_lost_quorum_leave_derp_only_for_a_better_path(
+    backup: dict[str, Any], expected: list[str]
+) -> None:
     harness = PolicyHarness()
     harness.link_fields = {"overlay": DERP, "backup": backup}
     harness.members, harness.quorum_lost_since = frozenset(PAIR), harness.now
@@ -241,7 +243,7 @@ def test_without_quorum_members_leave_derp_only_for_a_better_path(backup: dict[s
 
 
 @pytest.mark.parametrize("mode", ["auto", "recommend"])
-def test_pair_on_derp_neither_moves_to_nor_stays_on_a_relayed_backup(mode: Any) -> None:
+def test_pair_prefers_an_overlay_on_derp_to_a_backup_that_is_also_relayed(mode: Any) -> None:
     harness = PolicyHarness(quality=QualityConfig(mode=mode), failback_hold_s=10.0)
     harness.link_fields = {"overlay": DERP, "backup": VIA_VPS | {"rtt_s": 0.08}}
     assert not harness.run(200)

@@ -241,7 +241,7 @@ def test_fast_reboot_is_notified_once_within_15_seconds(downtime_s: float) -> No
     assert notification_kinds(notifications.sent) == ["began", "over"]
 
 
-def test_late_report_from_before_a_reboot_is_not_a_duplicate_agent() -> None:
+def test_late_report_from_before_a_reboot_is_not_taken_for_a_duplicate_agent() -> None:
     notifications, harness = make_harnesses()
     assert harness.brokers is not None
     harness.brokers.agents.remove(harness.first)

@@ -79,8 +79,8 @@ def test_long_delayed_link_event_does_not_override_a_newer_report() -> None:
 def test_slightly_delayed_event_overrides_the_preceding_report() -> None:
     harness = FleetHarness("a", "b")
     harness.report("a")
-    # The event is newer than the report, although it seems older: it waited 0.2 s on the node, and the report also
-    # waited before the controller read it.
+    # The event seems older than the report, because the event waited 0.2 s on the node. It is really newer, because the
+    # report also waited before the controller read it.
     harness.deliver(event("a", "b", link("b", state="down"), age_s=0.2))
     seen = harness.fleet.link("a", "b", "overlay")
     assert seen is not None
@@ -116,7 +116,7 @@ def test_late_or_duplicate_report_is_ignored() -> None:
     assert harness.fleet.nodes["a"].lost_reports == 0
 
 
-def test_restarted_report_numbering_is_accepted_after_the_node_was_silent() -> None:
+def test_report_with_a_lower_sequence_number_is_accepted_after_the_node_was_silent() -> None:
     harness = FleetHarness("a", "b")
     harness.deliver(report("a", 2**62))
     harness.deliver(report("a", 1))
@@ -197,7 +197,7 @@ def test_offline_node_keeps_its_announced_peers_and_site() -> None:
     assert not harness.fleet.nodes["a"].stopped_cleanly
 
 
-def test_duplicate_node_name_is_detected_and_newer_session_wins() -> None:
+def test_controller_uses_the_newer_session_when_two_agents_have_the_same_name() -> None:
     harness = FleetHarness("a")
     for seq in range(1, 8):
         harness.advance(1.0)
@@ -221,7 +221,7 @@ def test_older_session_is_accepted_when_newer_session_goes_silent() -> None:
     assert harness.fleet.nodes["a"].seq == 7
 
 
-def test_peers_of_the_original_agent_apply_again_once_its_duplicate_is_silent() -> None:
+def test_peer_list_of_the_original_agent_is_used_again_once_its_duplicate_is_silent() -> None:
     harness = FleetHarness("a")
     harness.deliver(presence("a", "b"))
     harness.deliver(report("a", 1))
@@ -367,7 +367,7 @@ MESSAGES = st.one_of(
 
 
 @given(st.lists(st.tuples(MESSAGES, st.sampled_from((0.0, 0.5, 2.0, 30.0))), max_size=60))
-def test_fleet_invariants_hold_for_any_message_sequence(steps: list[tuple[object, float]]) -> None:
+def test_fleet_state_stays_consistent_after_any_sequence_of_messages(steps: list[tuple[object, float]]) -> None:
     harness = FleetHarness()
     for message, pause in steps:
         harness.advance(pause)

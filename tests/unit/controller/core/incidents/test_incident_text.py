@@ -195,7 +195,7 @@ def test_dead_link_incident_notes_that_both_ends_reach_other_nodes() -> None:
     assert any("both reach other nodes over overlay" in doubt for doubt in harness.only_incident().doubts)
 
 
-def test_two_node_fleet_cannot_determine_which_end_is_failing() -> None:
+def test_incident_in_a_two_node_fleet_notes_that_either_end_may_be_at_fault() -> None:
     harness = IncidentHarness({"x": ("a",), "y": ("b",)})
     harness.dead = {(("a", "b"), "overlay")}
     harness.run(20.0)
@@ -213,7 +213,7 @@ def test_incident_notes_when_order_of_cause_and_effect_is_unclear() -> None:
     assert any("came first" in doubt for doubt in incident.doubts), incident.doubts
 
 
-def test_incident_explanation_survives_restart_and_resolution() -> None:
+def test_incident_keeps_its_explanation_after_a_controller_restart_and_after_it_ends() -> None:
     harness = CausalChainHarness()
     harness.down = {"tokyo"}
     harness.run(40.0)

@@ -160,7 +160,7 @@ def test_dead_link_and_unrelated_faulty_backup_are_separate_incidents() -> None:
     assert {view.severity for view in harness.open} == {Severity.WARNING}, "traffic has moved"
 
 
-def test_links_of_one_node_failing_within_minutes_merge_into_one_incident() -> None:
+def test_links_of_one_node_that_fail_in_quick_succession_merge_into_one_incident() -> None:
     harness = IncidentHarness(CITIES)
     for peer in ("austin-1", "austin-2", "berlin-1", "berlin-2", "tokyo-1"):
         harness.dead.add(((min(peer, "tokyo-2"), "tokyo-2"), "overlay"))
@@ -235,7 +235,7 @@ def test_links_that_flap_while_their_node_recovers_belong_to_the_incident_of_tha
 
 
 def test_link_that_fails_shortly_before_its_node_belongs_to_the_incident_of_that_node() -> None:
-    """No peer was sending traffic to the node, so its links are detected as dead only after the node itself is."""
+    """The node is declared down before its links are, because no peer was sending traffic to the node."""
     harness = IncidentHarness({**THREE_NODES, "frankfurt": ("v",)})
     harness.dead = {(("b", "c"), "backup")}
     harness.run(3)
@@ -699,7 +699,7 @@ def test_unrelated_link_failures_stay_separate_incidents() -> None:
     assert len(harness.open) == 3, "all of them reach each other by way of what is left"
 
 
-def test_links_of_one_node_failing_far_apart_are_separate_incidents() -> None:
+def test_links_of_one_node_that_fail_100_seconds_apart_are_separate_incidents() -> None:
     harness = IncidentHarness({**FOUR_NODES, "osaka": ("o",)})
     harness.dead = {(("a", "b"), "overlay")}
     harness.run(100)
@@ -776,7 +776,7 @@ def test_incident_about_frequent_elections_ends_after_restart_once_leader_is_sta
 # --- Two faults at once ----------------------------------------------------------------------------------------------
 
 
-def test_full_etcd_quota_is_not_blamed_on_link_or_load() -> None:
+def test_full_etcd_database_is_not_blamed_on_a_dead_link_or_a_busy_node() -> None:
     harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
     harness.dead = {(("a", "b"), "overlay")}
     harness.busy = {"c"}

@@ -393,7 +393,7 @@ def test_quorum_loss_is_notified_even_if_its_incident_is_already_critical() -> N
     assert len(harness.sent) == 5, "what comes back for seconds was not back"
 
 
-def test_quorum_loss_in_a_resolved_incident_is_notified() -> None:
+def test_new_quorum_loss_is_notified_even_after_an_operator_resolved_the_incident() -> None:
     harness = NotificationHarness(incident_harness=IncidentHarness(THREE_NODES, members=("a", "b", "c")))
     lose_quorum(harness.incident_harness, "a")
     [first] = harness.run(60)
@@ -420,7 +420,7 @@ def test_quorum_loss_is_notified_even_during_a_maintenance_window() -> None:
 
 
 @pytest.mark.parametrize(("lost_s", "expected"), [(120, []), (15, ["worse"])])
-def test_new_leader_notifies_only_a_recent_quorum_loss(lost_s: float, expected: list[str]) -> None:
+def test_new_leader_notifies_a_quorum_loss_only_if_the_loss_is_recent(lost_s: float, expected: list[str]) -> None:
     harness = NotificationHarness(incident_harness=IncidentHarness(THREE_NODES, members=("a", "b", "c")))
     harness.leads = False
     harness.incident_harness.down = {"a"}

@@ -83,7 +83,9 @@ def test_incident_title_follows_the_current_link_states() -> None:
         ("link", OVERLAY, "down", "slow"),
     ],
 )
-def test_a_fault_that_turns_into_another_is_notified(kind: str, subject: str, first: str, then: str) -> None:
+def test_new_notification_is_sent_when_a_fault_turns_into_a_different_fault(
+    kind: str, subject: str, first: str, then: str
+) -> None:
     harness = VerdictFeedHarness()
     for state in (first, then):
         harness.set_verdict(kind, subject, state)
@@ -177,7 +179,7 @@ def test_recovery_notification_delayed_by_quiet_hours_survives_a_restart(ends_s:
     assert notification_kinds(harness.run(3 * 3600)) == ["over"]
 
 
-def test_short_outage_not_yet_notified_survives_a_restart() -> None:
+def test_short_outage_just_before_a_controller_restart_is_notified_after_the_restart() -> None:
     harness = NotificationHarness()
     harness.incident_harness.cut("overlay")
     harness.run(3)
@@ -218,7 +220,7 @@ def test_notification_dropped_by_a_full_queue_is_sent_again() -> None:
     assert notification_kinds(harness.run(3600)) == ["lasts", "summary"]
 
 
-def test_the_incident_of_a_removed_node_ends() -> None:
+def test_incident_ends_when_its_node_is_removed_from_the_fleet() -> None:
     harness = VerdictFeedHarness()
     harness.set_verdict("liveness", "sold", "node down")
     harness.run(60)

@@ -259,7 +259,7 @@ def test_dead_relayed_link_is_reported_as_down() -> None:
     assert harness.verdict().state == "down"
 
 
-def test_outdated_link_state_from_silent_node_is_ignored() -> None:
+def test_link_state_reported_by_a_node_is_ignored_once_the_node_goes_silent() -> None:
     harness = LinkVerdictHarness()
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     harness.advance(8.0)
@@ -449,7 +449,7 @@ STATES = st.sampled_from(list(LinkState))
         max_size=40,
     )
 )
-def test_link_state_is_consistent_after_any_sequence_of_reports(steps: list[Any]) -> None:
+def test_state_of_a_link_agrees_with_both_ends_after_any_sequence_of_reports(steps: list[Any]) -> None:
     harness = LinkVerdictHarness()
     before: Verdict | None = None
     for node, state, as_event, pause, relay, peer_state in steps:
@@ -469,7 +469,8 @@ def test_link_state_is_consistent_after_any_sequence_of_reports(steps: list[Any]
         if states == [LinkState.UP] * 2:
             assert verdict.state in ("up", "relayed", "riding-backup")
         if harness.proven()[0]:
-            # For an end that has not reported, use the state that its peer learned from that end's probes.
+            # If one end has sent no report, use `peer_state` from the other end. Probes carry each end's link state to
+            # the other end.
             end_states = [states[index] or ends[1 - index].link.peer_state for index in (0, 1)]
             assert all(end_state in (LinkState.UP, LinkState.DEGRADED) for end_state in end_states)
         assert harness.proven()[0] == (harness.proven()[1] == "")

@@ -136,7 +136,7 @@ def test_report_stored_as_bytes_decodes_to_the_same_report() -> None:
         assert state.report == message
 
 
-def test_node_is_not_marked_changed_when_only_measurements_change() -> None:
+def test_node_is_not_evaluated_again_if_only_its_measurements_change() -> None:
     harness = FleetHarness("a", "b")
     harness.report_all()
     _, mark = harness.fleet.changed_since(0)

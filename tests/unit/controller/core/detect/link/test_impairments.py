@@ -121,10 +121,13 @@ def test_one_way_loss_is_detected_quickly_without_false_positives(
 
 
 @pytest.mark.parametrize(("loses_now", "state"), [(0.5, "degraded"), (0.0, "one-way")])
-def test_link_that_one_end_sees_down_counts_as_one_way_only_if_the_other_loses_nothing(
+def test_link_down_at_one_end_counts_as_one_way_only_if_the_other_end_loses_no_probes(
     harness: ImpairedLinkHarness, loses_now: float, state: str
 ) -> None:
-    """In both cases the other end reports "degraded". In one it is still losing probes; in the other it has stopped."""
+    """The other end reports "degraded" in both cases.
+
+    In one case that end still loses probes, and in the other case its loss has stopped.
+    """
     harness.run_for(10, loss_out=0.3, loss_back=0.3, state="degraded", reason="15 of 40 lost")
     harness.link_overrides[A] = {"state": "down", "reason": f"5 of 5 {wording.BURST_LOST}", "since_s": 4.0}
     verdict = harness.run_for(
@@ -137,7 +140,9 @@ def test_link_that_one_end_sees_down_counts_as_one_way_only_if_the_other_loses_n
     assert f"5 of 5 {wording.BURST_LOST}" in verdict.reason
 
 
-def test_link_without_probe_counters_is_only_reported_as_degraded(harness: ImpairedLinkHarness) -> None:
+def test_lossy_link_is_reported_as_degraded_and_not_one_way_if_probe_counters_are_missing(
+    harness: ImpairedLinkHarness,
+) -> None:
     assert harness.run_for(60, loss_out=0.2, state="degraded", sent=0, heard=0).state == "degraded"
 
 
@@ -149,7 +154,7 @@ def test_link_dead_in_one_direction_is_reported_as_one_way(harness: ImpairedLink
     assert harness.run_for(20).state == "up"
 
 
-def test_dead_link_is_reported_specially_if_tailscale_still_shows_it_as_direct(harness: ImpairedLinkHarness) -> None:
+def test_dead_link_that_tailscale_shows_as_direct_gets_the_state_direct_but_dead(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(8, loss_out=1.0, loss_back=1.0, state="down", since_s=5.0, relay=Relay.DIRECT)
     assert verdict.state == "down", "Tailscale needs a few seconds to notice a dead path"
     harness.link_overrides[B] = {"relay": Relay.IDLE}

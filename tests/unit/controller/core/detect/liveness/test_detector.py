@@ -121,7 +121,7 @@ def test_silent_node_is_unknown_when_no_peer_reports_on_it() -> None:
     assert "no reporting peer" in harness.verdict("e").reason
 
 
-def test_node_is_not_declared_down_on_the_word_of_a_peer_that_went_silent() -> None:
+def test_old_report_from_a_silent_peer_does_not_prove_that_a_node_is_down() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.report("d", links=links("e", state="down"))
@@ -142,7 +142,7 @@ def test_cleanly_stopped_agent_is_offline_rather_than_down() -> None:
     assert harness.state("e") == "fresh"
 
 
-def test_last_will_makes_a_node_count_as_down_sooner_but_not_at_once() -> None:
+def test_mqtt_last_will_shortens_the_wait_before_a_node_counts_as_down() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.deliver(last_will("e"))
@@ -195,7 +195,7 @@ def test_controller_that_never_reached_the_broker_reports_no_contact() -> None:
     assert fresh.controller(harness.fleet, 5.0).state == "blind"
 
 
-def test_controller_waits_one_report_interval_after_connecting() -> None:
+def test_controller_waits_one_report_interval_after_connecting_before_it_judges_nodes() -> None:
     harness = LivenessHarness(*NODES)
     harness.advance(1.9)
     assert harness.observer() == "settling"
@@ -342,7 +342,7 @@ def test_verdict_keeps_its_start_time_until_the_state_changes() -> None:
     assert next_verdict(reworded, "link", "x", "down", Severity.CRITICAL, "gone", (), 3.0).since == 3.0
 
 
-def test_hysteresis_delays_both_entering_and_leaving() -> None:
+def test_hysteresis_delays_both_the_start_and_the_end_of_a_condition() -> None:
     condition = Hysteresis(4.0, 6.0)
     states = [condition.update(on, not on, float(at)) for at, on in enumerate([True] * 6 + [False] * 8)]
     assert states == [False] * 4 + [True] * 8 + [False] * 2
@@ -455,7 +455,7 @@ def run_after_reboot(harness: LivenessHarness, name: str, seconds: float) -> set
     return seen
 
 
-def test_quick_reboot_is_reported_for_a_while_because_the_boot_id_changed() -> None:
+def test_node_is_shown_as_rebooted_for_a_while_after_its_boot_id_changes() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     reboot(harness, "e", 4.0)
@@ -544,7 +544,9 @@ STEPS = st.tuples(
 
 
 @given(st.lists(STEPS, max_size=25))
-def test_node_state_recovers_after_any_sequence_of_messages(steps: list[tuple[str, str, float]]) -> None:
+def test_healthy_reports_clear_the_state_of_a_node_whatever_messages_came_before(
+    steps: list[tuple[str, str, float]],
+) -> None:
     harnesses = LivenessHarness(*NODES), LivenessHarness(*NODES)
     for harness in harnesses:
         for number, (node, action, pause) in enumerate(steps):

@@ -88,7 +88,10 @@ def test_eight_tasks_on_one_core_are_a_spike_but_three_are_not() -> None:
 
 
 def test_steadily_busy_machine_is_not_in_a_spike() -> None:
-    """The first machine is already busy in its first report. The second becomes busy, and is learned over hours."""
+    """The first machine is already busy in its first report.
+
+    The second machine becomes busy later, and the detector takes hours to accept that load as normal.
+    """
     steady = LoadHarness()
     assert set(steady.run(7200.0, runnable=10, load15=10.0)) == {"normal"}
     learned = LoadHarness()
@@ -104,7 +107,10 @@ def test_extreme_load_present_at_controller_start_is_a_spike() -> None:
 
 
 def test_moderate_spike_at_controller_start_is_found_from_load_averages() -> None:
-    """This load could be normal for some machines. But the 1-minute average is far above the 15-minute one."""
+    """This load could be normal for some machines.
+
+    It counts as a spike because the 1-minute average is far above the 15-minute average.
+    """
     machine, steady = LoadHarness(), LoadHarness()
     assert machine.run(30.0, runnable=10, load1=9.6, load15=1.5)[-1] == "spike"
     assert set(steady.run(3600.0, runnable=8, load1=8.0, load15=7.5)) == {"normal"}
@@ -186,7 +192,7 @@ def test_ongoing_spike_is_reported_again_after_controller_restart(into_s: float)
     assert restart_detector(machine).sample(runnable=1).state == "normal"
 
 
-def test_lasting_load_is_learned_as_normal_even_across_a_pause_or_a_restart() -> None:
+def test_lasting_load_is_learned_as_normal_despite_missed_reports_or_a_controller_restart() -> None:
     machine = LoadHarness()
     machine.run(3600.0, runnable=1)
     assert machine.run(60.0, runnable=9)[-1] == "spike"
@@ -291,7 +297,7 @@ def test_load_state_is_unknown_without_system_metrics() -> None:
     assert machine.sample(runnable=1).state == "normal"
 
 
-def test_first_metrics_set_the_baseline_even_if_they_arrive_late() -> None:
+def test_first_metrics_of_a_node_set_its_usual_load_even_if_they_arrive_late() -> None:
     machine = LoadHarness()
     machine.detector.on_report("pi", report("pi", 0), machine.now)
     assert set(machine.run(600.0, runnable=8, load1=8.0, load5=8.0, load15=8.0)) == {"normal"}
@@ -460,7 +466,7 @@ LOAD = st.one_of(st.floats(0, 50), st.floats(0, 1e308))
         max_size=40,
     )
 )
-def test_state_returns_to_normal_after_any_sequence_of_load_samples(samples: list[dict[str, Any]]) -> None:
+def test_spike_ends_once_the_node_is_idle_whatever_load_came_before(samples: list[dict[str, Any]]) -> None:
     machine = LoadHarness()
     for sample in samples:
         verdict = machine.sample(**sample)

@@ -27,7 +27,7 @@ def oversold_machine() -> LoadHarness:
     return machine
 
 
-def test_routine_cpu_steal_is_tolerated_for_a_while_even_after_restart() -> None:
+def test_load_from_routine_cpu_steal_is_tolerated_for_a_while_even_after_a_controller_restart() -> None:
     machine = oversold_machine()
     saved, machine.detector = machine.detector.dump_state(machine.now), LoadDetector(config())
     assert not machine.detector.restore(saved, machine.now)

@@ -54,7 +54,7 @@ def test_task_count_is_derived_from_each_update_of_the_load_average(
 
 
 @pytest.mark.parametrize("interval_s", [1.0, 2.0, 2.25, 5.0, 12.0])
-def test_constant_load_average_counts_as_load_for_as_long_as_it_lasts(interval_s: float) -> None:
+def test_load_average_that_never_changes_is_read_as_a_constant_number_of_tasks(interval_s: float) -> None:
     load1 = Load1()
     counted_s = sum(load1.update(25.0, report * interval_s) for report in range(101))
     assert counted_s == pytest.approx(100 * interval_s, abs=1.5 * UPDATE_S)

@@ -112,7 +112,7 @@ def test_moderate_lasting_load_is_learned_as_normal_within_an_hour() -> None:
     assert node.surge.average == pytest.approx(1.25, abs=0.1)
 
 
-def test_load_that_is_marked_as_harmless_is_neither_reported_nor_learned() -> None:
+def test_load_marked_as_harmless_causes_no_surge_and_does_not_raise_the_baseline() -> None:
     excused, other = SurgeHarness(), SurgeHarness()
     for node, excuse in ((excused, 4.0), (other, 0.0)):
         for _ in range(60):
@@ -164,7 +164,9 @@ LEVELS = st.one_of(st.floats(0.0, 20.0), st.floats(0.0, 1e6))
 
 
 @given(st.lists(st.tuples(LEVELS, st.floats(0.0, 1e5), st.floats(0.0, 7.0)), max_size=60), st.floats(0.0, 1e6))
-def test_detector_returns_to_normal_after_any_input(samples: list[tuple[float, float, float]], baseline: float) -> None:
+def test_surge_ends_after_an_idle_minute_whatever_load_came_before(
+    samples: list[tuple[float, float, float]], baseline: float
+) -> None:
     nodes = [SurgeHarness(baseline), SurgeHarness(baseline)]
     for level, step, excused in samples:
         for node in nodes:

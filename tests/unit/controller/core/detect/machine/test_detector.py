@@ -103,7 +103,7 @@ def test_unwritable_disk_is_an_incident_until_writes_succeed() -> None:
     assert harness.published[-1].state == "over"
 
 
-def test_machine_incident_ends_when_its_agent_stops() -> None:
+def test_incident_about_an_unwritable_disk_ends_when_the_agent_on_that_node_stops() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.unwritten["a"] = READ_ONLY
     harness.run(20)

@@ -274,7 +274,7 @@ def test_etcd_member_does_not_count_as_failed_when_its_agent_stops() -> None:
     assert harness.facts().unheard == ("db-3",)
 
 
-def test_outdated_response_from_frozen_member_does_not_count() -> None:
+def test_etcd_member_counts_as_stale_if_its_last_response_is_too_old() -> None:
     harness = cluster(3)
     harness.report_etcd("db-3", age_s=9.0)
     verdict = harness.verdict()
@@ -463,7 +463,7 @@ def test_quorum_is_not_called_lost_while_members_of_unknown_state_could_be_a_maj
     assert harness.verdict().state == state
 
 
-def test_dead_hosts_alone_do_not_prove_lost_quorum() -> None:
+def test_quorum_is_unknown_if_most_hosts_are_down_and_the_last_member_cannot_be_queried() -> None:
     harness = cluster(3)
     for _ in range(5):
         harness.advance(2.0)
@@ -473,14 +473,14 @@ def test_dead_hosts_alone_do_not_prove_lost_quorum() -> None:
     assert verdict.state == "unknown"
 
 
-def test_quorum_is_healthy_when_reads_work_but_status_is_refused() -> None:
+def test_quorum_is_healthy_when_etcd_serves_reads_but_refuses_status_requests() -> None:
     harness = QuorumHarness(*DB)
     for name in DB:
         harness.report(name, etcd=Etcd(answering=True, reason="the status request was refused: …", read_s=0.004))
     assert (harness.verdict().state, harness.verdict().severity) == ("healthy", Severity.OK)
 
 
-def test_cluster_restored_at_a_lower_term_is_eventually_accepted() -> None:
+def test_lower_raft_term_of_a_restored_etcd_cluster_is_eventually_accepted() -> None:
     harness = cluster(3)
     for name in DB:
         harness.report_etcd(name, term=50)
@@ -642,7 +642,7 @@ def test_shortest_reported_etcd_timers_are_used_unless_configured(
         ("etcd --heartbeat-interval=what --config-file /etc/etcd.yml", (None, None)),
     ],
 )
-def test_etcd_timers_are_read_from_its_command_line(
+def test_etcd_timers_are_read_from_the_command_line_of_the_etcd_process(
     command: str, timers: tuple[float | None, float | None], tmp_path: Path
 ) -> None:
     for number, name, line in ((7, "etcd", command), (8, "bash", "bash --heartbeat-interval=1")):
@@ -652,7 +652,7 @@ def test_etcd_timers_are_read_from_its_command_line(
     assert etcd_timers.read(str(tmp_path)) == timers
 
 
-def test_frequent_elections_are_blamed_on_a_slow_disk_or_marked_unexplained() -> None:
+def test_frequent_elections_are_unexplained_until_a_member_reports_a_slow_disk() -> None:
     harness = cluster(3)
     slow = {"db-2": system(disk_io=(DiskIo(device="mmcblk0", await_s=0.4),))}
     verdict = churn(harness, links=link_builder(harness, ""))
@@ -817,7 +817,7 @@ def test_etcd_certificate_that_expires_soon_or_lacks_an_address_is_reported(
 
 
 @given(st.lists(st.tuples(st.sampled_from(DB), ETCD_REPORTS, st.sampled_from((0.0, 2.0, 9.0))), max_size=20))
-def test_quorum_verdict_is_deterministic_and_recovers_from_any_sequence(steps: list[Any]) -> None:
+def test_quorum_is_healthy_again_after_healthy_reports_whatever_reports_came_before(steps: list[Any]) -> None:
     harnesses = QuorumHarness(*DB), QuorumHarness(*DB)
     for harness in harnesses:
         for node, etcd, pause in steps:
@@ -915,7 +915,7 @@ def test_full_file_system_is_named_as_the_reason_why_a_member_stopped() -> None:
 
 
 @pytest.mark.parametrize("interval_s", [2.0, 30.0, 300.0])
-def test_etcd_response_may_be_older_when_the_agent_polls_less_often(interval_s: float) -> None:
+def test_etcd_response_stays_valid_for_longer_when_the_agent_polls_less_often(interval_s: float) -> None:
     harness = cluster(3)
     harness.report_etcd("db-3", age_s=interval_s + 1.0, patience_s=interval_s + 6.0)
     assert harness.verdict().severity is Severity.OK
@@ -951,7 +951,7 @@ def test_election_while_a_member_is_down_warns_immediately() -> None:
     assert (harness.verdict().state, harness.verdict().severity) == ("at-risk", Severity.WARNING)
 
 
-def test_expired_certificate_is_named_for_a_member_that_stopped_answering() -> None:
+def test_expired_certificate_is_named_as_the_reason_why_a_member_stopped_answering() -> None:
     """Once a certificate has expired, neither the agent nor the other members can connect to that etcd member."""
     harness = cluster(3)
     expired = Certificate(where="10.1.0.3:2380", expires_s=-3600.0)
@@ -1017,7 +1017,7 @@ def test_members_on_addresses_that_cannot_fail_over_raise_a_warning(
         assert "its members use Tailscale addresses, which cannot fail over since now" in chain
 
 
-def test_member_address_reachable_over_one_path_only_is_reported() -> None:
+def test_member_address_that_only_one_path_carries_raises_a_warning() -> None:
     harness = QuorumHarness(*DB[:3])
 
     def member_list(remote: str) -> tuple[EtcdMember, ...]:
@@ -1052,7 +1052,7 @@ def test_member_address_reachable_over_one_path_only_is_reported() -> None:
         ),
     ],
 )
-def test_etcd_alarm_or_expiry_appears_in_incident_title_and_explanation(
+def test_etcd_alarm_or_certificate_expiry_appears_in_the_title_of_the_incident(
     size: int, fields: dict[str, Any], title: str
 ) -> None:
     harness = cluster(size)

@@ -87,7 +87,7 @@ def test_replaced_etcd_leader_gets_time_to_step_down_before_a_warning() -> None:
     assert cluster.engine.quorum_verdict.facts.problems == ("split",)
 
 
-def test_summary_claims_etcd_kept_its_leader_only_after_an_election_would_have_shown() -> None:
+def test_summary_waits_out_the_election_timeout_before_it_states_that_etcd_kept_its_leader() -> None:
     cluster = EtcdHarness(K3S)
     cluster.cut("overlay", "a--b")
     cut_at = cluster.now

@@ -40,7 +40,9 @@ def reason(tally: Tally, *voters: Voter, causes: QuorumCauses | None = None) -> 
         (VoterStatus.NO_AGENT, None, "no agent of this fleet reports it"),
     ],
 )
-def test_evidence_describes_each_voter(status: VoterStatus, report: Etcd | None, expected: str) -> None:
+def test_evidence_describes_the_state_of_each_voting_etcd_member(
+    status: VoterStatus, report: Etcd | None, expected: str
+) -> None:
     voter = Voter("c", "c", status, report)
     assert text.evidence([voter], QuorumCauses(), EtcdTimers(0.1, 1.0), (), ()) == (f"c: {expected}",)
 
@@ -77,7 +79,7 @@ def test_reason_explains_why_a_member_cannot_be_queried() -> None:
     )
 
 
-def test_reason_calls_a_member_with_an_old_response_frozen() -> None:
+def test_reason_describes_a_member_as_frozen_if_its_last_response_is_old() -> None:
     stale = Voter("c", "c", VoterStatus.STALE)
     causes = QuorumCauses(missing=(MissingVoter(stale, (), (), None),))
     assert reason(Tally(QuorumOutcome.NO_MARGIN), *READING, stale, causes=causes).endswith(
