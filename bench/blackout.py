@@ -1,9 +1,12 @@
 """Measure how long a UDP stream (one datagram every 5 ms) is interrupted when Tailscale fails between two nodes.
 
-The benchmark uses five nodes of the reference fleet, with etcd. Node a1 sends to its LAN neighbour, to the VPS, to
-another home, and to a home behind carrier-grade NAT. Each pair is cut separately and silently, behind tailscaled, so
-that DERP cannot bypass the cut. The baseline is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run builds
-Tailscale, which needs Go.
+The benchmark uses five nodes of the reference fleet (see docs/benchmarks.md), with etcd. Node a1 sends to its LAN
+neighbour, to the VPS, to another home, and to a home behind carrier-grade NAT.
+
+The overlay is cut for one pair at a time, by silently dropping packets. The packets are dropped after tailscaled has
+delivered them, so that Tailscale's relay (DERP) cannot bypass the cut.
+
+The baseline is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run builds Tailscale, which needs Go.
 """
 
 from __future__ import annotations
@@ -44,8 +47,8 @@ _CONTROLLER: Final = {
 _SETTLE_S: Final = 200.0
 _ALL_ON_PRIMARY: Final = "every pair is on the overlay"
 _CUT_S: Final = 1.8
-# Seconds to wait after startup. Starting a fleet on two cores drops and delays probes, and link statistics remember
-# that for a minute.
+# Seconds to wait after startup. While a fleet starts on two cores, probes are lost or delayed. These probes stay in the
+# link statistics for a minute.
 _WARM_UP_S: Final = 60.0
 ROWS: Final = ("vagus", "broker", "load", "frr", "frr-load")
 _TITLES: Final = {
@@ -66,8 +69,8 @@ def measure(
 ) -> Gaps:
     """Cut the overlay to each peer `cuts` times, and return the length of each interruption.
 
-    A slow background stream keeps every pair in use. Only one fast stream runs at a time, because four would starve the
-    two cores that all hosts share.
+    A slow background stream keeps every pair in use. A fast stream measures the interruption, for one peer at a time.
+    Fast streams to all four peers would overload the two cores that all hosts share.
     """
     gaps_by_peer: Gaps = {peer: [] for peer in PEERS}
     with ExitStack() as background_streams:

@@ -67,7 +67,7 @@ class DetectionResult(NamedTuple):
 
 
 def generate_reports(node: NodeTrace, *, counts: bool) -> Iterable[tuple[float, Report]]:
-    """Yield (time, report) as the node's agent would send them. Without `counts`, reports have no task counts."""
+    """Yield (time, report) as the node's agent would send them. If `counts` is false, leave out the task counts."""
     edges = sorted(
         (at for period in (*node.spikes, *node.episodes) for at in (period.at, period.at + period.lasts_s)),
         reverse=True,
@@ -138,8 +138,8 @@ class NotificationPipeline:
         if verdict.state == "spike":
             self._spike_at = at
         elif at - self._spike_at > 120.0 and at - self._ticked_at < 60.0:
-            # More than two minutes after a spike, run the incident logic only once a minute, to keep the benchmark
-            # fast.
+            # If there has been no spike for two minutes, run the incident logic only once a minute. This keeps the
+            # benchmark fast.
             return
         self._ticked_at = at
         world = self._harness.incident_harness
@@ -245,8 +245,8 @@ def run_node(job: tuple[str, int], seed: int, days: float, only: str = "") -> di
     node = load_traces.generate_trace(job[0], seed, job[1], days)
     results = {}
     for name, counts in VAGUS_VARIANTS.items():
-        # The detector variant without task counts uses only the one-minute load average. Real nodes need it only in
-        # containers, which is rare, so run it on just one kind of machine.
+        # Without task counts, the detector uses only the one-minute load average. Task counts are missing only when an
+        # agent runs in a container. That is rare, so test this variant on just one kind of machine.
         if only in ("", name) and (counts or job[0] == next(iter(MACHINES))):
             channel = NotificationPipeline()
             alerts = run_detector(node, counts=counts, channel=channel)
@@ -406,7 +406,7 @@ def _feed_reports(detector: LoadDetector, node: str, samples: Sequence[tuple[Rep
 
 
 def _bytes_per_call(make: Callable[[], object], count: int) -> float:
-    """Return the average number of bytes that each further call of `make` keeps allocated."""
+    """Return the average size in bytes of the objects that `make` creates, after one warm-up call."""
     gc.collect()
     tracemalloc.start()
     retained = [make()]

@@ -104,7 +104,7 @@ def _cut_both(lab: Lab, *names: str) -> None:
 
 
 def _partition(lab: Lab, *groups: Sequence[str], both: bool = True) -> None:
-    """Partition the fleet into `groups` by cutting the overlay between them, and with `both` also the backup."""
+    """Split the fleet into `groups` by cutting the overlay between them. If `both` is true, cut the backup too."""
     for a, b in itertools.combinations(groups, 2):
         for pair in itertools.product(a, b):
             lab.cut("overlay", *pair)

@@ -118,7 +118,7 @@ def nft(lab: Lab, commands: dict[str, str]) -> None:
 def overlay_cut(lab: Lab, *pair: str) -> Iterator[float]:
     """Cut the overlay between two nodes, or everywhere if none are named, and yield the time of the cut.
 
-    Packets are dropped behind tailscaled, so that DERP cannot bypass the cut.
+    Packets are dropped when they arrive on `tailscale0`, so that Tailscale's relay (DERP) cannot bypass the cut.
     """
     sources = {
         name: f"ip saddr {{ {lab[peer].service}, {lab[peer].overlay} }}"
@@ -149,10 +149,12 @@ def measure_gap(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random)
 def measure_cuts(
     lab: Lab, members: Iterable[tuple[str, str]], server: str, workers: Sequence[str]
 ) -> dict[str, list[float]]:
-    """Measure the interruption for pairs of etcd members, and for a busy server's pairs with workers.
+    """Measure how long an overlay cut interrupts traffic: between etcd members, and between a server and workers.
 
-    Each pair is cut only once, to avoid flap damping. An agent probes only its four busiest peers at full rate. To
-    measure the worse case, extra streams keep four other peers busier than the measured workers.
+    Each pair is cut only once, to avoid flap damping.
+
+    An agent probes only its four busiest peers at full rate, so it detects a cut to any other peer later. The workers
+    are measured in this slower case: extra streams keep four other peers of the server busier.
     """
     rng = random.Random()
 
@@ -221,8 +223,8 @@ def measure_outage(lab: Lab) -> dict[str, Any]:
 def is_settled(lab: Lab) -> bool:
     """Return whether every pair is on the overlay with all paths proven.
 
-    This sleeps first to limit how often callers poll, because the query about 153 pairs is expensive: the controller
-    would use more CPU to answer it than an agent uses in total.
+    The function sleeps first, so that callers cannot poll often. The query covers 153 pairs. With frequent polling, the
+    controller would spend more CPU on the answers than an agent uses in total.
     """
     time.sleep(4.0)
     pairs, nodes = fleet(lab)["pairs"], len(lab.hosts)

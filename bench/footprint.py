@@ -135,8 +135,8 @@ class Counters:
             for peer in peers:
                 for path, interface in INTERFACE.items():
                     probe = f'{device} "{interface}" {peer_match} {peer.service} udp dport {port}'
-                    # The byte after the 4-byte magic is the packet type: 1 is a probe, and 4 is a probe that expects no
-                    # echo.
+                    # A probe packet starts with a 4-byte magic number, and the next byte is the packet type. Type 1 is
+                    # a probe, and type 4 is a probe that expects no echo.
                     rules[direction] += [
                         f"{probe} counter name {self._counter('probe', peer.name, path, direction)}",
                         f"{probe} @th,96,8 {{ 1, 4 }} counter name {self._counter('idle', peer.name, path, direction)}",

@@ -38,8 +38,8 @@ def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
     for host in lab.hosts.values():
         others = _neighbors(lab, hub, host)
         for other in others:
-            # Add the route to the main table, where zebra looks for next hops. The lab, like Tailscale, has it only in
-            # table 52.
+            # zebra looks for next hops only in the main routing table, so add the route to the peer there. The lab,
+            # like Tailscale, puts this route only in table 52.
             host.run(["ip", "route", "replace", f"{other.overlay}/32", "dev", "tailscale0"])
             # This rule must precede Tailscale's own rules, because Tailscale's table also contains the service address.
             host.run(["ip", "rule", "add", "priority", "5100", "to", other.service, "lookup", "main"])

@@ -1,12 +1,13 @@
 """Measure chart response times and disk usage for a controller with a month of history.
 
-The database is filled by the controller's own code from one sample every ten seconds: two hours of raw samples, seven
-days of minutes and thirty days of hours. The samples are synthetic: a daily wave, a slow random walk and noise, for a
-node with four peers over two paths. One day is generated for ten nodes; all other days and nodes are copies, stored in
-their own rows.
+The controller's own code fills the database, from one sample every ten seconds. The database then holds two hours of
+raw samples, seven days of per-minute rows and thirty days of per-hour rows.
 
-A real controller (`vagus-controller run`) and mosquitto then serve API requests while every node reports. Each request
-asks for a different node's chart, over a new connection.
+The samples are synthetic: a daily wave, a slow random walk and noise, for a node with four peers over two paths. One
+day is generated for ten nodes. All other days and nodes are copies, stored in their own rows.
+
+A real controller (`vagus-controller run`) then serves API requests, while every node reports through mosquitto. Each
+request asks for a different node's chart, over a new connection.
 """
 
 from __future__ import annotations

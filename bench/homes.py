@@ -71,7 +71,10 @@ def wait(ready: Callable[[], object], timeout_s: float) -> None:
 
 
 def count_packets(host: LabHost, matches: Mapping[str, Sequence[str]]) -> None:
-    """Start an nftables counter per name, for packets in either direction that match any of its expressions."""
+    """Start one nftables counter for each name in `matches`.
+
+    A counter counts the incoming and outgoing packets that match any of the nft expressions listed for its name.
+    """
     lines = [f"counter {name} {{ }}" for name in matches]
     for hook in ("prerouting", "postrouting"):
         rules = [f"{match} counter name {name}" for name, expressions in matches.items() for match in expressions]
@@ -128,9 +131,10 @@ def measure_start(lab: ReferenceLab, results: Results) -> None:
 
 
 def measure_idle(lab: ReferenceLab, results: Results, down_s: float) -> None:
-    """Reboot routers while the backup is idle, and count the pairs that recover in time.
+    """Reboot routers while the backup is idle, and count the pairs that recover within `IDLE_TARGET_S` seconds.
 
-    Test traffic would speed up the recovery, so each pair gets only one ping in each direction, at the deadline.
+    Test traffic would speed up the recovery. So each pair is tested only when that time is over, with one ping in each
+    direction.
     """
     for name, (site, new_address) in REBOOTS.items():
         affected = [(lab[a], lab[b]) for a, b in pairs(lab) if (lab[a].site == site) != (lab[b].site == site)]

@@ -1,15 +1,18 @@
 """Measure how many reports per second one controller process can ingest from a real mosquitto.
 
-Three subscribers are measured in turn, each with a fresh mosquitto and an announced fleet: a stock paho client that
-only counts, the controller's MQTT session (`BrokerSession`) that only counts, and the full `vagus-controller run` with
-decoding, detectors, failover, SQLite and HTTP.
+Three subscribers are measured in turn, each with a fresh mosquitto on which all nodes are marked as online:
 
-Reports and occasional link events are published as fast as mosquitto accepts them, between two marker events. The
-measured time runs from the handling of the first marker to that of the second. Afterwards, the controller's API must
-show the last report of every node, with none lost.
+- A stock paho client that only counts the reports.
+- The controller's MQTT session (`BrokerSession`), which also only counts the reports.
+- The full `vagus-controller run`, with decoding, detectors, failover, SQLite and HTTP.
 
-A second table uses a steady report rate. It shows the controller's CPU usage, and the delay from a link event to the
-two assignments that move the pair.
+Reports and occasional link events are published as fast as mosquitto accepts them. A special event (a marker) is
+published before the first report, and another after the last report. The result is based on the time that the
+subscriber takes from one marker to the other. Afterwards, the controller's API must show the last report of every node,
+with none lost.
+
+A second table uses a steady report rate. It shows the controller's CPU usage and its reaction time. The reaction time
+runs from a link event until both nodes of the pair are assigned a new path.
 """
 
 from __future__ import annotations
@@ -527,7 +530,7 @@ class DesiredListener:
 
 
 def measure_flood(row: str, size: int, reports: int, seed: int) -> dict[str, float]:
-    """Run one round for one subscriber, and return reports per second and CPU microseconds per report."""
+    """Flood one subscriber with reports once, and return reports per second and CPU microseconds per report."""
     rng = random.Random(seed)
     nodes = [SyntheticNode(number, size, rng) for number in range(size)]
     with _environment(row, nodes, rng) as (subscriber, publisher):
@@ -583,7 +586,7 @@ def measure_paced(size: int, rate: float, seconds: float, seed: int) -> dict[str
 def _environment(
     row: str, nodes: Sequence[SyntheticNode], rng: random.Random
 ) -> Iterator[tuple[CountingSubscriber | ControllerProcess, Publisher]]:
-    """Set up a broker with an announced fleet, and a subscriber that has received one report from every node."""
+    """Set up a broker on which all nodes are marked as online, and a subscriber that has one report from every node."""
     with contextlib.ExitStack() as stack:
         broker = stack.enter_context(Mosquitto(options=("max_queued_messages 0",)))
         publisher = Publisher(broker.port, nodes, rng)

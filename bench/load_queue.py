@@ -40,8 +40,9 @@ def serve(
     idle = Episode(0.0, 0.0)
     changes = [change for period in episodes for change in ((period.at, period), (period.at + period.lasts_s, idle))]
     events = sorted((*requests, *changes, (math.inf, idle)), key=lambda event: event[0])
-    # `service_time` is the CPU time that an always runnable task would have received so far. A request finishes once
-    # `service_time` has grown by the CPU time that the request needs.
+    # `service_time` is the total CPU time that one task would have received so far, if the task had wanted the CPU all
+    # the time. Every queued request gets CPU at that same rate. So a request finishes when `service_time` has grown,
+    # since the request arrived, by the CPU time that the request needs.
     now, service_time, episode = 0.0, 0.0, idle
     queue: list[tuple[float, float]] = []
     served = []

@@ -62,7 +62,10 @@ def median_mad(node: NodeTrace) -> list[float]:
 
 
 def _alert_times(at: Array, above: Any, dwell_s: float) -> list[float]:
-    """Return the times at which `above` has held for `dwell_s`. An alert ends after 20 s without the condition."""
+    """Return the start time of each alert.
+
+    An alert starts when `above` has been true for `dwell_s` seconds, and ends when `above` has been false for 20 s.
+    """
     alert = Hysteresis(dwell_s, _LEAVE_S)
     times = []
     was_active = False

@@ -176,7 +176,10 @@ def _add_backup_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 def _add_queued_load(
     rng: Any, tasks: _Tasks, span: float, cores: int, busy: tuple[float, float], episodes: list[Episode]
 ) -> None:
-    """Add queued requests that each need 1/3 s of CPU on average. `busy` is the range of cores they keep busy."""
+    """Add queued requests that each need 1/3 s of CPU on average.
+
+    The average number of cores that the requests keep busy is chosen at random from the range `busy`.
+    """
     at = rng.uniform(0.0, span, rng.poisson(3 * rng.uniform(*busy) * span))
     requests = zip(at.tolist(), rng.exponential(1 / 3, len(at)).tolist(), strict=True)
     starts, ends = np.array(serve(cores, requests, episodes)).T
@@ -344,7 +347,10 @@ def _load_averages(active: Array, restarts: set[int]) -> list[Array]:
 
 
 def other_metrics(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
-    """Return a report's other metrics, matching the current spike or episode. Pressure (PSI) figures are left out."""
+    """Return a report's CPU, disk, memory and process metrics, with values that fit `spike` or `episode`.
+
+    The kernel's pressure (PSI) figures are left out.
+    """
     metrics: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,
         "device": "mmcblk0", "disk_busy": 0.03, "await_s": 0.004, "memory_left": 0.5, "retransmits": 0.3,

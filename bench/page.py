@@ -38,7 +38,8 @@ from vagus_controller.api.stream import LINGER_S
 from vagus_lab.chromium import chromium
 
 REPORT_EVERY_S: Final = 5.0
-# Seconds between requests. The controller briefly reuses a fleet snapshot, and this is long enough to get a new one.
+# Seconds between requests. The controller reuses a snapshot of the fleet for a short time. This pause is longer than
+# that time, so each request gets a new snapshot.
 _REQUEST_GAP_S: Final = 2.3
 # Seconds of idleness after which the controller has dropped its cached snapshot.
 _CACHE_EXPIRY_S: Final = LINGER_S + 1.0

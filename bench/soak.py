@@ -228,7 +228,10 @@ def _sample_memory(lab: Lab, sizes: dict[str, list[tuple[float, int]]], now: flo
 def _find_gaps(
     pair: tuple[str, str], stream: UdpStream, faults: Sequence[SoakFault], started_at: float, ended_at: float
 ) -> Iterator[tuple[str, float, float]]:
-    """Yield (kind, seconds, start) for each gap in a pair's stream that lasted 0.25 s or more despite a proven path."""
+    """Yield (kind, seconds, start) for each interruption of a pair's stream that lasted at least 0.25 s.
+
+    Only the time during which the pair had a proven path counts.
+    """
     bad = {
         path: [(fault.start, fault.end + _PROVEN_AFTER_S) for fault in faults if (pair, path) in fault.broken_paths]
         for path in _PATHS

@@ -88,7 +88,7 @@ def _collect_figures(lab: Lab, started_wall: float, seconds: float, load1: float
 
 
 def _fetch_all(lab: Lab, resource: str, started_wall: float) -> list[Any]:
-    """Fetch all ledger or event entries since the Unix time `started_wall`, following the API's pagination."""
+    """Fetch all entries of `resource` ("ledger" or "events") since the Unix time `started_wall`, page by page."""
     entries: list[Any] = []
     before = ""
     while True:

@@ -53,7 +53,8 @@ from vagus_protocol.discovery import Endpoint, Ping, pack, read_counter, unpack
 from vagus_protocol.messages import Transport
 from vagus_protocol.probe import name_hash
 
-# Seconds between pings of the endpoint in use, for idle and busy peers. Routers forget an idle UDP flow after 30 s.
+# Seconds between pings of the endpoint in use. A peer is busy if its traffic uses this path, and idle otherwise.
+# `_IDLE_S` must stay below 30 s, because routers forget an idle UDP flow after that time.
 _IDLE_S, _BUSY_S = 20.0, 1.0
 # When a node receives a keepalive ping, the node delays its own next ping to this multiple of the ping interval. The
 # peer's next ping then arrives first, so only one of the two nodes keeps pinging.
@@ -74,9 +75,9 @@ _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
 # that the peer needs. TTLs 3 and 4 are for homes with two NAT routers in a row.
 _TTLS: Final = (2, 2, 2, 2, 3, 4)
 _PUNCHES: Final = 2
-# A direct endpoint is unstable if it fails within this many seconds after the switch to it. Normally, a change of
-# endpoint restarts the search with the short pauses of `_ROUNDS_S`. After an unstable endpoint the pauses stay long,
-# because each failure interrupts traffic.
+# A direct endpoint is unstable if it fails within this many seconds after we switched to it. Normally, after each
+# switch, the attempts to find a better endpoint start again with the short pauses of `_ROUNDS_S`. After an unstable
+# endpoint the pauses stay long, because each failure interrupts traffic.
 _STABLE_S: Final = 60.0
 # A peer is stalled when two conditions hold. WireGuard has received nothing from the peer for `_STALLED_S` seconds. In
 # that time, at least `_MIN_STALLS` readings of the byte counters showed that data was sent. The delay lets WireGuard
@@ -100,9 +101,9 @@ _LOST_TO_FRAGMENT, _LOST_TO_AVOID_IPV6 = 2, 4
 # Switch to another relay only if the round trip gets shorter by more than the fraction `_NEARER_SHARE`, and also by
 # more than `_NEARER_S` seconds.
 _NEARER_SHARE, _NEARER_S = 0.2, 0.005
-# WireGuard changes a peer's endpoint to the source of the last packet from that peer. A late packet from the old
-# endpoint would therefore undo our switch. To prevent this, we set the new endpoint again every `_PIN_INTERVAL_S`. The
-# repetition lasts for `_PIN_TRIPS` round trips, but at most for `_PIN_MAX_S`.
+# WireGuard changes a peer's endpoint to the source of the last packet from that peer. After we switch endpoints, a late
+# packet from the old endpoint would therefore undo the switch. To prevent this, we set the new endpoint again every
+# `_PIN_INTERVAL_S` seconds. We stop after `_PIN_TRIPS` round trips, or after `_PIN_MAX_S` seconds if that is sooner.
 _PIN_INTERVAL_S, _PIN_TRIPS, _PIN_MAX_S = 0.01, 3, 1.0
 
 
@@ -125,7 +126,7 @@ class MeshMember(NamedTuple):
 class MeshHost(NamedTuple):
     """This node's settings: listen port, addresses outside the tunnel, and whether it is a relay.
 
-    `forbidden` lists the networks in which no endpoint may lie.
+    `forbidden` lists the networks whose addresses must not be used as endpoints.
     """
 
     port: int
@@ -156,8 +157,8 @@ class _MeshPeer:
     member: MeshMember
     current: Endpoint | None = None
     since: float = -inf
-    # The peer has been reachable without a relay from this time until now. The value is `inf` while the peer is relayed
-    # or unreachable.
+    # The time since which the peer has been reachable without a relay. The value is `inf` while the peer is relayed or
+    # unreachable.
     direct_since: float = inf
     # These fields describe the current endpoint: the number of pings since the last pong, the arrival time of the last
     # pong, and the round-trip time of that pong.
@@ -174,7 +175,8 @@ class _MeshPeer:
     # True if the peer's IPv6 endpoint has lost full-size packets.
     avoids_ipv6: bool = False
     pings: PingWindow = field(default_factory=PingWindow)
-    # True if the peer's pongs lack the counter that reveals replayed pings, as in release 0.3.
+    # True if the peer runs an old release, such as 0.3. Its pongs lack the counter that we need to detect replayed
+    # pings.
     lacks_counter: bool = False
     # When a ping may be a replay, we check by pinging its source. This is the time of the last such check.
     challenged_at: float = -inf
@@ -233,11 +235,12 @@ class _MeshPeer:
 
 class Mesh:
     def __init__(self, node: str, path: str, key: bytes, nonce: int, cached: Mapping[str, Endpoint]) -> None:
-        """`nonce` must be 63 random bits. `cached` is `last_direct` from an earlier run."""
+        """`nonce` must be 63 random bits. `cached` holds each peer's last direct endpoint from before a restart."""
         self.sends: list[MeshDatagram] = []
         # The new endpoint to set on the device for each peer.
         self.moves: dict[str, Endpoint] = {}
-        # The peers in `moves` that must be removed and added again, which starts a handshake immediately.
+        # The peers that must be removed from the device and added again, which starts a handshake immediately. Each of
+        # these peers is also in `moves`.
         self.resets: set[str] = set()
         # Whether packets to relays must be fragmented. A relayed packet has two WireGuard headers, and may exceed the
         # MTU.
@@ -300,11 +303,12 @@ class Mesh:
             self._reconsider_all(now)
 
     def observe(self, states: Mapping[str, PeerState], busy: Collection[str], now: float) -> None:
-        """Process the device's peer states, keyed by name. Call this about once a second.
+        """Process the state that the WireGuard device reports for each peer. Call this about once a second.
 
-        `busy` lists the peers whose traffic uses this path.
+        `states` is keyed by peer name. `busy` lists the peers whose traffic uses this path.
         """
-        # Process relays first, because guessing another peer's first endpoint needs the relays' endpoints.
+        # Process the relays first. A peer without an endpoint may be tried through a relay, so we must know the relays'
+        # endpoints by then.
         for peer in sorted(self._peers.values(), key=lambda other: other.member.aliases is None):
             name = peer.member.name
             state = states.get(name) or PeerState()
@@ -340,7 +344,7 @@ class Mesh:
         return False
 
     def receive(self, data: bytes, source: Endpoint, local: Address | None, now: float) -> None:
-        """Handle a discovery datagram that arrived at our address `local`."""
+        """Handle a ping or pong from `source` that arrived at our address `local`."""
         ping = unpack(data, self._key, self._node, self._path)
         peer = self._by_hash.get(ping.sender) if ping is not None else None
         if ping is None or peer is None:
@@ -515,8 +519,8 @@ class Mesh:
             if peer.blocked_until and state.endpoint is not None:
                 peer.blocked_until.pop(state.endpoint, None)
             if peer.relayed and peer.next_ping > now + _BUSY_S and not peer.unanswered and len(self._relays()) == 1:
-                # Postpone the ping. This node knows only one relay, so there is no better relay to find. The link
-                # probes already keep the connection open.
+                # Data is arriving through the relay, so postpone the ping. The agent's link probes already keep the
+                # connection open. A ping could not find a better relay either, because this node knows only one relay.
                 peer.next_ping = now + _IDLE_S
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
@@ -528,10 +532,11 @@ class Mesh:
         peer.sent, peer.received = state.sent, state.received
 
     def _ensure_session(self, peer: _MeshPeer, handshake: int, now: float) -> None:
-        """Remove and add again a peer that answers pings but has no WireGuard session.
+        """Reset a peer that answers pings but has no WireGuard session: remove the peer, and add it again.
 
         If both nodes start a handshake at the same time, both handshakes fail. While there is traffic, both nodes retry
-        after exactly 5 s, so the handshakes can keep colliding for minutes. A reset by only one node breaks this cycle.
+        after exactly 5 s, so the handshakes can keep colliding for minutes. To break this cycle, only the node whose
+        name sorts first does the reset.
         """
         if handshake != peer.handshake:
             peer.handshake, peer.reset_pause = handshake, _RESET_S
@@ -607,8 +612,8 @@ class Mesh:
     def _public_endpoints(self) -> list[Endpoint]:
         """Return up to two of our public endpoints, as seen by peers that have a configured endpoint.
 
-        If the peers see more than two, our NAT uses a different port for each peer, and hole punching cannot work
-        anyway.
+        Two are enough. If the peers see more than two different endpoints, our router's NAT uses a new port for each
+        peer. A direct connection through both routers (hole punching) cannot work with such a NAT.
         """
         seen = (peer.observed for peer in sorted(self._peers.values(), key=lambda peer: peer.failed))
         # A peer on our own LAN sees only our LAN address. But that peer is behind the same router as we are. If the
@@ -625,7 +630,8 @@ class Mesh:
 
     def _own_candidates(self) -> tuple[Endpoint, ...]:
         public = self._public_endpoints()
-        # Also offer each address with our listen port, because a router may keep the port number or forward that port.
+        # Besides the public endpoints that peers have seen, offer each of our addresses with our own listen port. Our
+        # router may leave the port number unchanged, or may have a port forwarding for it.
         addresses = [*(own.ip for own in self._host.local), *(candidate.address for candidate in public)]
         return tuple(dict.fromkeys([*public, *(Endpoint(address, self._host.port) for address in addresses)]))
 

@@ -149,7 +149,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         return fleet, problems
 
     def _read_variable(self, host_vars: Mapping[str, Any], variable: str) -> Any:
-        """Return a host variable, or `Unreadable` with the reason if its template or vault value fails."""
+        """Return a host variable, or `Unreadable` with the reason if Ansible cannot render or decrypt the value."""
         try:
             value = to_native(host_vars[variable])
         except AnsibleError as error:
@@ -274,7 +274,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         return Path(self._loader.path_dwim(path))
 
     def _secrets_path(self, fleet: InventoryFleet, task_vars: Mapping[str, Any]) -> Path:
-        """Return the path of the secrets file, which is the same for all hosts even with several inventories."""
+        """Return the path of the secrets file. All hosts share one file, even if they come from several inventories."""
         folders = [to_native(task_vars["hostvars"][host].get("inventory_dir")) for host in fleet.hosts]
         bases = [Path(folder) for folder in folders if folder] or [Path(self._loader.get_basedir())]
         return secret_file.locate(bases, fleet.shared("secrets_file"))

@@ -19,7 +19,7 @@ finally:
 
 
 def _parse_json(result: Mapping[str, Any]) -> dict[str, Any]:
-    """Parse a command's output as a JSON object. Return {} if that fails, for example without Tailscale."""
+    """Parse a command's output as a JSON object. Return {} if that fails, as when the command is not installed."""
     try:
         parsed = json.loads(result.get("stdout", ""))
     except ValueError:
@@ -35,14 +35,17 @@ def _check_tailscale(
 
 
 def _silent_nodes(result: Mapping[str, Any], wanted: list[str]) -> list[str]:
-    """Return a message for each wanted node that is not reporting, given the result of `vagusctl nodes --json`."""
+    """Return a message for each node in `wanted` that is not reporting to the controller.
+
+    `result` is Ansible's result of running `vagusctl nodes --json`.
+    """
     if result.get("rc") != 0:
         return [str(result.get("stderr") or "no response from the controller").strip()]
     return readiness.silent_nodes(json.loads(result["stdout"]), wanted)
 
 
 def _parse_batches(value: Any) -> Any:
-    """Parse `vagus_rollout_batches` in the same way as the preflight check does."""
+    """Convert `vagus_rollout_batches` to a list of strings, with the rules that validate the inventory."""
     return coerce(to_native(value), tuple[str, ...], "vagus_rollout_batches", SourceIndex(), lambda *_: None)
 
 

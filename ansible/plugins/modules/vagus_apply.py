@@ -36,8 +36,8 @@ def main() -> None:
     spec = {
         "python": {"type": "str"},
         "program": {"type": "str", "no_log": True},
-        # Only the action plugin of the same name uses these options. They are declared here because ansible-lint checks
-        # a task's options against the module.
+        # This module ignores these options; only the `vagus_apply` action plugin reads them. They must still be
+        # declared here, because ansible-lint rejects a task with options that the module does not declare.
         **{name: {"type": "raw"} for name in ("role", "state", "restart", "reloads")},
     }
     module = AnsibleModule(spec, supports_check_mode=True)

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Asks the controller whether an upgrade of the nodes in batches can continue. Runs on the controller's host."""
+"""Asks the controller whether a rolling upgrade can go on to the next batch of nodes. Runs on the controller's host."""
 
 from __future__ import annotations
 

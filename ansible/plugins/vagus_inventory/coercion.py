@@ -32,11 +32,11 @@ _BOOLS: Final = {
 
 
 def coerce(value: Any, kind: Any, key: str, source_index: SourceIndex, report_error: ErrorSink) -> Any:
-    """Convert `value` to `kind`, a type used in the settings. `key` is the name under which the user wrote it."""
+    """Convert an inventory value to the type `kind`. `key` is the name of the value's variable or setting."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Union, types.UnionType):
         kinds = [part for part in arguments if part is not types.NoneType]
-        # IP addresses and networks are written as strings too.
+        # If the setting allows several types, such as IPv4 and IPv6 addresses, convert the value to a string.
         return coerce(value, kinds[0] if len(kinds) == 1 else str, key, source_index, report_error)
     if origin is Literal:
         return _coerce_choice(value, arguments)

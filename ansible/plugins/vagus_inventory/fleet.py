@@ -95,7 +95,7 @@ class InventoryFleet:
         return next((table for table in tables if isinstance(table, Mapping)), None)
 
     def shared(self, variable: str) -> Any:
-        """Return the value of a fleet-wide variable, taken from the first host on which it is valid."""
+        """Return the value of a variable that applies to the whole fleet. Use the first host that has a valid value."""
         hosts = list(self.hosts.values())
         return next((host for host in hosts if f"vagus_{variable}" not in host.broken), hosts[0])[variable]
 
@@ -182,7 +182,7 @@ def _build_node(host: InventoryHost) -> InventoryNode:
 def _controller_name(host: InventoryHost) -> str:
     """Return the controller's name, which defaults to the host name plus `-controller`.
 
-    The node's name is used instead of the host name if that would give an invalid name.
+    If that default is not a valid name, use the node's name plus `-controller`.
     """
     names = [f"{name}-controller" for name in (host.name, host["node_name"]) if name]
     return host["controller_name"] or next(filter(is_name, names), names[0])
@@ -217,9 +217,10 @@ def _check_host(host: InventoryHost, fleet: InventoryFleet) -> Iterator[tuple[st
 
 
 def _check_rollout(host: InventoryHost) -> Iterator[tuple[str, str]]:
-    """Yield errors in the rollout variables.
+    """Yield errors in the variables that control a rolling upgrade.
 
-    Ansible would treat an empty batch list or 0 as "all hosts at once", and fail mid-rollout on other invalid values.
+    Ansible does not check the batch sizes in advance. With an empty list or a size of 0, Ansible would upgrade all
+    hosts at once. With any other invalid size, Ansible would fail in the middle of the upgrade.
     """
     if not host["rollout_batches"]:
         yield "vagus_rollout_batches", "is empty: all nodes would be upgraded at once, without a canary"
@@ -386,7 +387,7 @@ def _check_tunnels(nodes: Sequence[InventoryNode]) -> Iterator[InventoryProblem]
 
 
 def _check_reachability(nodes: Sequence[InventoryNode]) -> Iterator[InventoryProblem]:
-    """Check that nodes without an endpoint have a relay through which they can find each other."""
+    """Check that nodes without a configured public endpoint have a relay through which they can find each other."""
     behind_nat = [node for node in nodes if not node.host["backup_endpoint"]]
     if len(behind_nat) < 2 or any("vagus_backup_endpoint" in node.host.broken for node in nodes):
         return

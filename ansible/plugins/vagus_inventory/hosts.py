@@ -105,25 +105,29 @@ def check_hosts(
 
 
 def hosts_with_release(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """Return the hosts that already have an active release."""
+    """Return the hosts on which a vagus release is already installed and active."""
     return [name for name, host_facts in facts_by_host.items() if host_facts.get("active")]
 
 
 def platform(host_facts: Mapping[str, str]) -> str:
-    """Return the host's platform as releases name it. A 32-bit system on a 64-bit ARM kernel is armv7l."""
+    """Return the host's platform, as one of the names in `PLATFORMS` if the platform is supported.
+
+    A 32-bit system on a 64-bit ARM kernel counts as armv7l.
+    """
     machine = host_facts.get("machine", "")
     return "armv7l" if host_facts.get("bits") == "32" and machine in ("aarch64", "armv8l") else machine
 
 
 def target(host_facts: Mapping[str, str]) -> str:
-    """Return the release target whose wheels the host needs, such as `aarch64-cp311`."""
+    """Return the host's platform and Python version, such as `aarch64-cp311`. This selects the wheels to install."""
     return f"{platform(host_facts)}-cp{host_facts.get('python', '').replace('.', '')}"
 
 
 def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
-    """Return whether the release installed on a host includes all of `parts`.
+    """Return whether the release installed on a host includes all of `parts`, such as "agent" and "controller".
 
-    `slurped` is Ansible's result of reading the installation record. A missing or corrupt record gives False.
+    `slurped` is Ansible's result of reading the file in which the installer lists the installed parts. Return False if
+    that file is missing or corrupt.
     """
     try:
         record = json.loads(base64.b64decode(slurped["content"]))

@@ -24,7 +24,8 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
         try:
             registry = msgspec.json.decode(host_facts.get("joined") or "{}", type=Registry)
         except msgspec.MsgspecError:
-            # The controller reports a corrupt registry itself, and refuses to start with it.
+            # Skip a corrupt registry without an error. The controller reports the corruption itself, and refuses to
+            # start.
             continue
         entries |= {entry.name: entry for entry in registry.nodes}
     return list(entries.values())
@@ -33,7 +34,8 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
 def find_conflicts(joined: Iterable[RegistryEntry], fleet: InventoryFleet, *, rotating: bool) -> Iterator[str]:
     """Yield conflicts between the inventory and the nodes that were added outside Ansible, with the one-line installer.
 
-    The inventory must not reuse their addresses, and a key rotation (`rotating`) would lock them out.
+    There are two kinds of conflict. The inventory may reuse the address of such a node. Or the playbook is replacing
+    the fleet's keys (`rotating`), and such a node would not get the new keys.
     """
     names = {node.name for node in fleet.nodes}
     owners = {str(address): node for node in fleet.nodes for address in (*node.addresses, *node.backup)}

@@ -1,4 +1,4 @@
-"""Converts Ansible's tagged and wrapped values to plain Python types, which other packages can handle."""
+"""Converts Ansible's own value types, such as its subclasses of `str`, to plain Python types for other packages."""
 
 from __future__ import annotations
 
@@ -23,5 +23,6 @@ def to_native(value: Any) -> Any:
     for kind in (int, float):
         if isinstance(value, kind):
             return kind(value)
-    # `str()` may return a tagged string unchanged, so `str.__str__` strips the tag. `str()` decrypts a vault value.
+    # Ansible uses subclasses of `str`, and `str()` may return those unchanged. `str.__str__` always returns a plain
+    # string. A vault value is not a string yet; `str()` decrypts it.
     return str.__str__(value if isinstance(value, str) else str(value))

@@ -1,4 +1,4 @@
-"""Combines the inventory and the secrets into a plan of everything that each host gets."""
+"""Builds each host's plan from the inventory and the secrets. A plan describes everything to install on one host."""
 
 from __future__ import annotations
 

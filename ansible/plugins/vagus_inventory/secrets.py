@@ -144,7 +144,7 @@ def public_key(private: str) -> str:
 
 
 def _add_keys(table: Secrets, users: Iterable[str], random: Random) -> list[str]:
-    """Generate the fleet key and the users' passwords where `table` lacks them, and describe each addition."""
+    """Add any missing fleet key and user passwords to `table`. Return a description of each new secret."""
     generated = []
     if "fleet_key" not in table:
         table["fleet_key"] = random(signing.KEY_BYTES).hex()

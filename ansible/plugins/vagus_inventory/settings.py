@@ -44,8 +44,8 @@ def agent_settings(
     )
     settings["mqtt"]["username"] = node.name
     settings["peers"] = [_peer_table(node, peer) for peer in fleet.nodes if peer is not node]
-    # A `peers` list in `vagus_agent_settings` replaces the generated list. So add each peer's tunnel settings only
-    # after this merge, which would otherwise discard them.
+    # Apply the user's `vagus_agent_settings` first, and add each peer's tunnel settings afterwards. The order matters:
+    # a `peers` list from the user replaces the generated list, including any tunnel settings in it.
     settings = deep_merge(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
     path = backup_path(node)
     if path is not None and isinstance(settings["peers"], list):
@@ -115,8 +115,9 @@ def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str,
     if fleet.join is not None and host in fleet.brokers:
         settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
     elif fleet.join is not None:
-        # An empty `nodes` list makes this controller accept any node. New nodes can join through the other controller
-        # between playbook runs, and this controller may have to take over later.
+        # This is a second controller, and new nodes join through the controller on the broker's host. This controller
+        # may have to take over before the next playbook run adds those nodes. An empty `nodes` list makes it accept any
+        # node.
         overrides.pop("join", None)
         settings["nodes"] = []
     return deep_merge(settings, overrides)
@@ -219,7 +220,8 @@ def warnings(fleet: InventoryFleet) -> list[str]:
 def validate_overrides(fleet: InventoryFleet) -> list[str]:
     """Return only the errors caused by `vagus_agent_settings` and `vagus_controller_settings`.
 
-    Use this for a fleet that has other problems, to avoid reporting their side effects as well.
+    Use this instead of `validate` when the inventory already has other errors. Those errors can also make the generated
+    settings invalid, and `validate` would report them a second time.
     """
     no_overrides: dict[str, Any] = {"vagus_agent_settings": {}, "vagus_controller_settings": {}}
     hosts = {name: replace(host, values={**host.values, **no_overrides}) for name, host in fleet.hosts.items()}

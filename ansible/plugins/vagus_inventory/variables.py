@@ -25,8 +25,9 @@ _PYTHON_TYPES: Final[Mapping[str, Any]] = {
     "list": list,
     "dict": Mapping,
 }
-# Maps each Ansible type to the Python type that its values are converted to. The last two keys are variable names
-# instead, because those variables are converted to the daemons' own settings classes.
+# Maps each Ansible type name to the Python type that values are converted to. The last two keys are not type names but
+# variable names. These two variables hold settings for the agent and the controller, so their types come from the
+# `Config` classes.
 _TARGET_TYPES: Final[Mapping[str, Any]] = {
     "str": str,
     "path": str,

@@ -30,8 +30,7 @@ class SourceIndex:
         self._scalars: list[Scalar] | None = None
 
     def spellings(self, key: str, value: object) -> set[str]:
-        """Return each text in the sources that is assigned to `key` and that YAML parses as `value`, such as "0123" for
-        83.
+        """Return the texts that the user may have written for the parsed `value` of `key`, such as "0123" for 83.
 
         The sources are parsed on first use, because most runs never call this method.
         """
@@ -41,7 +40,8 @@ class SourceIndex:
         for_key = {match.text for match in matches if match.key == key}
         if for_key or isinstance(value, bool):
             return for_key
-        # Nothing was written under `key`. A template may have copied the value from another key, so use all matches.
+        # No source assigns this value to `key` directly. A template may have copied the value from another key, so
+        # return the matching texts of all keys.
         return {match.text for match in matches}
 
 

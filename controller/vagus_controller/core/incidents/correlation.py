@@ -65,9 +65,9 @@ _BEFORE_LAST_REPORT_S: Final = 60.0
 # A problem that began up to this many seconds before an etcd quorum problem may have caused the quorum problem.
 _QUORUM_AFTER_S: Final = 300.0
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
-# If links of several pairs fail within this many seconds, the cause may be one network partition. The search for a
-# partition is skipped if more than `_MAX_PARTITION_LINKS` links have failed. Such a large outage will soon be
-# recognised as site-wide or fleet-wide.
+# If the links of several pairs fail within `_PARTITION_WINDOW_S` seconds, the controller checks whether the network has
+# split into groups (a partition). The controller skips this check if more than `_MAX_PARTITION_LINKS` links have
+# failed. Such a large outage will soon be recognised as site-wide or fleet-wide.
 _PARTITION_WINDOW_S: Final = 60.0
 _MAX_PARTITION_LINKS: Final = 200
 # Seconds that Tailscale needs to restore its direct connections after a node returns.
@@ -114,13 +114,13 @@ class Correlation:
         return self._incident_by_key.get(key)
 
     def active_trouble(self, key: Key) -> Trouble | None:
-        """Return the ongoing problem with this (kind, subject) key, or None if it has ended or is unknown."""
+        """Return the ongoing problem for `key`, which is (kind, subject), or None if there is no such problem."""
         incident = self._incident_by_key.get(key)
         trouble = incident.troubles[key] if incident is not None else None
         return trouble if trouble is not None and trouble.ended_at is None else None
 
     def link_keys(self) -> list[Key]:
-        """Return the keys of all problems with links, and with pairs that cannot fail over."""
+        """Return the keys of two kinds of problem: faulty links, and pairs that cannot fail over."""
         return [key for key in self._incident_by_key if key[0] in ("link", "stuck")]
 
     def detach(self, key: Key) -> None:
@@ -141,7 +141,8 @@ class Correlation:
         if incident.cause.scope == "apart":
             self._partitions[incident.cause] = incident
         for key, trouble in incident.troubles.items():
-            # A problem that has ended in this incident may be active again in another incident.
+            # The same link or node can appear in several restored incidents. If its problem is still active in another
+            # incident, the key must keep pointing to that incident.
             if self.active_trouble(key) is None:
                 self._incident_by_key[key] = incident
             self.scopes.add(trouble, now, explained=True)
@@ -216,7 +217,8 @@ class Correlation:
         elif trouble.key[0] == "liveness" and self._incident_by_key[trouble.key].is_cause(trouble):
             self._absorb_consequences(trouble, self._incident_by_key[trouble.key], at)
         elif trouble.key[0] == "liveness" and trouble.state != "cut off":
-            # Bad links can explain why a node is cut off, but not why it is down or offline. Look for a new cause.
+            # The node was only cut off from the controller, but is now down or offline. Bad links cannot explain the
+            # new state, so look for a new cause.
             source = self._incident_by_key[trouble.key]
             self.release(source, [trouble], now, at)
             if id(source) in self.live and source.cause[:3] == ("link", "node", trouble.key[1]):
@@ -334,8 +336,9 @@ class Correlation:
             yield from self._silent_nodes((subject,), unplaced)
             yield from self._load_causes(trouble)
         elif trouble.state == "cut off":
-            # Failed links explain why this node is cut off only if their incident covers several pairs. An incident
-            # about a single pair is not enough. Neither is an incident about all links of some other node.
+            # Failed links explain why this node is cut off only in two cases. Either their incident is about this
+            # node's links, or their incident is about a wider outage, such as a whole site. An incident about a single
+            # pair, or about the links of another node, is not enough.
             for key, because in self._troubled_links(("",), *self._fleet.pairs_of(subject)):
                 cause = self._incident_by_key[key].cause
                 if cause.kind == "link" and (cause.scope not in ("pair", "node") or cause.target == subject):
@@ -414,8 +417,8 @@ class Correlation:
                 continue
             recent = trouble.detected_at - _QUORUM_AFTER_S <= candidate.started_at
             if recent or key[0] == "liveness":
-                # A dead etcd member explains the quorum problem better than the link or load problems that began before
-                # the member died.
+                # Candidates are sorted by this tuple. A dead etcd member sorts before link and load problems, even if
+                # those problems began earlier, because the dead member is the better explanation.
                 candidates.append(
                     (
                         not recent,
@@ -442,10 +445,10 @@ class Correlation:
         yield from ((key, "etcd member") for *_, key in sorted(candidates))
 
     def _can_cause(self, trouble: Trouble, now: float) -> bool:
-        """Return whether this problem can cause other problems.
+        """Return whether this problem can be the cause of other problems.
 
-        Only links are ever ruled out. An unusable link can always be a cause. A link that is only impaired can be a
-        cause if it carries traffic now, or may have carried traffic recently.
+        The answer is always yes, except for some link problems. An unusable link can always be a cause. A link that is
+        only impaired can be a cause if it carries traffic now, or may have carried traffic recently.
         """
         if trouble.key[0] != "link" or trouble.state in UNUSABLE:
             return True
@@ -540,8 +543,8 @@ class Correlation:
         incident if the incident still explains the problem and nothing new has failed. If the quorum is lost after the
         incident's cause has ended, the quorum problem gets its own incident.
 
-        When the problem moves, the old incident keeps the record of its highest severity. That record is reset only if
-        the problem had been put in the old incident by mistake.
+        When the problem moves, the old incident normally keeps the title and severity of its worst state. They are
+        cleared only if the problem never belonged in the old incident.
         """
         incident, causes = self._incident_by_key[quorum.key], [key for key, _ in self._quorum_causes(quorum)]
         if causes:
@@ -617,10 +620,11 @@ class Correlation:
             self._merge(source, target, at, whole=whole)
 
     def _narrow(self, incident: Incident, at: float) -> None:
-        """Give an incident its earlier, narrower cause again.
+        """Give an incident its previous cause again, if the incident's outage is smaller than it seemed.
 
-        When a node dies, its failed links can make another link outage look wider than it is. Call this after the dead
-        node's links have moved to the node's own incident.
+        When a node dies, all its links fail. Together with an existing link outage, these links can look like a wider
+        outage, such as the failure of a whole site. Call this after the dead node's links have moved to the node's own
+        incident.
         """
         remaining, former = (
             [trouble for trouble in incident.active_troubles() if trouble.key[0] == "link"],
@@ -648,8 +652,8 @@ class Correlation:
         That is the case when the problems that caused `source` have ended or have moved to another incident. If `whole`
         is true, merge in any case.
         """
-        # A node's outage remains a separate incident even after the node is back. Later problems with the node's links
-        # do not change that.
+        # An incident about a silent node keeps its cause even after the node is back. Unless `whole` is true, such an
+        # incident is therefore not merged into a later incident about the node's links.
         is_outage = source.cause.kind == "liveness"
         if not whole and any(
             source.is_cause(trouble) and (is_outage or trouble.ended_at is None) for trouble in source.troubles.values()

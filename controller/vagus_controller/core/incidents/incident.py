@@ -67,9 +67,9 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     called: str = ""
     called_as: Severity = Severity.OK
     most: int = 0
-    # A score for the incident's worst moment. The three numbers are the rank of the incident's severity, the rank of
-    # the root cause's severity, and the number of problems. The `peak_*` fields hold the title and explanation from
-    # that moment.
+    # The `peak` fields are a snapshot of the incident at its worst. They provide the title and explanation after the
+    # incident has ended. `peak` is the score that decides which snapshot is worse. Its three numbers are the rank of
+    # the incident's severity, the rank of the root cause's severity, and the number of problems.
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
     peak_called: str = ""
@@ -90,7 +90,7 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The causes of the load spike, if this incident is a spike that harmed neither etcd nor a link. A later spike with
     # the same causes reuses this incident.
     spike_causes: tuple[str, ...] = ()
-    # How often the incident was reopened because a load spike came back. These times are also counted in `reopened`.
+    # How often the incident was reopened because a load spike came back. `reopened` includes this count.
     recurred: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
@@ -166,7 +166,7 @@ class Incident:
         return [trouble for trouble in self.troubles.values() if trouble.ended_at is None]
 
     def lost_quorum(self) -> Trouble | None:
-        """Return the incident's etcd quorum problem if the quorum is lost right now, else None."""
+        """Return the incident's `Trouble` for a lost etcd quorum, or None if the quorum is not lost right now."""
         lost = (trouble for key, trouble in self.troubles.items() if key[0] == "quorum" and trouble.state == "lost")
         return next((trouble for trouble in lost if trouble.ended_at is None), None)
 
@@ -176,7 +176,7 @@ class Incident:
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def no_longer_explains(self, trouble: Trouble) -> bool:
-        """Return whether this incident has stopped explaining `trouble`, because the incident's silent node is back."""
+        """Return whether this incident is about silent nodes that are all back, so that they cannot cause `trouble`."""
         return self.cause.kind == "liveness" and not (
             self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
         )
@@ -192,7 +192,7 @@ class Incident:
         return [trouble for trouble in active if trouble.nodes and silent.isdisjoint(trouble.nodes)]
 
     def recovered_at(self) -> float:
-        """Return when the root cause ended. If the root cause has several problems, the last one to end counts."""
+        """Return when the root cause ended. For a root cause with several problems, return the latest end time."""
         ends = (
             trouble.ended_at
             for trouble in self.troubles.values()
@@ -214,8 +214,8 @@ class Incident:
     def remove_trouble(self, key: Key, *, belonged: bool) -> None:
         """Remove a problem that moves to another incident.
 
-        If `belonged` is false, the problem was put here by mistake. The record of the incident's worst moment may then
-        be wrong, so that record is reset.
+        If `belonged` is false, the problem should never have been in this incident. The saved snapshot of the incident
+        at its worst (`record.peak`) may include the problem, so the snapshot is cleared.
         """
         del self.troubles[key]
         # A node outage keeps its recorded worst state and title, even if the node's links move to another incident.
@@ -274,9 +274,9 @@ class Incident:
             causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
-            # Remember the incident's worst moment, because the final title comes from that moment. Sometimes the root
-            # cause has ended and only its consequences remain. Such a moment never replaces a moment at which the root
-            # cause was active, even if the consequences are more severe.
+            # Save a snapshot of the title and explanation whenever the incident is worse than ever before. The last
+            # snapshot provides the final title. That title should name the root cause. So a snapshot with an active
+            # root cause always wins over a snapshot with only consequences, even if the consequences are more severe.
             replaces = self.cause.kind == "machine" or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
@@ -304,9 +304,9 @@ class Incident:
         }
 
     def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
-        """Mark the incident as changed if traffic has moved or the title is out of date.
+        """Mark the incident as changed if traffic has moved onto or off its faulty links, or if its title is outdated.
 
-        The incident must check this itself, because neither change produces a new verdict.
+        The detectors report neither of these changes, so the incident must check for them itself.
         """
         states = {trouble.state for trouble in self.active_troubles() if self.is_cause(trouble)}
         if not states or self.record.called in states:
@@ -334,7 +334,7 @@ class Incident:
             record.most = max(record.most, len(causes))
 
     def conclude(self) -> None:
-        """Give an ended incident the title and explanation from its worst moment."""
+        """Give an ended incident the title and explanation that it had when it was at its worst."""
         record = self.record
         record.title, record.why = record.peak_title or record.title, record.peak_why or record.why
         record.doubts, record.called = record.peak_doubts, record.peak_called or record.called
@@ -366,7 +366,10 @@ class Incident:
         )
 
     def narrow(self, cause: IncidentCause) -> None:
-        """Replace the cause with a narrower one, and forget the worst state and title recorded for the wider cause."""
+        """Replace the incident's cause with one that covers fewer nodes or links, such as a pair instead of a site.
+
+        The saved worst state and title describe the old cause, so they are cleared.
+        """
         self.record.cause, self.former = cause, None
         self.record.peak, self.record.peak_title, self.record.most = (0, 0, 0), "", 0
         self.changed = True
@@ -544,12 +547,15 @@ class Incident:
 
 
 def _reported_grade(trouble: Trouble) -> str:
-    """Return the problem's state and codes as one string. A change in this string triggers a new notification."""
+    """Return the problem's state and the codes of its findings as one string.
+
+    A change in this string triggers a new notification.
+    """
     parts = {trouble.grade, *trouble.problems}
     if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
-        # The title now names an etcd finding, such as an alarm, instead of the quorum's state. Add a marker to the
-        # string. When the title changes back, the marker disappears. That triggers a notification, even if the state
-        # and the severity stay the same.
+        # The incident's title names a specific etcd problem, such as an alarm, instead of the quorum's state. Mark this
+        # case in the string. The string then changes when the title goes back to the quorum's state. Operators are thus
+        # notified of the new title, even if the state and the severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
 

@@ -304,7 +304,7 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble], clock: Callable[[
             owners = {"node": f"of {cause.target}", "site": f"of site {cause.target}", "fleet": "of the fleet"}
             location = f"{path} {owners.get(cause.scope) or between(cause)}"
         links = f" ({len(roots)} links)" if len(roots) > 1 else ""
-        # If many links are affected, look only at the first few and take them as typical.
+        # The text is based on the measurements of the first few links only. They are assumed to be typical of the rest.
         link_facts = [item.facts for item in roots[:_MAX_NAMED] if isinstance(item.facts, LinkFacts)]
         step = next(
             (

@@ -59,9 +59,9 @@ _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
 MAX_HOLD_S: Final = 900.0
 REOPEN_S: Final = 900.0
-# Some problems take minutes to measure: etcd's leader changes are counted over five minutes, and a high temperature is
-# reported after four minutes. After a controller restart, such a problem therefore stays open for at least this many
-# seconds.
+# Some problems take minutes to detect: etcd's leader changes are counted over five minutes, and a high temperature is
+# reported after four minutes. A controller that has just restarted cannot know yet whether such a problem continues. It
+# therefore keeps the problem open for at least this many seconds after the restart.
 _CHURN_S: Final = 300.0
 # When a cause ends, its consequences get this many seconds to end too, because tunnels recover one by one. A
 # consequence that lasts longer gets its own incident. Packet loss and load are measured over a minute, so they get the
@@ -86,7 +86,7 @@ _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 _ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
-# States that a restarted controller detects again only after several minutes of observation.
+# After a restart, the controller needs several minutes of measurements to detect these problem states again.
 _SLOW_TO_DETECT: Final = (
     "churning",
     "undervoltage",
@@ -147,8 +147,8 @@ class Incidents:
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
         # Some detectors measure over minutes. After a restart, they report "good" until they have enough data. Such a
-        # result must not end a problem that was restored from disk. `_unconfirmed` holds these restored problems.
-        # `_deferred` holds their "good" results until `_CHURN_S` seconds after `_restored_at`.
+        # result must not end a problem that was restored from disk. `_unconfirmed` holds these restored problems. Their
+        # "good" results wait in `_deferred`, and are applied `_CHURN_S` seconds after the restart (`_restored_at`).
         self._unconfirmed: set[Key] = set()
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
@@ -169,7 +169,10 @@ class Incidents:
             self._pending[(verdict.kind, verdict.subject)] = verdict
 
     def on_action(self, entry: LedgerEntry, now: float) -> None:
-        """Queue a ledger entry about a pair, such as a move. A later tick adds the entry to an incident's timeline."""
+        """Queue an entry from the controller's decision log, such as a failover, for an incident's timeline.
+
+        A later tick finds the incident and adds the entry. Only entries about a pair are queued.
+        """
         if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MAX_ACTIONS:
             self._actions.append((now, entry))
 
@@ -422,7 +425,10 @@ class Incidents:
         return age_s >= max_wait_s or not self._awaits_reports(incident)
 
     def _awaits_installation(self, incident: Incident, now: float) -> bool:
-        """Return whether the incident is only about nodes that have never reported, or whose first report is recent."""
+        """Return whether the incident is only about nodes that are probably still being installed.
+
+        Such a node has never reported, or sent its first report less than `MAX_SETTLE_S` seconds ago.
+        """
         nodes = (self._fleet.nodes.get(subject) if kind == "liveness" else None for kind, subject in incident.troubles)
         return all(
             node is not None and (node.first_seen is None or now - node.first_seen < MAX_SETTLE_S) for node in nodes
@@ -656,7 +662,7 @@ class Incidents:
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def unannounced(self) -> frozenset[IncidentCause]:
-        """Return the causes of the incidents that made vagus move traffic but are not announced yet.
+        """Return the cause of each incident that is not announced yet, although vagus has already moved traffic for it.
 
         Operators must be notified of such an incident even if it was very short. The incident must therefore be saved,
         so that it survives a restart.
@@ -722,9 +728,10 @@ class Incidents:
 
 
 def _facts_differ(old: Facts, new: Facts) -> bool:
-    """Return whether a verdict's `new` facts would change the incident's text.
+    """Return whether a problem's details have changed enough that the incident's text must be written again.
 
-    A change in a measured value alone does not count.
+    `old` and `new` are the details from the detector's previous and latest result. A change in a measured value alone
+    is not enough.
     """
     if causes := spikes.causes(new, include_all=True):
         return set(causes) != set(spikes.causes(old, include_all=True))
@@ -734,7 +741,7 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
 
 
 def _title_facts(facts: QuorumFacts) -> tuple[object, ...]:
-    """Return the facts about etcd that affect an incident's title or the urgency of its notifications."""
+    """Return the details of an etcd problem that affect an incident's title or the urgency of its notifications."""
     return facts.finding_leads, facts.write_alarms, facts.oom_killed
 
 

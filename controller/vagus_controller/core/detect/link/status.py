@@ -139,15 +139,16 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
     pair: Pair
     path: str
     at: float
-    # Decides whether traffic may use the link.
+    # How well the link works. The failover logic uses this value to decide whether traffic may use the link.
     usability: Usability
     # The link's most important condition, which is shown as its state.
     condition: Condition
     severity: Severity
     ends: Ends
-    # The link's state at each end. An end that is still verifying a failure (`suspect`) keeps its previous state here.
+    # The link's state at each end. While an agent is still checking a possible failure (`suspect`), this field keeps
+    # the previous state of that end.
     states: States
-    # The reasons why the link is not proven. It is empty when both ends have recent replies.
+    # The reasons why the link is not proven. The tuple is empty when both ends have recently received probe replies.
     missing: tuple[MissingProof, ...]
     outage: Outage | None
     defect: Defect | None
@@ -182,7 +183,10 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def is_only_suspect(self) -> bool:
-        """Return whether the only doubt about the link is that an agent is still verifying a possible failure."""
+        """Return whether the link is unproven only because one or both ends report the state `suspect`.
+
+        In that state, the agent has missed probe replies and is still checking whether the link has really failed.
+        """
         unproven_ends = [self.ends[proof.end] for proof in self.missing]
         suspects = all(end is not None and end.link.state is LinkState.SUSPECT for end in unproven_ends)
         return (
