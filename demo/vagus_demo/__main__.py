@@ -123,7 +123,10 @@ def _print_instructions(fleet: DemoFleet) -> None:
 
 
 def _is_interactive() -> bool:
-    """Return whether there is a terminal to prompt on. A background job must not read one, or it is suspended."""
+    """Return whether the demo can show its prompt on a terminal.
+
+    A background job cannot, because the kernel suspends a background job that reads from its terminal.
+    """
     if not os.isatty(0):
         return False
     try:
@@ -153,8 +156,8 @@ _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 def _install_signal_handlers() -> None:
     """Make Ctrl-C, SIGTERM and SIGHUP stop the demo and all its child processes.
 
-    SIGINT is always re-enabled, because a script's background jobs inherit it as ignored and would never stop. Other
-    ignored signals stay ignored, for example SIGHUP under nohup.
+    A shell script starts its background jobs with SIGINT ignored, so Ctrl-C would never stop such a demo. The SIGINT
+    handler is therefore always installed. Other ignored signals stay ignored, for example SIGHUP under nohup.
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for signum in _STOP_SIGNALS[1:]:

@@ -12,8 +12,9 @@ from amqtt.broker import Broker
 class _Subscriptions(dict[str, object]):
     """A dict that can be changed during iteration, to work around a bug in amqtt.
 
-    amqtt awaits while it iterates over the subscriptions for a new client. If another client subscribes meanwhile, a
-    plain dict raises, and the new client stays connected but its messages are never processed.
+    When a client connects, amqtt iterates over all subscriptions, and awaits inside the loop. If another client
+    subscribes meanwhile, a plain dict raises RuntimeError. The new client then stays connected, but its messages are
+    never processed.
     """
 
     def __iter__(self) -> Iterator[str]:

@@ -40,7 +40,8 @@ class DemoFleet:
         self.directory = directory
         self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         self.token, self.password = secrets.token_urlsafe(16), secrets.token_urlsafe(9)
-        # Why network namespaces are unavailable, or "". Without them, this machine is the only node.
+        # The reason why network namespaces cannot be used here, or "" if they can. Without network namespaces, the demo
+        # runs this machine as its only node.
         self.obstacle = networks.obstacle(NODES)
         self.networks: Networks | None = None
         self.nodes: Sequence[str] = (_local_node_name(),) if self.obstacle else NODES

@@ -1,7 +1,8 @@
 """Forwards TCP from a listening socket (file descriptor ARGV[1]) to ARGV[2]:ARGV[3].
 
-The socket was created in another network namespace. A browser or test there can thus reach a web page in this namespace
-at 127.0.0.1, without an interface between the two.
+This process runs in the network namespace of a web server, but the listening socket was created in another namespace. A
+browser or test in that other namespace can thus reach the web server at 127.0.0.1. No network interface between the two
+namespaces is needed.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
         writer.write_eof()
 
 
-# Keeps running tasks alive, because asyncio holds only a weak reference to a task once its client has disconnected.
+# Holds a reference to each running task. After a client disconnects, asyncio holds only a weak reference to the
+# client's task, so the task could be garbage collected before it finishes.
 _serving: set[asyncio.Task[None] | None] = set()
 
 

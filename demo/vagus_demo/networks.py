@@ -40,15 +40,15 @@ class Networks:
 
         self._libc = ctypes.CDLL(None, use_errno=True)
         user, group = os.geteuid(), os.getegid()
-        # Only ordinary users get a user namespace. Root needs none, and inside one it could not read other users'
-        # files.
+        # Create a user namespace only for ordinary users. Root does not need one, and inside a user namespace root
+        # could no longer read other users' files.
         self._call("unshare", _NEWNET if user == 0 else _NEWNET | _NEWUSER)
         if user != 0:
             Path("/proc/self/setgroups").write_text("deny")
             Path("/proc/self/uid_map").write_text(f"0 {user} 1")
             Path("/proc/self/gid_map").write_text(f"0 {group} 1")
-            # Check that Python is still accessible. Access may have depended on a Linux capability that has no effect
-            # inside the user namespace.
+            # Check that this process can still reach the Python executable. The access may have depended on a Linux
+            # capability that has no effect inside the user namespace.
             os.stat(sys.executable)
         self._hub_namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         self._nodes = {node: self._create_namespace() for node in nodes}

@@ -1,7 +1,8 @@
 """Restores the Tailscale routes that vagus advertised.
 
-k3s-killall.sh and k3s-uninstall.sh withdraw every advertised route, and k3s with --vpn-auth replaces them with its pod
-subnet at each start. Other nodes then cannot reach this node's service addresses over Tailscale.
+k3s-killall.sh and k3s-uninstall.sh withdraw every advertised route. When k3s runs with --vpn-auth, it also replaces the
+advertised routes with its pod subnet at each start. In both cases, other nodes can no longer reach this node's service
+addresses over Tailscale.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from vagus_install.record import InstallRecord
 
 
 def restore(run: InstallRun, agent_settings: settings.Table) -> list[str]:
-    """Advertise our missing routes again, keeping all others. Return any manual steps for the user."""
+    """Advertise vagus's missing routes again, and keep all other routes. Return any manual steps for the user."""
     system = run.system
     routes = _managed_routes(record.read(system.path(ETC)), agent_settings)
     state = survey.tailscale(system) if routes else None
@@ -42,6 +43,7 @@ def _managed_routes(installed: InstallRecord, agent_settings: settings.Table) ->
         interfaces = [path["interface"] for path in agent_settings["paths"]]
         if survey.TAILSCALE_INTERFACE in interfaces and len(interfaces) > 1:
             current = outside.routes(agent_settings["addresses"])
-            # Release 0.3 advertised all of a node's addresses without recording that, so fall back to `addresses`.
+            # Release 0.3 advertised all of a node's addresses, but did not list them in `installed.advertised`. If that
+            # list is empty, use `installed.addresses`.
             return [route for route in outside.routes(installed.advertised or installed.addresses) if route in current]
     return []

@@ -1,7 +1,7 @@
-"""Applies an installation plan to a machine, or only lists the changes that it would make.
+"""Applies an installation plan to a machine, or only lists the changes that the plan would make.
 
-A run can be interrupted and repeated safely. Before it changes a file, it notes in installed.json which service will
-need a restart, so the next run can make up for a missed one.
+A run can be interrupted and repeated safely. Before the installer changes a file, it records in installed.json which
+service will need a restart. If the run is interrupted before that restart, the next run restarts the service.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ ChangeKind = Literal[
 class InstallChange(NamedTuple):
     """One change to the machine.
 
-    `before` and `after` hold a file's content, unless it is secret. The kind "keep" means that a file is left alone
-    because the user edited it.
+    `before` and `after` hold the old and the new content of a file, unless the file is secret. The kind "keep" means
+    that a file is left alone because the user edited it.
     """
 
     kind: ChangeKind
@@ -131,7 +131,7 @@ class InstallRun:
             self.system.call("systemctl", "reset-failed", unit)
 
     def validate(self, program: str, path: str, settings: str) -> None:
-        """Have the installed release check new settings before they replace the current file. Raises InstallError."""
+        """Check new settings with the program's `check-config` command before they are written. Raises InstallError."""
         if self.check or settings == self.system.read(path):
             return
         with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
@@ -144,8 +144,8 @@ class InstallRun:
     def is_edited(self, path: str, record: InstallRecord) -> bool:
         """Return whether the user has edited an existing file.
 
-        A systemd unit counts as unedited if it matches the one in any installed release, because upgrades and rollbacks
-        copy units from there.
+        A systemd unit also counts as unedited if it equals the example unit of any installed release. Upgrades and
+        rollbacks copy their units from those examples.
         """
         content, name = self.system.read(path) or "", os.path.basename(path)
         if self.force or digest(content) in (*_LEGACY_DIGESTS, *record.written.get(path, ())):

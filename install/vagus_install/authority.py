@@ -1,7 +1,8 @@
 """Creates the fleet's certificate authority and certificates with openssl. Keys and certificates are PEM strings.
 
 Certificates are valid from the year 2000, because a Raspberry Pi has no clock battery and boots with an old date. They
-stay valid for decades, because nobody would renew them and anyone with the CA key can issue new ones anyway.
+stay valid for decades, because nobody would renew them. A short lifetime would also not stop someone who has stolen the
+CA key, since that key can issue new certificates.
 """
 
 from __future__ import annotations
@@ -74,8 +75,8 @@ def issue_server_certificate(ca: Mapping[str, str], hosts: Iterable[str], key: s
 def pinned_pem(ca: Mapping[str, str], host: str, old: str = "") -> str:
     """Return one PEM file with a certificate, its key, and the hash of its public key (the pin).
 
-    Join lines contain the pin to verify the controller. The key from the `old` file is reused, so the pin stays the
-    same.
+    The one-line command that adds a node contains the pin, and uses it to verify the controller. The key from the `old`
+    file is reused, so the pin stays the same.
     """
     old_key = re.search(r"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----\n", old, re.DOTALL)
     issued = issue_server_certificate(ca, [host], old_key[0] if old_key else "")

@@ -29,7 +29,8 @@ MODULES: Final = (
     ),
 )
 
-# The loader must parse on any Python 3, so that it can report that the interpreter is too old.
+# The loader's syntax must be valid in every Python 3 version, so that an interpreter that is too old prints a clear
+# error message.
 _LOADER: Final = """\
 import json, sys, types
 if sys.version_info < (3, 11):

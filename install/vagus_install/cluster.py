@@ -57,8 +57,8 @@ def has_plain_etcd(port: int = 2379) -> bool:
 def kubeadm_drop_in_action(system: LocalSystem, installed: InstallRecord) -> Literal["keep", "remove", "restore"]:
     """Decide whether to keep, remove or restore kubeadm.conf, the systemd drop-in that gives the agent a kubeconfig.
 
-    Users install that file themselves. It is removed while the kubeadm cluster is gone and restored when the cluster
-    returns. A customized drop-in is always kept.
+    Users install this drop-in themselves. vagus removes it when the kubeadm cluster is gone from this machine, and
+    restores it when the cluster returns. A drop-in that the user has customized is always kept.
     """
     text = system.read(KUBEADM_DROP_IN)
     if system.path(_SCHEDULER_CONF).exists():
@@ -73,7 +73,8 @@ def _debian_etcd(system: LocalSystem, options: dict[str, str]) -> LocalEtcd | No
     if plain := sorted((url for url in listen_urls if url.startswith("http://")), key=lambda url: "//127." not in url):
         url = plain[0]
     else:
-        # Use the advertised URL, because etcd's certificate is issued for that name.
+        # Use the advertised URL instead of the listen URL, because etcd's certificate is issued for the advertised host
+        # name.
         url = (options.get("ETCD_ADVERTISE_CLIENT_URLS") or listen_urls[0]).split(",")[0]
     with suppress(ValueError):
         parts = urlsplit(url)
@@ -83,8 +84,8 @@ def _debian_etcd(system: LocalSystem, options: dict[str, str]) -> LocalEtcd | No
             if plain:
                 return member
             cert, key, ca = (options.get(f"ETCD_{name}_FILE", "") for name in ("CERT", "KEY", "TRUSTED_CA"))
-            # If etcd is configured with a trusted CA, it requires a client certificate. Use etcd's own certificate,
-            # because no other is sure to exist.
+            # If etcd is configured with a trusted CA, it requires a client certificate. Use etcd's server certificate
+            # as the client certificate, because it may be the only certificate on this machine.
             return _with_pems(system, member, ca, cert, key) if ca else _with_pems(system, member, cert)
     return None
 

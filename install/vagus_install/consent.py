@@ -1,6 +1,6 @@
-"""Makes changes outside vagus's own files.
+"""Runs the installer's changes to Tailscale and the firewall.
 
-Each change is announced and recorded for uninstall. Risky changes need the user's consent.
+Each change is printed, and is recorded so that uninstalling can undo it. Risky changes need the user's consent.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ def make_confirm(*, yes: bool) -> Confirm:
 def _confirm_on_terminal(question: str) -> bool:
     """Ask a yes/no question on the terminal. Return False if there is no terminal.
 
-    This reads /dev/tty, because standard input carries the join line's script.
+    The answer is read from /dev/tty. Standard input cannot be used, because the command that adds a node pipes the
+    installer script into it.
     """
     if not sys.stdout.isatty():
         return False
@@ -52,7 +53,10 @@ def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) 
 
 
 def _is_applied(system: LocalSystem, step: ExternalStep) -> bool:
-    """Return whether the step's firewall rule already exists, in which case uninstalling must leave it in place."""
+    """Return whether the step's firewall rule already exists.
+
+    Such a step is skipped and not recorded, so that uninstalling does not remove a rule that the user added.
+    """
     command = step.commands[0]
     if command[0] == "ufw":
         return " ".join(command) in (line.partition(" comment ")[0] for line in _ufw_rules(system))

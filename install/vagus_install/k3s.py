@@ -33,8 +33,8 @@ _YAML_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(.*?)(?:[ \t]*(?<=[ \t])#.*|
 def find(system: LocalSystem) -> K3s | None:
     """Return a description of this machine's k3s installation, or None if there is none.
 
-    k3s counts as installed as long as its systemd unit exists, because its uninstall script removes the unit. If only
-    the data directory is missing, a disk is not mounted or k3s has not started yet.
+    k3s counts as installed while its systemd unit exists, because the k3s uninstall script removes the unit. If the
+    unit exists but the data directory is missing, either a disk is not mounted or k3s has not started yet.
     """
     units = [unit for unit in systemd_unit.services(system, "*k3s*.service") if _arguments(unit)]
     units.sort(key=lambda unit: (not unit.enabled, _role(unit) != "server"))
@@ -46,8 +46,8 @@ def find(system: LocalSystem) -> K3s | None:
         return None
     role = _role(launchers[0]) if launchers else roles[0]
     install = K3s(data_dir, server=role == "server")
-    # A worker's k3s files matter only if the user installed the systemd drop-in that passes them to the agent. By
-    # default, only the agents on k3s servers query Kubernetes.
+    # On a k3s worker, the vagus agent needs the k3s files only if the user installed `K3S_DROP_IN`, the systemd drop-in
+    # that passes these files to the agent. By default, only the agents on k3s servers query Kubernetes.
     if not install.server and not system.path(K3S_DROP_IN).exists():
         return install
     if missing := _missing_path(system, f"{data_dir}/{role}"):
@@ -73,7 +73,7 @@ def _missing_path(system: LocalSystem, directory: str) -> str:
 
 
 def _data_dir(system: LocalSystem, launchers: Sequence[SystemdService]) -> tuple[str, str]:
-    """Return the data directory, and a phrase that names where it is set."""
+    """Return the k3s data directory, and a phrase for messages that gives its source, such as "set by K3S_DATA_DIR"."""
     environment = {key: value for launcher in launchers for key, value in launcher.environment.items()}
     directory = launchers[-1].directory if launchers else "/"
     configs = [environment.get("K3S_CONFIG_FILE"), *(_option(launcher, ("config", "c")) for launcher in launchers)]
@@ -84,7 +84,8 @@ def _data_dir(system: LocalSystem, launchers: Sequence[SystemdService]) -> tuple
         (environment.get("K3S_DATA_DIR", ""), "K3S_DATA_DIR"),
     ]
     for value, source in settings:
-        # The path goes into a unit file, where a line break would start another setting.
+        # Reject unprintable characters. The path is written to a systemd unit file, where a line break would start
+        # another setting.
         if value and value.isprintable():
             path = re.sub(r"^(~|\$HOME|\$\{HOME\})(?=/|$)", "/root", value)
             return os.path.normpath(os.path.join(directory, path)), f"set by {source}"
@@ -93,7 +94,8 @@ def _data_dir(system: LocalSystem, launchers: Sequence[SystemdService]) -> tuple
 
 def _arguments(launcher: SystemdService) -> list[str]:
     """Return the k3s arguments starting at `server` or `agent`, or an empty list for any other command."""
-    # Search the command as it is, and then with each argument split into words, to find k3s in `sh -c "k3s server"`.
+    # First look for k3s in the unchanged command. Then split each argument into words and look again, which finds k3s
+    # in a command such as `sh -c "k3s server"`.
     for argv in (launcher.command, [part for token in launcher.command for part in systemd_unit.split(token)]):
         for index, token in enumerate(argv):
             if _PROGRAM.fullmatch(os.path.basename(token)):
@@ -129,7 +131,7 @@ def _config_files(system: LocalSystem, config: str) -> list[str]:
 
 
 def _configured_data_dir(text: str) -> str:
-    """Return the top-level `data-dir` of a YAML file, or "". Nodes have no YAML library."""
+    """Return the top-level `data-dir` of a YAML file, or "". The file is parsed by hand: nodes have no YAML library."""
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     # Rancher writes its drop-ins as JSON, which is valid YAML.
     with suppress(ValueError, AttributeError, RecursionError):

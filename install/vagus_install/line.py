@@ -1,7 +1,8 @@
 """The script behind the join line, the one-line command that adds a node. It runs with the system's Python.
 
-It downloads the release from the controller, installs it and generates the machine's WireGuard key. Only then does it
-use up the join token, so the same command can be run again after an earlier failure.
+The script downloads the release from the controller, installs the release and generates the machine's WireGuard key.
+Then it redeems the single-use join token. If an earlier step fails, the token is still valid, and the user can run the
+same command again.
 """
 
 from __future__ import annotations
@@ -134,9 +135,10 @@ def existing_settings(system: LocalSystem) -> settings.Table | None:
 
 
 def is_installed(system: LocalSystem) -> bool:
-    """Return whether this release is already installed and working, as on the controller's own machine.
+    """Return whether the release that the controller offers is already installed and working.
 
-    A release whose Python is missing counts as not installed.
+    This is the case on the controller's own machine, for example. A release counts as not installed if its Python
+    interpreter is missing.
     """
     if system.call(f"{CURRENT}/bin/{AGENT}", "--version").stdout.split()[-1:] != [PARAMETERS["version"]]:
         return False
@@ -237,8 +239,8 @@ def claim(system: LocalSystem, claimant: str) -> NodeSpec:
 def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]]:
     """Merge the controller's settings (`offered`) into an agent.toml that the user has edited.
 
-    Only the addresses and the settings that the operator chose for this node are changed. Return the result, and
-    instructions for the user if the merge is not possible.
+    The merge changes only the node's addresses, and the settings that the operator chose when creating the join
+    command. Return the merged settings, and instructions for the user if the merge is not possible.
     """
     system, existing = run.system, run.system.read(AGENT_TOML)
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
@@ -261,7 +263,10 @@ def port_notes(spec: NodeSpec) -> list[str]:
 
 
 def wait_until_proven() -> dict[str, int]:
-    """Wait up to two minutes for all paths to the other nodes to pass their tests. Return the latest state."""
+    """Wait up to two minutes for all paths to the other nodes to pass their tests.
+
+    Return the controller's latest answer, which has the numbers of peers, paths and working paths.
+    """
     deadline, state = time.monotonic() + WAIT_TIMEOUT_S, {"heard": 0}
     while time.monotonic() < deadline:
         state = json.loads(request("state"))

@@ -43,9 +43,9 @@ class InstallError(Exception):
 class NodeSpec(NamedTuple):
     """The desired state of a node.
 
-    `reloads` means that a reload is enough to apply the new settings. `discovers` enables automatic monitoring of etcd
-    and Kubernetes. `edited` means that the settings include the user's edits. `advertised` lists the routes that
-    Ansible may advertise in Tailscale.
+    `reloads` is true if the agent can apply the new settings with a reload instead of a restart. `discovers` enables
+    automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`
+    lists the routes that Ansible may advertise in Tailscale.
     """
 
     settings: str
@@ -105,8 +105,9 @@ class K3sProblem(NamedTuple):
 class K3s(NamedTuple):
     """A k3s installation on this machine.
 
-    `credentials` is a hash of the k3s certificates and keys that the agent uses, so it changes when k3s renews them. It
-    is empty if the agent uses none. `problem` is set while k3s is installed but its files are missing.
+    `credentials` is a hash of a k3s client certificate. The hash changes when k3s renews the certificates that the
+    agent uses. It is empty if the agent uses no k3s certificates. `problem` is set while k3s is installed but its files
+    are missing.
     """
 
     data_dir: str
@@ -116,10 +117,11 @@ class K3s(NamedTuple):
 
 
 class HostFacts(NamedTuple):
-    """Facts about the machine that affect the plan.
+    """Facts about the machine that affect the installation plan.
 
-    `supports_backoff` is whether systemd supports increasing restart delays. `unmanaged` lists the service addresses
-    that must not be added to `lo`. `kubeadm_drop_in` says what to do with a kubeadm.conf that the user installed.
+    `supports_backoff` is true if systemd can wait longer before each restart of a failing service. `unmanaged` lists
+    the service addresses that must not be added to `lo`. `kubeadm_drop_in` is the action to take on kubeadm.conf, a
+    systemd drop-in that the user installed.
     """
 
     supports_backoff: bool = False
@@ -136,8 +138,13 @@ class HostFacts(NamedTuple):
 class PlannedFile(NamedTuple):
     """A file to install, or a directory if `content` is None.
 
-    `existing` says what to do if the file exists with other content: "replace" it, "keep" it, or, with "edits", replace
-    it unless the user has edited it. `restart` and `reload` name the unit to restart or reload when the file changes.
+    `existing` selects what happens if the file already exists with other content:
+
+    - "replace": Overwrite the file.
+    - "keep": Leave the file alone.
+    - "edits": Overwrite the file unless the user has edited it.
+
+    `restart` and `reload` name the systemd unit to restart or reload when the file changes.
     """
 
     path: str

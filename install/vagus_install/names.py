@@ -15,7 +15,11 @@ _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([A-Za-z0-9_-]+\.)*(?![0-9]+\.?$)[
 
 
 def is_reserved(node: str, users: Collection[str] = ()) -> bool:
-    """Return whether a node name is reserved. A node logs in to MQTT by name, so privileged users' names are taken."""
+    """Return whether a node name is reserved.
+
+    A node's name is also its MQTT user name. A node therefore cannot have the name of a privileged MQTT user, such as
+    the controller.
+    """
     return node in (CONTROLLER, HOME_ASSISTANT, *users)
 
 

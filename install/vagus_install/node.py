@@ -39,7 +39,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     run.validate(AGENT, AGENT_TOML, node.settings)
     change = settings.tunnel_change(old, node.settings)
     if change in ("recreate", "remove"):
-        # Stop the tunnel before replacing the settings, because `tunnel down` needs the old ones.
+        # Stop the tunnel before replacing agent.toml, because `tunnel down` needs the old settings.
         run.stop(TUNNEL)
     addresses = plans.managed_addresses(node, facts)
     _withdraw_addresses(run, node, old, addresses)
@@ -57,7 +57,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     reload = [TUNNEL] if tunnels and (change == "reload" or (restart and not run.force)) else []
     run.apply(plan(facts), restart=[AGENT] * restart, reload=reload, wait=AGENT)
     tunnel_missing = not run.check and not all(_is_tunnel_up(system, path) for path in tunnels)
-    # Only now that the tunnel has started can we see whether it uses wireguard-go instead of the kernel.
+    # The tunnel has now started, so we can see whether it uses wireguard-go or the kernel's WireGuard.
     facts = facts._replace(wireguard_go=_uses_wireguard_go(system, config))
     run.apply(plan(facts), restart=[TUNNEL, AGENT] if tunnel_missing else [AGENT] * (restart and run.check))
     if node.discovers:
@@ -143,8 +143,8 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
 def _may_share(interface: str) -> bool:
     """Return whether an address that is already on this interface may be added to `lo` as well.
 
-    This is allowed for Tailscale's interface, because its addresses disappear when Tailscale stops, and the copy on
-    `lo` keeps them usable.
+    This is allowed for Tailscale's interface. When Tailscale stops, its interface loses its addresses, and the copies
+    on `lo` keep these addresses usable.
     """
     return interface in ("lo", survey.TAILSCALE_INTERFACE)
 
@@ -188,7 +188,8 @@ def _withdraw_addresses(run: InstallRun, node: NodeSpec, old: str, wanted: list[
     ]
     for address, unit in zip(removed, plans.address_units(removed), strict=True):
         run.stop(unit)
-        # Also delete the address directly, because the playbooks of releases 0.1 and 0.2 had no per-address unit.
+        # Stopping the unit normally deletes the address. Releases 0.1 and 0.2 added addresses without such a unit, so
+        # delete the address here if it is still on `lo`.
         if address in survey.addresses(system).get("lo", ()) and run.record_change(
             InstallChange("delete", f"{address} on lo")
         ):

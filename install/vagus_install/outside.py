@@ -17,8 +17,8 @@ _TAILSCALE_RANGES: Final = (ip_network("100.64.0.0/10"), ip_network("fd7a:115c:a
 class ExternalStep(NamedTuple):
     """One change to Tailscale or the firewall.
 
-    `risk` explains why the step needs consent, or is "" if it is harmless. `harmful` means that it would cause damage
-    on this machine, so it is only suggested and never run.
+    `risk` explains why the step needs the user's consent, or is "" if no consent is needed. `harmful` is true if the
+    step would cause damage on this machine. A harmful step is only suggested to the user, and never run.
     """
 
     purpose: str
@@ -73,7 +73,10 @@ def withdraw_commands(state: TailscalePrefs, addresses: Iterable[str]) -> list[C
 
 
 def restore_command(state: TailscalePrefs, own_routes: Iterable[str]) -> Command | None:
-    """Return the command that re-advertises our missing routes, or None if advertised routes already cover them."""
+    """Return the command that advertises the missing `own_routes` again, or None if none of them is missing.
+
+    A route does not count as missing if a larger advertised route contains it.
+    """
     # Ignore an exit node's default route (/0), because other nodes do not use it to reach this node's addresses.
     advertised = [network for network in map(ip_network, state.advertised) if network.prefixlen]
     missing = [

@@ -36,7 +36,8 @@ from vagus_install.machine import (
 )
 
 DISCOVER: Final = "vagus-discover"
-# The systemd unit that groups the units which each add one address to `lo`. Only Ansible installs it.
+# Each service address has its own systemd unit, which adds the address to `lo`. This unit groups all of those units.
+# Only Ansible installs it.
 ADDRESSES: Final = "vagus-addresses"
 
 _WIREGUARD_GO_DROP_IN: Final = """\
@@ -77,8 +78,9 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         _secret_file(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
         # A new password needs no restart, because the agent reads it on each connection.
         _secret_file(AGENT, "mqtt-password", node.password),
-        # "replace" writes the file without recording its hash. If settings that include the user's edits were recorded
-        # as written by vagus, the next run would overwrite them.
+        # The installer recognizes an unedited file by its recorded hash, and overwrites such a file on the next run.
+        # Settings that include the user's edits must not be overwritten, so write them with "replace", which records no
+        # hash.
         settings_file._replace(existing="replace") if node.edited else settings_file,
         *_service_files(AGENT, shipped, facts),
     ]
@@ -122,7 +124,8 @@ def with_addresses_unit(plan: InstallPlan, addresses: Sequence[str]) -> InstallP
 def discovery_plan(agent_toml: str, shipped: ShippedFiles, facts: HostFacts) -> InstallPlan:
     """Return the plan that lets the agent monitor the etcd and Kubernetes found on its machine.
 
-    Certificates are copied, because the agent cannot read the originals. It picks up renewed copies without a restart.
+    The plan copies etcd's certificates, because the agent has no permission to read the originals. When the copies are
+    renewed, the agent uses them without a restart.
     """
     etcd = None if "etcd" in tomllib.loads(agent_toml) else facts.etcd
     pems = {"ca": etcd.ca, "cert": etcd.cert, "key": etcd.key} if etcd else dict.fromkeys(("ca", "cert", "key"), "")
@@ -143,7 +146,7 @@ def discovery_plan(agent_toml: str, shipped: ShippedFiles, facts: HostFacts) -> 
 
 
 def _k3s_files(k3s: K3s | None, shipped: ShippedFiles) -> list[PlannedFile]:
-    """Return the files that depend on k3s. Those without content are to be deleted."""
+    """Return the planned files that depend on k3s. A planned file with empty content must be deleted."""
     if k3s is not None and k3s.problem is not None:
         # Leave the other k3s-related files unchanged until the k3s data directory is available again.
         return [PlannedFile(K3S_PROBLEM, json.dumps(k3s.problem._asdict()) + "\n")]

@@ -1,4 +1,4 @@
-"""The entry point that Ansible tasks run on a host. It applies one role's description and prints changes as JSON."""
+"""The entry point that Ansible tasks run on a host. It installs or removes one role and prints the changes as JSON."""
 
 from __future__ import annotations
 

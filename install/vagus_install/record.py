@@ -1,7 +1,7 @@
 """Reads and writes installed.json, the record of what vagus has done to this machine.
 
-The record distinguishes the user's edits from our files, lets an interrupted run resume, and lists what uninstall must
-undo.
+The installer uses the record for three things: to detect which files the user has edited, to resume an interrupted run,
+and to undo its changes when vagus is uninstalled.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Removes vagus from this machine, regardless of which release or installer put it there.
 
-The release itself is removed last, so that an interrupted run can be repeated.
+The vagus programs are removed last, so that the uninstall command can be run again after an interruption.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def remove(
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
     _remove_units(run, "vagus-upgrade", plans.DISCOVER)
-    # Stop the agent before clearing its routes, or it would restore them.
+    # Stop the agent before clearing its routes, because a running agent would add the routes again.
     run.stop(AGENT)
     text = system.read(AGENT_TOML)
     if text is not None and run.record_change(InstallChange("run", "vagus-agent routes clear")):

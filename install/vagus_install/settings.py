@@ -32,8 +32,8 @@ def agent_tables(
 ) -> dict[str, Any]:
     """Return the content of agent.toml as a dict.
 
-    If the agent gets its list of peers from the controller, `roster` lists the networks that those peers are in.
-    Otherwise it is None.
+    If the agent gets its list of peers from the controller, `roster` lists the IP networks that contain the peers'
+    addresses. Otherwise `roster` is None.
     """
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
     host_changes = dict.fromkeys(_CLUSTER_KEYS * cluster + ("snat_containers",) * containers, True)
@@ -54,8 +54,8 @@ def agent_tables(
 def broker_entry(host: object, port: int, peer: str = "", path: str = BACKUP) -> Table:
     """Return an entry for the agent's list of brokers.
 
-    If the broker is reached through a tunnel, `path` names that tunnel's path and `peer` the node on the broker's
-    machine.
+    If the broker is reached through a tunnel, `peer` is the node that runs on the broker's machine, and `path` is the
+    path to use, such as the backup.
     """
     return {"host": str(host), "port": port, "tls": True, **({"peer": peer, "path": path} if peer else {})}
 
@@ -79,7 +79,8 @@ def interface_addresses(path: Table) -> list[str]:
 def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "remove"]:
     """Return the action that vagus-tunnel.service needs when the settings change from `old` to `new`.
 
-    `tunnel up` only adds and updates. Removing an interface, address or rule takes `tunnel down` with the old settings.
+    A reload runs `tunnel up`, which can only add and update things. To remove an interface, address or rule, `tunnel
+    down` must run with the old settings.
     """
     try:
         before = _live_settings(tomllib.loads(old))
@@ -94,7 +95,7 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
 
 
 def _live_settings(settings: Table) -> dict[tuple[str, str], object]:
-    """Map each tunnel's (interface, address) to those of its settings that a reload can apply."""
+    """Map each tunnel's (interface, address) to the tunnel settings that can be changed by a reload."""
     return {
         (path["interface"], address): (path["tunnel"], settings.get("steering", {}).get("mark"))
         for path in tunnels(settings)
@@ -103,10 +104,10 @@ def _live_settings(settings: Table) -> dict[tuple[str, str], object]:
 
 
 def amend(edited: str, offered: str, requested: Collection[str]) -> str:
-    """Return the user's `edited` agent.toml, updated with the addresses that the controller `offered`.
+    """Return the user's `edited` agent.toml, updated with the addresses from the controller's version (`offered`).
 
-    "site" and "endpoint" are also updated if `requested` names them. Raises ValueError if the file's layout has no safe
-    place for a value.
+    "site" and "endpoint" are also updated if `requested` names them. Raises ValueError if a value cannot be written
+    into the file without changing other settings.
     """
     new, wanted, text = tomllib.loads(offered), tomllib.loads(edited), edited
     changes: list[tuple[Any, str, str, object]]

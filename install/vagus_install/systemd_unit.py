@@ -43,7 +43,7 @@ def split(text: str) -> list[str]:
 
 
 def _find_files(system: LocalSystem, pattern: str) -> dict[str, str]:
-    """Return the path of each matching file by its name, sorted by name."""
+    """Map the name of each file that matches `pattern` to the file's path. The result is sorted by name."""
     matches = (path for directory in reversed(_DIRECTORIES) for path in system.glob(f"{directory}/{pattern}"))
     return dict(sorted({path.name: f"/{path.relative_to(system.root)}" for path in matches}.items()))
 
@@ -79,7 +79,10 @@ def _expand_specifiers(value: str, name: str) -> str:
 
 
 def _expand_variables(token: str, environment: dict[str, str]) -> list[str]:
-    """Expand as systemd does: `$NAME` as a whole word is split into words, and `${NAME}` is not."""
+    """Expand the environment variables in one word of a command line, as systemd does.
+
+    If the whole word is `$NAME`, the value is split into several words. The value of `${NAME}` is never split.
+    """
     if re.fullmatch(r"\$\w+", token):
         return split(environment.get(token[1:], ""))
     return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), token)]

@@ -53,9 +53,10 @@ def set_values(text: str, table: str, values: Mapping[str, object]) -> str:
 
 
 def with_value(text: str, table: str, key: str, value: object, wanted: Mapping[str, Any]) -> str | None:
-    """Return `text` with `key` set to `value`, or None if there is no safe place for the key.
+    """Return `text` with `key` set to `value`, or None if that cannot be done without changing other settings.
 
-    Several edits are tried, and the first whose result parses to the expected document `wanted` is used.
+    `wanted` is the parsed document that the result must equal. The function tries several ways to edit the text, and
+    returns the first result that equals `wanted` when parsed.
     """
     return next(
         (

@@ -1,7 +1,7 @@
 """Launches Debian's Chromium with Playwright.
 
-Tests use the headless shell if it is installed. It has the same engine, but no windows and tabs, which take more than
-half of a test's CPU time.
+Tests use Chromium's headless shell if it is installed. The headless shell renders pages like the full browser, but has
+no windows or tabs. In the full browser, these take more than half of a test's CPU time.
 """
 
 from __future__ import annotations

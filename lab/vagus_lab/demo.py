@@ -1,9 +1,10 @@
 """The demo: builds a fleet in the lab, cuts and restores its overlay, and then offers a prompt to inject faults.
 
-scripts/demo runs this file. Without root, or with --local, it runs `vagus-demo`, which needs no Debian packages.
+scripts/demo runs this file. Without root, or with --local, scripts/demo runs `vagus-demo` instead, which needs no
+Debian packages.
 
-The exit status depends on what happened, not on how long it took. Durations are only printed, and the timeouts are
-generous, so a busy machine makes the demo slower but does not make it fail.
+The exit status depends on whether each step succeeded, not on how long the steps took. Durations are only printed, and
+the timeouts are generous. A busy machine therefore makes the demo slower, but does not make it fail.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ HOSTS = (
     HostSpec("tokyo-pi", "tokyo", frozenset({"etcd"})),
 )
 HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
-# How many pairs should reach each other's backup over the LAN, directly, or through a relay. The demo's simulated
-# routers allow no better result.
+# The expected number of pairs whose backup connects over the LAN, directly over the internet, or through a relay. The
+# three relayed pairs cannot connect directly through the demo's simulated routers.
 TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
 PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
@@ -63,7 +64,7 @@ CONTROLLER = {
 }
 # The timers that k3s gives its etcd, in milliseconds.
 ETCD_TIMERS = ("--heartbeat-interval=500", "--election-timeout=5000")
-# Seconds to wait for an optional detail of the demo, such as a direct path in place of a relayed one.
+# Seconds to wait for a result that the demo can do without, such as a relayed path becoming a direct path.
 OPTIONAL_WAIT_S = 5.0
 COLUMNS = 80
 
@@ -267,13 +268,14 @@ def _overload_node(lab: Lab, report: DemoReport) -> None:
     tasks = int(2.5 * SPIKE_PER_CORE * max(os.cpu_count() or 1, 3.2))
     report.note(f'{tasks} busy processes named "k3s" start on {victim}.')
     started_at = time.monotonic()
-    # A lab host gets only part of one machine. At normal priority, the busy processes would starve its agent and
-    # tunnels.
+    # Run the busy processes at the lowest priority. A lab host gets only a share of this machine's CPU, so at normal
+    # priority they would starve the host's agent and tunnels.
     hog = lab[victim].hog(tasks, DEFAULT_TIMEOUT_S + OPTIONAL_WAIT_S, name="k3s", nice=19)
     try:
         reason = _until(lambda: _spike_reason(lab, victim, tasks), f"vagus to report a load spike on {victim}")
         took_s = time.monotonic() - started_at
-        # On a busy machine these processes may get too little CPU to stand out as the cause.
+        # Wait briefly for the report to name "k3s" as the cause. This may never happen on a busy machine, where the
+        # demo's processes get too little CPU to stand out.
         with contextlib.suppress(StepTimeout):
             reason = _until(
                 lambda: _spike_reason(lab, victim, math.inf), "the spike's cause", timeout_s=OPTIONAL_WAIT_S
@@ -298,9 +300,9 @@ def _fleet(lab: Lab) -> Any:
 
 
 def _spike_reason(lab: Lab, name: str, tasks: float) -> str:
-    """Return the description of the node's load spike, or "" unless the demo's own busy processes caused it.
+    """Return the description of the node's load spike, or "" if there is no spike that the demo caused.
 
-    Other work on this machine can cause a spike too. A spike counts as the demo's if its description names k3s, or if
+    Other work on this machine can cause a spike too. The demo counts as the cause if the description names k3s, or if
     the node reports at least `tasks` runnable tasks.
     """
     node = next(node for node in _fleet(lab)["nodes"] if node["name"] == name)

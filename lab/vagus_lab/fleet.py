@@ -32,13 +32,14 @@ THREE_HOSTS = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
 FOUR_HOSTS = (*THREE_HOSTS, HostSpec("pi3", "berlin"))
 FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR_HOSTS[1:]))
 
-# Agent defaults that tests depend on, in seconds. Lab agents run with the shipped settings.
+# Copies of two agent defaults, in seconds: the interval between reports, and the time without a controller after which
+# an agent counts as orphaned. Lab agents run with the default settings, and tests depend on these values.
 REPORT_S = 2.0
 ORPHANED_AFTER_S = 5.0
 # Disable load alerts, because all hosts share one kernel and each sees the whole machine's load.
 SHARED_KERNEL: Settings = {"load": {"enter_per_core": 1000.0}}
 # Return to the overlay soon after it recovers. Tests inject many faults in a row, so the default flap damping would
-# keep a pair on its backup for an hour. test_defaults.py tests the default settings.
+# keep a pair on its backup for an hour. The default settings are covered by test_defaults.py.
 FAILBACK_HOLD_S = 1.0
 CONTROLLER: Settings = {
     **SHARED_KERNEL,
@@ -54,11 +55,13 @@ until = partial(polling.until, every_s=0.15, ignoring=(urllib.error.URLError, Co
 
 
 def start_operation(lab: Lab, resource: str, body: object) -> None:
-    """POST `body` to /api/v1/`resource`, retrying while the controller refuses it.
+    """POST `body` to /api/v1/`resource`, retrying while the controller refuses the request.
 
-    On a busy machine, a standby path now and then fails its checks for a moment, and the controller refuses to move
-    traffic to it. If the controller dies before it responds, this function returns, and the caller can check whether
-    the operation started.
+    Retries are needed on a busy machine. There, a standby path sometimes fails its checks for a moment, and the
+    controller then refuses to move traffic to that path.
+
+    If the controller dies before it responds, this function returns normally. The caller can then check whether the
+    operation started.
     """
     refusals: list[str] = []
 
@@ -170,7 +173,7 @@ class HistorySince:
         return [entry for entry in entries if action in ("", entry["action"]) and subject in ("", entry["subject"])]
 
     def moves(self, *selected: tuple[str, str]) -> set[tuple[str, str]]:
-        """Return (action, pair) for each new ledger entry that moved traffic, limited to `selected` if given."""
+        """Return (action, pair) for each new ledger entry that moved traffic. `selected` limits this to some pairs."""
         names = {pair_name(*entry) for entry in selected}
         moving = ("failover", "failback", "switchover", "adopt", "revert")
         entries = [entry for entry in self.ledger() if entry["action"] in moving]
@@ -179,8 +182,8 @@ class HistorySince:
     def unexplained_failovers(self) -> set[str]:
         """Return the pairs that failed over although neither end reported the overlay as down.
 
-        Tests cannot simply forbid failovers of pairs that they did not cut: on an overloaded machine, a tunnel can
-        stall long enough to justify one.
+        A test cannot simply assert that only the pairs that it cut have failed over. On an overloaded machine, the
+        tunnel of another pair can stall for so long that a failover is correct.
         """
         failed_over = {subject for action, subject in self.moves() if action == "failover"}
         return {name for name in failed_over if not self.downs(f"{name}/overlay")}
@@ -409,8 +412,8 @@ def retained(lab: Lab, leaf: topics.NodeLeaf) -> dict[str, bytes]:
     """Return each node's retained message on the topic `leaf`, keyed by node name."""
     wanted, echo = f"{topics.ROOT}/{FLEET}/nodes/+/{leaf}", f"{topics.ROOT}/{FLEET}/echo/{secrets.token_hex(4)}"
     with LabMqttClient(lab, "controller", wanted, echo) as client:
-        # Send a marker message to ourselves. Retained messages are delivered first, so all have arrived once the marker
-        # has.
+        # Send a marker message to ourselves. The broker delivers retained messages first, so when the marker arrives,
+        # all retained messages have arrived.
         client.publish(echo, b"that is all")
         until(lambda: any(message.topic == echo for message in client.received), "the broker's echo")
         payloads = {}
@@ -432,7 +435,7 @@ def rogue_desired(
 ) -> bytes:
     """Return signed path assignments (a `Desired` message) from a rogue controller named "mallory".
 
-    `key` is the fleet key that it signs with, and defaults to the real one.
+    `key` is the fleet key that signs the message. By default, the lab's real fleet key is used.
     """
     body = Desired(
         v=1,

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 class LabFault:
     """A fault that can be injected into the lab.
 
-    `usage` lists the arguments, with optional ones in brackets. Two hosts select that pair, one host selects all of its
-    pairs, and no host selects every pair.
+    `usage` lists the arguments, with optional ones in brackets. If the arguments name two hosts, the fault affects that
+    pair. If they name one host, it affects all pairs of that host. If they name no host, it affects every pair.
     """
 
     usage: str

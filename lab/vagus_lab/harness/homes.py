@@ -1,8 +1,10 @@
 """A lab whose sites are homes behind routers. Agents get the same settings as from the one-line join command.
 
-Hosts of a site without a router have a public address. Every host has a firewall that denies by default. The agents
-create the backup network themselves. The overlay is the lab's stand-in for Tailscale, which passes the routers through
-mapped ports; lab/vagus_lab/tailscale/reference.py replaces it with real Tailscale.
+If a site has no router, its hosts have public addresses. Every host has a firewall that denies by default. The agents
+create the backup network themselves.
+
+The overlay is the lab's stand-in for Tailscale. Its packets get through the routers because the lab forwards a port to
+each host. lab/vagus_lab/tailscale/reference.py replaces the stand-in with real Tailscale.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ _TUNNEL_OVERHEAD = 60
 class HomesLab(Lab):
     """A lab with NAT routers in front of some sites.
 
-    `homes` maps a site to its router. `delays` maps a public site to its one-way delay to the internet, in seconds.
+    `homes` maps a site to its router. `delays` is for sites without a router, and maps each to its one-way delay to the
+    internet, in seconds.
     """
 
     interfaces = {**INTERFACE, "backup": joining.INTERFACE}  # noqa: RUF012
@@ -80,8 +83,8 @@ class HomesLab(Lab):
 
     def _set_up(self, new_hosts: Sequence[LabHost]) -> None:
         if self._cgroup is not None:
-            # Give more CPU to the simulated internet and the public hosts. They forward packets for the whole fleet, so
-            # with the share of a single Pi they would delay all traffic.
+            # Give more CPU to the simulated internet and to the hosts with public addresses. They forward packets for
+            # the whole fleet. With only the CPU share of a single Pi, they would delay all traffic.
             for name in ("internet", *(host.name for host in new_hosts if host.site not in self._homes)):
                 set_cpu_weight(self._cgroup / name, len(self.hosts))
         for index, (site, spec) in enumerate(self._homes.items(), 1):
@@ -155,7 +158,8 @@ END"""
     def _apply_faults(self) -> float:
         """Install the faults as drop rules in each receiving host, and return the time of the change.
 
-        The internet namespace cannot apply them: it never sees LAN traffic and cannot distinguish hosts behind NAT.
+        The rules cannot go into the simulated internet. It never sees LAN traffic, and it cannot distinguish the hosts
+        behind a NAT.
         """
         faults = [(flow, "") for flow in self._cut]
         faults += [(flow, f"numgen random mod 10000 < {round(share * 10000)}") for flow, share in self._loss.items()]
@@ -170,7 +174,10 @@ END"""
 
     @staticmethod
     def _nft(scripts: Mapping[LabHost, str]) -> float:
-        """Apply the nftables scripts in all running hosts almost simultaneously, and return the time just before."""
+        """Apply each running host's nftables script, all at almost the same moment.
+
+        Return the monotonic time just before the scripts are applied.
+        """
         processes = {host: host.popen(["nft", "-f", "-"], stdin=subprocess.PIPE) for host in scripts if host.alive}
         applied_at = time.monotonic()
         for host, nft in processes.items():

@@ -73,7 +73,7 @@ class Internet(Namespace):
         self.run(["sh", "-ec", _SETUP], input=_NFT)
 
     def guard(self, ipv4: str, ipv6: str) -> None:
-        """Also watch the networks `ipv4` and `ipv6` for leaks: count and drop packets sent to them outside a tunnel."""
+        """Add the networks `ipv4` and `ipv6` to the leak check, which counts and drops their unencrypted packets."""
         lines = (
             f"add rule bridge lab prerouting ip daddr {ipv4} goto leaked",
             f"add rule bridge lab prerouting ip6 daddr {ipv6} goto leaked",
@@ -87,8 +87,8 @@ class Internet(Namespace):
         links += [f"link set h{host.number} master inet0 up" for host in hosts]
         # Enter only the internet's network namespace, because the hosts' PIDs are not valid in its PID namespace.
         argv = ["nsenter", f"--net=/proc/{self.pid}/ns/net", "ip", "-force", "-batch", "-"]
-        # Delete old veth ends first. A killed host's end remains until the kernel has cleared its namespace, which can
-        # take seconds.
+        # Delete old veth interfaces first. After a host is killed, its veth remains until the kernel has removed the
+        # host's namespace, which can take seconds.
         old = "\n".join(f"link del h{host.number}" for host in hosts)
         subprocess.run(argv, check=False, input=old, capture_output=True, text=True, timeout=DEFAULT_TIMEOUT_S)
         argv.remove("-force")

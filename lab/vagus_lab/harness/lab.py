@@ -48,10 +48,12 @@ _PROGRAMS = {"unshare": "util-linux", "ip": "iproute2", "nft": "nftables", "wire
 class Lab:
     """A context manager that builds hosts and tunnels on entry and removes everything on exit.
 
-    `static_routes` routes the service addresses over the overlay without an agent. `agent` and `controller` are
-    settings to merge into the configuration of every agent and of the controller. `tls` makes both use the broker's TLS
-    listener. `fair_cpu` gives each host its own CPU cgroup where permitted, so that a CPU hog starves only its own
-    host. `cgnat` makes the hosts use their overlay addresses, in 100.64.0.0/10, as service addresses.
+    - `static_routes` routes the service addresses over the overlay, so that no agent is needed.
+    - `agent` and `controller` are settings to merge into the configuration of every agent and of the controller.
+    - `tls` makes the agents and the controller connect to the broker with TLS.
+    - `fair_cpu` gives each host its own CPU cgroup, if this machine permits that. A busy process then starves only its
+      own host.
+    - `cgnat` makes the hosts use their overlay addresses, in 100.64.0.0/10, as service addresses.
     """
 
     interfaces: Mapping[PathName, str] = INTERFACE
@@ -293,7 +295,10 @@ class Lab:
     def narrow(
         self, path: PathName, size: int, a: str | None = None, b: str | None = None, *, one_way: bool = False
     ) -> float:
-        """Create an MTU black hole: silently drop packets of `path` larger than `size` bytes outside the tunnel."""
+        """Create an MTU black hole: silently drop the packets of `path` that are larger than `size` bytes.
+
+        `size` includes the tunnel's headers.
+        """
         flows = self._flows(path, a, b, one_way)
         return self._change_faults(lambda: self._narrow.update(dict.fromkeys(flows, size)))
 
@@ -346,7 +351,9 @@ class Lab:
                 self._relayed.update(pairs)
             else:
                 self._relayed.difference_update(pairs)
-                for a, b in pairs:  # Stop the relay first, or WireGuard would switch back to it on a late packet.
+                # Stop the relay first. Otherwise a late packet from the relay would make WireGuard switch back to the
+                # relay.
+                for a, b in pairs:
                     self.internet.stop_relay(self[a], self[b])
             scripts: dict[str, list[str]] = {}
             for host, peer in ((self[a], self[b]) for x, y in pairs for a, b in ((x, y), (y, x))):
@@ -394,9 +401,10 @@ class Lab:
         return timestamp
 
     def end_tailscale(self, name: str, mode: tailscale_rules.EndMode) -> float:
-        """Simulate Tailscale being stopped, killed or logged out, leaving the same routes and rules behind as it does.
+        """Simulate that Tailscale is stopped, killed or logged out on the host `name`.
 
-        Return the monotonic time. `restart_overlay` restores the overlay.
+        The host is left with the same routes and rules as after the real event. Return the monotonic time.
+        `restart_overlay` restores the overlay.
         """
         timestamp, script = time.monotonic(), ""
         if mode == "logged out":
@@ -658,7 +666,7 @@ class Lab:
         return timestamp
 
     def publish(self, host: LabHost, inner_port: int, *, port: int = 0) -> str:
-        """Forward a local port outside the lab to 127.0.0.1:`inner_port` in the host, and return the URL."""
+        """Make a host's `inner_port` reachable from outside the lab, through a local port. Return the URL."""
         try:
             server = socket.create_server(("127.0.0.1", port))
         except OSError as error:

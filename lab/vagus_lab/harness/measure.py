@@ -116,9 +116,10 @@ class UdpStream(_Measurement):
         ]
 
     def gap(self, since: float, until: float | None = None) -> TrafficGap:
-        """Return the longest time without a datagram that overlaps [`since`, `until`]. `until` defaults to now.
+        """Return the longest interval in which no datagram arrived.
 
-        If the stream has not resumed, the gap extends to `until`.
+        Only intervals that overlap [`since`, `until`] count. `until` defaults to now. If the stream has not resumed,
+        the interval extends to `until`.
         """
         # Take the time before reading the log of arrivals. Reading a long log takes tens of milliseconds, which would
         # otherwise look like a pause in the traffic.
@@ -138,7 +139,10 @@ class UdpStream(_Measurement):
 
 
 def worst_gap(arrivals: Sequence[DatagramArrival], since: float, until: float) -> TrafficGap:
-    """Return the longest gap between arrivals that overlaps [`since`, `until`], with its number of lost datagrams."""
+    """Return the longest gap between two arrivals, and the number of datagrams lost in that gap.
+
+    Only gaps that overlap [`since`, `until`] count.
+    """
     worst = TrafficGap(since, since)
     for previous, current in itertools.pairwise(arrivals):
         if (
@@ -199,7 +203,7 @@ class TcpStream(_Measurement):
         return [Receipt(*line) for line in self._lines() if isinstance(line, list)]
 
     def stall(self, since: float, until: float | None = None) -> TrafficGap:
-        """Return the longest gap between echoes that overlaps [`since`, `until`]; `until` defaults to now."""
+        """Return the longest gap between two echoes. Only gaps that overlap [`since`, `until` or now] count."""
         until = time.monotonic() if until is None else until
         return worst_gap(
             [DatagramArrival(receipt.seq, receipt.received, receipt.sent) for receipt in self.receipts()], since, until

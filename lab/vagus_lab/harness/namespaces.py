@@ -1,9 +1,11 @@
 """A simulated host: one process tree in its own network, mount, PID and UTS namespaces.
 
-The host's PID 1 is a shell that waits for end of file on a pipe whose other end only this process holds. A host
-therefore cannot outlive its creator. Even after SIGKILL the pipe closes, PID 1 exits, and the kernel kills every
-process of the host (frozen ones too) and removes its interfaces, rules, routes and mounts. The namespaces have no
-names, so they cannot collide with another lab's or be left behind.
+A host cannot outlive the process that created it. The host's PID 1 is a shell that reads from a pipe, and only the
+creating process holds the other end. When that process exits, even by SIGKILL, the pipe closes and PID 1 exits. The
+kernel then kills every process of the host (frozen ones too) and removes the host's interfaces, rules, routes and
+mounts.
+
+The namespaces have no names, so they cannot collide with those of another lab or be left behind.
 """
 
 from __future__ import annotations
@@ -26,10 +28,13 @@ _CLONE_NEWPID = 0x20000000
 _libc = ctypes.CDLL(None, use_errno=True)
 _spawn_lock = threading.Lock()
 
-# This script gives a host its own /proc, /sys, /run, boot id and machine id. The machine id is stored in the host's
-# directory and must be unique, because two machines with the same id count as clones. `/proc/self` is read before the
-# new /proc hides the outer PID. The ephemeral port range excludes the tunnel ports (41641, 51820): wireguard-go binds a
-# random port until it is configured, and could otherwise take the other tunnel's port.
+# This script gives a host its own /proc, /sys, /run, boot id and machine id.
+#
+# The machine id is stored in the host's directory. It must be unique, because two machines with the same id count as
+# clones. The script reads its PID as seen from outside before it mounts the new /proc, which hides that PID.
+#
+# The range of ephemeral ports excludes the tunnel ports (41641, 51820). wireguard-go binds a random port until it is
+# configured, and could otherwise take the other tunnel's port.
 _INIT = """
 set -e
 read -r pid _ < /proc/self/stat
@@ -200,9 +205,9 @@ class Namespace:
         command += [f"--mount=/proc/{self.pid}/ns/mnt", "--", *argv]
         if self._cgroup is not None:
             command = ["sh", "-c", 'echo 0 > "$0" && exec "$@"', str(self._cgroup / "cgroup.procs"), *command]
-        # A process cannot enter another PID namespace itself; only its children can. So this thread sets the namespace
-        # for its children while it forks. Unlike with nsenter, the returned PID is then the command's own, and signals
-        # reach the command directly.
+        # A process cannot enter another PID namespace itself; only its children can. So this thread switches the PID
+        # namespace for its children, starts the command, and switches back. nsenter could do this too, but it would add
+        # a process in between. This way, the returned PID is the command's own, and signals reach the command directly.
         with _spawn_lock:
             own = os.open("/proc/thread-self/ns/pid", os.O_RDONLY)
             try:
@@ -222,8 +227,8 @@ class Namespace:
                     _setns(own, _CLONE_NEWPID)
             finally:
                 os.close(own)
-            # Hold the lock so that no child is dropped from the list. Such a child would never be reaped, and the
-            # host's PID 1 could not exit.
+            # Update the list while holding the lock, so that two threads cannot lose each other's child. A lost child
+            # would never be reaped, and the host's PID 1 could then not exit.
             self._children = [*(process for process in self._children if process.poll() is None), child]
         return child
 

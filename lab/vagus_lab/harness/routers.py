@@ -8,9 +8,9 @@
 Usage:
 
     router = Router("tokyo", 1, RouterSpec(), internet)
-    router.lease(host)      # sets host.underlay; neither has to be running
+    router.lease(host)      # sets host.underlay; works before the router and the host are running
     router.power_on()       # after internet.set_up()
-    router.plug_in(host)    # at each boot of the host, instead of internet.wire([host])
+    router.plug_in(host)    # at each boot of the host, instead of internet.connect([host])
     router.forward(2222, host, 22, "tcp")
     router.close()
 """
@@ -109,7 +109,7 @@ class Router(Namespace):
         return f"{self.public}:{port}"
 
     def map_port(self, port: int, host: LabHost, host_port: int) -> None:
-        """Forward a public UDP port to the host and use it for outgoing packets too, as NAT-PMP does."""
+        """Forward a public UDP port to the host, as NAT-PMP does. The host's outgoing packets also use that port."""
         self.forward(port, host, host_port)
         for nat in self._nats:
             address, source = (host.underlay, host_port) if nat is self._nats[-1] else (f"{_CARRIER}.2", port)
@@ -179,7 +179,7 @@ def _client_script(network: str, prefix6: str, last: int) -> str:
 
 def _nat_script(spec: RouterSpec, network: str, prefix6: str) -> str:
     timeout = "net.netfilter.nf_conntrack_udp_timeout"
-    # The bridge needs a fixed MAC address, which would otherwise change when a host is plugged in.
+    # Give the bridge a fixed MAC address. Otherwise its address would change when a host is plugged in.
     return f"""ip link add lan0 address 02:00:00:00:00:02 type bridge forward_delay 0 mcast_snooping 0
 ip addr add {network}.1/24 dev lan0
 ip addr add {prefix6}1/64 dev lan0 nodad

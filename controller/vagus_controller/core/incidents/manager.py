@@ -60,15 +60,20 @@ class IncidentManager:
         self._outbox = outbox
         # The incidents that changed since the last save, by ID.
         self._changed: dict[int, IncidentView] = {}
-        # Maps an incident ID to the result of `_significant_fields` at the time when the incident was last published.
+        # For each open incident, by ID: the values that `_significant_fields` returned when the incident was last
+        # published.
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
-        # Two values from the last tick: the epoch (leadership term), and the incidents that were not announced yet. The
-        # state is saved when either value changes.
+        # Two values from the last tick: the epoch (leadership term), and the result of `tracker.unannounced()`. That
+        # method lists the causes of incidents that have moved traffic but are not visible to operators yet. The state
+        # is saved when either value changes.
         self._pending: tuple[object, ...] = ()
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
-        """Update the incidents and send the notifications that are due. Without `wall`, timestamps are 0."""
+        """Update the incidents and send the notifications that are due.
+
+        `wall` is None if the Unix time is unknown. The incidents then get 0 as their timestamps.
+        """
         changed = self.tracker.tick(now, wall or 0.0)
         for report in changed:
             # Remove and reinsert, to keep the most recently changed incident last.
@@ -93,7 +98,10 @@ class IncidentManager:
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 
     def save(self, now: float, *, final: bool = False) -> None:
-        """Save the state and publish the changed incidents. `final` means that no more notifications will follow."""
+        """Save the state and publish the changed incidents.
+
+        `final` is true for the last save before the controller stops, after which no more notifications are sent.
+        """
         saved = _SavedIncidentState(
             incidents=msgspec.Raw(self.tracker.dump_state(now)),
             notices=self.policy.snapshot(now, final=final),

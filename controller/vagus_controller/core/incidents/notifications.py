@@ -52,19 +52,21 @@ from vagus_controller.core.incidents.suppression import DueNotification, affecte
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
 
-# After a takeover, notifications younger than this are sent again, because the old leader may have died before sending
-# them. A duplicate is better than a lost notification.
+# When a standby controller becomes the leader, it sends the notifications of the last `_RESEND_WINDOW_S` seconds again.
+# The old leader may have died before sending them, and a duplicate is better than a lost notification.
 _RESEND_WINDOW_S: Final = 30.0
 # When an incident ends, the record of its notifications is kept for this many seconds, in case the incident reopens.
 _REMEMBER_S: Final = 86_400.0
-# A lost quorum, dead node or other loss that recurs within this many seconds is not notified again.
+# If a serious fault (such as a lost quorum or a dead node) ends and comes back within this many seconds, no second
+# notification is sent.
 _SAME_LOSS_S: Final = 30.0
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
 _QUORUM: Final = ""
-# A change must last for some seconds before an update is sent. A new fault must last `_NEW_FAULT_DELAY_S`. A recovery,
-# or a fault that is measured over minutes, must last `_RECOVERY_DELAY_S`. This second delay doubles with each update,
-# up to `MAX_HOLD_S`. The short recoveries of a flapping link therefore soon stop causing updates.
+# An "update" notification is sent only after a change has lasted for some seconds. A new fault must last
+# `_NEW_FAULT_DELAY_S`. A recovery must last `_RECOVERY_DELAY_S`, and so must a fault that is measured over minutes. The
+# recovery delay doubles with each update, up to `MAX_HOLD_S`. The short recoveries of a flapping link therefore soon
+# stop causing updates.
 _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _CONFIRM_S: Final = 300.0
@@ -77,9 +79,11 @@ class Notification(Struct, frozen=True, kw_only=True):
     """One notification for one channel.
 
     `incident` is the incident's ID, or 0 for a test or a summary. `quorum_lost` is true for the first notification
-    about a lost etcd quorum. `at` is the Unix time at which the notification was created, so that a late delivery can
-    be shown. `cause`, `faults` and `recovered` repeat the text as structured data. `faults` maps each fault to its
-    state.
+    about a lost etcd quorum. `at` is the Unix time at which the notification was created. If the delivery is late, the
+    recipient can see the delay from `at`.
+
+    `cause`, `faults` and `recovered` hold the same information as `text`, but as structured data. `faults` maps each
+    fault to its state.
     """
 
     channel: str
@@ -105,12 +109,13 @@ class _SentRecord(Struct, kw_only=True):
     severity: Severity
     at: float
     over: bool = False
-    # Maps each reported fault to the state that was reported. The value is None in records saved by release 0.2.
+    # Maps each fault that was reported to the channel to the fault's state at that time. The whole field is None in
+    # records that release 0.2 saved.
     faults: dict[str, str] | None = None
     title: str = ""
     updates: int = 0
-    # `ours` is true if this controller sent a notification about the incident. `unconfirmed` is true if the latest
-    # notification may never have been sent.
+    # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
+    # latest notification may never have been sent, for example because this controller left the sending to the leader.
     ours: bool = True
     unconfirmed: bool = False
 
@@ -118,10 +123,12 @@ class _SentRecord(Struct, kw_only=True):
 class NotificationState(Struct, kw_only=True):
     """The notification state that is saved across restarts.
 
-    `sent` holds tuples of (channel, incident ID, last notification). Despite its name, `quorum` covers every kind of
-    reported outage, such as a dead node. Its keys come from `_loss_key`, and each value is the number of seconds since
-    the outage was last seen. `ended` holds the ended incidents whose "over" notification has not been sent yet. The
-    other fields are copies of attributes of `NotificationPolicy`.
+    - `sent` holds tuples of (channel, incident ID, last notification).
+    - `quorum`, despite its name, covers every kind of reported outage, such as a dead node. The keys come from
+      `_loss_key`. Each value is the number of seconds since the outage was last seen.
+    - `ended` holds the ended incidents whose "over" notification has not been sent yet.
+
+    The other fields are copies of attributes of `NotificationPolicy`.
     """
 
     sent: list[tuple[str, int, _SentRecord]] = msgspec.field(name="told", default=[])
@@ -155,11 +162,12 @@ class NotificationPolicy:
         # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
         # change.
         self._differs_since: dict[tuple[str, int], dict[str, float]] = {}
-        # active fault → the ID of its incident
+        # Maps each ongoing fault to the ID of the open incident that contains the fault.
         self._active_faults: dict[str, int] = {}
-        # Recent notifications that this standby controller assumes the leader has sent, with their times.
+        # While this controller is a standby, it leaves notifications to the leader. The recent ones are kept here with
+        # their times, by (channel, incident ID), so that this controller can send them if it takes over.
         self._assumed: dict[tuple[str, int], tuple[float, Notification]] = {}
-        # Maps a channel to the time at which the channel is due a summary of all open incidents.
+        # Maps a channel to the time at which a summary of all open incidents must be sent to the channel.
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
         self._leads_since = math.inf
@@ -269,8 +277,9 @@ class NotificationPolicy:
     ) -> Notification | None:
         """Record that the channel has been notified of the incident's current state.
 
-        Return the notification if this controller must send it. Return None if the leader is assumed to send it, or if
-        it reports a recovery and the channel has turned recoveries off.
+        Return the notification if this controller must send it. Return None if this controller is a standby and leaves
+        the sending to the leader. Also return None for a recovery if the channel has turned off notifications about
+        recoveries.
         """
         key = (channel.name, view.id)
         sent = self._sent.setdefault(key, _SentRecord(severity=view.severity, at=now, over=True, ours=False))
@@ -314,10 +323,12 @@ class NotificationPolicy:
         return None
 
     def _is_still_active(self, channel: str, fault: str, *, closing: bool) -> bool:
-        """Return whether the fault is still active from the channel's point of view.
+        """Return whether the fault is still active.
 
-        `closing` is true if the fault's incident is ending. The fault then stays active only if the channel has also
-        been notified of the fault as part of another incident.
+        If not, the channel's next notification lists the fault as recovered.
+
+        `closing` is true if the incident that contained the fault is ending. The fault then counts as active only if it
+        now belongs to another incident, and a notification about that incident has listed the fault.
         """
         if fault not in self._active_faults or not closing:
             return fault in self._active_faults
@@ -347,7 +358,10 @@ class NotificationPolicy:
         return "lasts" if confirms or 0 < channel.repeat_s <= now - sent.at else None
 
     def _is_outdated(self, channel: str, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool) -> bool:
-        """Return whether an update is due, because the incident changed after its last notification and stayed so."""
+        """Return whether an "update" notification is due.
+
+        An update is due if the incident has changed since its last notification, and the change has lasted long enough.
+        """
         previous = self._differs_since.pop((channel, view.id), {})
         if sent.faults is None:
             sent.faults = _reported_faults(view)
@@ -370,7 +384,8 @@ class NotificationPolicy:
         if not waits:
             return False
         since = self._differs_since[channel, view.id] = {key: previous.get(key, now) for key in waits}
-        # Wait longer for a harmless load spike, because the load starts and ends on one node after another.
+        # Wait longer if the incident is a load spike that affects neither etcd nor a link. Such load often starts and
+        # ends on one node after another, and each of these changes would cause an update.
         due = min(since[key] + (MAX_HOLD_S if view.harmless else wait) for key, wait in waits.items())
         # Delay the update while faults are still appearing or recovering, so that one update covers them all.
         return now >= max(due, min(max(since.values()) + _NEW_FAULT_DELAY_S, due + _RECOVERY_DELAY_S))
@@ -416,13 +431,14 @@ class NotificationPolicy:
     # --- takeovers and cleanup ---------------------------------------------------------------------------------------
 
     def _take_over(self, epoch: int, now: float) -> list[Notification]:
-        """Return the recent notifications that this controller left to the previous leader.
+        """Return the recent notifications that this controller did not send while it was a standby.
 
-        The previous leader may have died before sending them.
+        The previous leader should have sent these notifications, but it may have died first.
         """
         if self.epoch is not None and epoch > self.epoch + 1:
-            # The epoch has grown by more than one. Either another controller was the leader in between, or this
-            # controller has lost its saved state.
+            # The epoch (leadership term) has grown by more than one since this controller was last the leader. Either
+            # another controller was the leader in between, or this controller has lost its saved state. In both cases
+            # it is unknown which notifications were sent, so send every channel a summary.
             self._summaries = {channel.name: now + _CONFIRM_S for channel in self._channels}
             for sent in self._sent.values():
                 sent.unconfirmed = True
@@ -462,7 +478,7 @@ class NotificationPolicy:
         return notifications
 
     def _merge(self, incident_id: int, into: int | None) -> None:
-        """When one incident is merged into another, move its records of sent notifications to the other incident."""
+        """Forget a merged incident, and move its records of sent notifications to the incident with the ID `into`."""
         del self._incidents[incident_id]
         for channel in self._channels:
             self._assumed.pop((channel.name, incident_id), None)
@@ -495,9 +511,9 @@ class NotificationPolicy:
     def snapshot(self, now: float, *, final: bool = True) -> NotificationState:
         """Return the notification state to save.
 
-        `final` is false if the controller keeps running, and may send more notifications after this save. The saved
-        state may then be outdated when it is restored, after a crash or from a backup. A controller that restores such
-        a state therefore sends a summary to every channel.
+        `final` is false if the controller keeps running and may send more notifications after this save. If such a save
+        is restored after a crash or from a backup, those later notifications are missing from it. The restored
+        controller therefore sends a summary of the open incidents to every channel.
         """
         sent = [
             (channel, incident, msgspec.structs.replace(sent, at=now - sent.at))
@@ -551,10 +567,15 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, n
 
 
 def _losses(view: IncidentReport) -> list[str]:
-    """Return the incident's current losses, which are the faults that always cause a notification.
+    """Return the incident's current losses. A loss is a fault so serious that it always causes a notification.
 
-    The losses are: a lost quorum (`_QUORUM`), dead nodes, pairs ("a--b") that cannot fail over, the controller's loss
-    of contact with the fleet, and the results of `_etcd_losses`.
+    These faults are losses:
+
+    - A lost quorum, returned as `_QUORUM`.
+    - A dead node.
+    - A pair that cannot fail over, returned as "a--b".
+    - A controller that has lost contact with the fleet.
+    - The etcd problems that `_etcd_losses` returns.
     """
     if view.state != "open":
         return []

@@ -161,8 +161,8 @@ def impact(view: IncidentReport) -> str:
 def _impact_of_move(links: Sequence[IncidentFault]) -> str:
     """Describe the impact of an incident in which vagus has already moved the traffic off the dead paths.
 
-    Some connections may not survive a move. The text claims "no traffic is lost" only if the agents have checked that
-    all traffic survives.
+    Some connections may not survive a move. The text therefore contains "no traffic is lost" only if the agents have
+    checked that all connections can use the new path.
     """
     nodes = sorted(
         {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}

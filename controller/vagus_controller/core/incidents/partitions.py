@@ -16,10 +16,10 @@ from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_lin
 def find_partitions(
     fleet: Fleet, dead: Iterable[Key], carries: Callable[[Pair, str], bool]
 ) -> list[tuple[IncidentCause, list[Key]]]:
-    """Return each network partition as a cause with the scope "apart", together with the dead links that it explains.
+    """Return each network partition as an `IncidentCause`, together with the dead links that the partition explains.
 
-    Partitions that affect all paths come first. Partitions that affect a single path follow. `carries(pair, path)`
-    returns whether the pair is connected over `path`. An empty `path` means any path.
+    Each cause has the scope "apart". Partitions that affect all paths come before partitions that affect a single path.
+    `carries(pair, path)` returns whether the pair is connected over `path`. An empty `path` means any path.
     """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:

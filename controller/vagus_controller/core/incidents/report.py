@@ -37,8 +37,8 @@ class IncidentFault(Struct, frozen=True, gc=False):
 class IncidentReport(IncidentView, frozen=True, kw_only=True):
     """An `IncidentView` with the extra data that notifications need.
 
-    `faults` holds all ongoing problems by "kind:subject", whereas a plain view lists only the first few. `harmless` is
-    true for a load spike that has affected neither etcd nor a link.
+    `faults` holds all ongoing problems, with keys of the form "kind:subject". An `IncidentView` lists only the first
+    few problems. `harmless` is true for a load spike that has affected neither etcd nor a link.
     """
 
     faults: dict[str, IncidentFault]
@@ -50,7 +50,10 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
 
 class ResponseCounts(NamedTuple):
-    """Counts the pairs of an incident by what vagus did with them. `moved` maps each new path to a number of pairs."""
+    """Counts how vagus responded to an incident: how many node pairs it moved, moved back, could not move, and so on.
+
+    `moved` maps the name of a path to the number of pairs that were moved to that path.
+    """
 
     moved: dict[str, int]
     on_trial: int

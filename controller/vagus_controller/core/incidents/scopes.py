@@ -46,8 +46,9 @@ from vagus_controller.models.records import CauseView, Severity
 # Problems that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
 # the peers one by one. Each peer loses the tunnel when its session key expires, which takes 3 minutes for WireGuard.
 SIMULTANEOUS_S: Final = 300.0
-# A scope (such as all links of a site) counts as failed when this fraction of it has problems. The value is below 1,
-# because otherwise a single working link would split one incident into a hundred incidents.
+# A scope (such as all links of a site) counts as failed when this fraction of its links or nodes has a problem. The
+# value is below 1 on purpose. Otherwise a single working link would hide the common cause, and each dead link would get
+# its own incident.
 MIN_SCOPE_SHARE: Final = 0.8
 _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
@@ -55,7 +56,8 @@ CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck",
 CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
 # Identifies a problem as (kind, subject), such as ("link", "austin--tokyo/backup").
 Key = tuple[str, str]
-# Why a problem is a consequence of another one; "" if it is part of the root cause itself.
+# The reason why a problem counts as a consequence of another problem. "" means that the problem is part of the root
+# cause.
 Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load"]
 
 
@@ -91,14 +93,14 @@ CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 
 
 class Trouble:
-    """A problem of one node, one link or the quorum, from the first bad verdict until the problem ends.
+    """A problem of one node, one link or the quorum. It exists from the first bad result of a detector until it ends.
 
     All times are monotonic. `started_at` is when the problem started, and `detected_at` is when it was detected.
     `ended_at` is when it ended, or None while it is active. For a quorum problem, `previous_detected_at` is when the
     quorum's previous state was detected.
 
-    `scopes` lists all scopes that contain the problem. `counted` lists only the scopes in which the problem is evidence
-    that the whole scope has failed.
+    A scope is a set of links or nodes that can fail together, such as a site. `scopes` lists all scopes that contain
+    the problem. `counted` lists only the scopes in which the problem is evidence that the whole scope has failed.
     """
 
     __slots__ = (
@@ -277,7 +279,7 @@ class Scopes:
         return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
-        """Return whether the problems of one incident cover nearly all of the scope.
+        """Return whether the problems of one incident affect nearly all links or nodes in the scope.
 
         `own` is the number of problems that the incident has in the scope. Links and nodes whose problems have other
         causes do not count towards the size of the scope.

@@ -23,7 +23,7 @@ _UNNAMED: Final = ("cpu",)
 
 
 class KnownSpike(NamedTuple):
-    """A cause of load spikes on one node that has been reported to one channel, in the form that is saved to disk."""
+    """The saved record that a channel was notified of load spikes with one cause (such as a process) on one node."""
 
     channel: str
     node: str
@@ -41,15 +41,15 @@ def causes(facts: Facts, *, include_all: bool = False) -> tuple[str, ...]:
     if include_all:
         return (*kinds, *processes)
     if kinds[:1] in (["steal"], ["memory"], ["blocked"], ["undervoltage"]):
-        # These causes slow down all processes, so the busiest process did not cause the spike.
+        # These causes slow down all processes, so report the cause itself and do not blame the busiest process.
         return (kinds[0],)
     return tuple(processes[:1] or kinds[:1])
 
 
 class Spikes:
     def __init__(self, known: Iterable[KnownSpike] = (), now: float = 0.0) -> None:
-        # Maps (channel, node, cause) to (time last seen, duration of the longest reported spike). The oldest entry
-        # comes first.
+        # Maps (channel, node, cause) to (time last seen, duration of the longest reported spike). The entry that was
+        # seen least recently comes first.
         self._known = {
             (spike.channel, spike.node, spike.cause): (now - spike.age_s, spike.longest_s) for spike in known
         }
@@ -67,7 +67,8 @@ class Spikes:
             # known too.
             of_node = (entry for key, entry in self._known.items() if key[:2] == (channel, fault.subject))
             known += [entry for entry in of_node if entry[0] >= fault.began]
-        # After a controller restart, a spike has no cause until the node reports again.
+        # After a controller restart, the cause of a spike is missing until the node reports again. Treat such a spike
+        # as known in the meantime, so that the restart does not trigger a notification.
         return not fault_causes or any(
             now - seen <= RECURS_S and now - fault.began <= max(_DURATION_FACTOR * longest, _MIN_LONG_SPIKE_S)
             for seen, longest in known
@@ -76,9 +77,9 @@ class Spikes:
     def observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
         """Record that the causes of a spike were seen now.
 
-        `notified` is true if the channel was notified of this spike. Only then can the spike add a new cause, or raise
-        the longest known duration. Otherwise a new or longer spike could become routine although nobody was ever
-        notified of it.
+        `notified` is true if the channel was notified of this spike. If it is false, no new cause is added, and the
+        longest known duration stays the same. Otherwise a new or longer kind of spike could count as routine although
+        nobody was ever notified of it.
         """
         for fault in report.faults.values():
             for cause in _causes(fault, include_all=notified):

@@ -50,12 +50,15 @@ def _is_routine_spike(due: DueNotification) -> bool:
 
 
 def _in_quiet_hours(due: DueNotification) -> bool:
-    """Return whether the channel is in its quiet hours now, and the notification's severity is not exempt from them."""
+    """Return whether the channel's quiet hours hold the notification back.
+
+    The severities in the channel's `quiet_severities` are sent even during quiet hours.
+    """
     return due.severity not in due.channel.quiet_severities and bool(due.quiet_hours.covering("", "", due.wall))
 
 
 def _in_maintenance(due: DueNotification) -> bool:
-    """Return whether a maintenance window covers the incident's subject, or any node involved."""
+    """Return whether a maintenance window covers the fleet, the failed site, or a node involved in the root cause."""
     incident = due.incident
     if incident.quorum_lost:
         # Only a fleet-wide maintenance window silences a lost quorum.
@@ -78,7 +81,7 @@ def suppression_reason(due: DueNotification) -> Suppression | None:
 
 
 def affected_nodes(incident: IncidentReport) -> list[str]:
-    """Return the nodes at which the incident's cause is located. The list is empty for a whole site or the fleet."""
+    """Return the nodes that the incident's root cause involves, or [] if the cause is a whole site or the fleet."""
     scope, target = incident.cause.scope, incident.cause.target
     if scope in ("sites", "apart"):
         return sorted(

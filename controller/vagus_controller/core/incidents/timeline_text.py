@@ -33,7 +33,7 @@ def event(kind: IncidentEvent, who: str, detail: str, duration_s: float) -> str:
 
 
 def recovery(kind: str, ending: Verdict | Ending) -> tuple[str, str]:
-    """Return two texts for a recovery in the timeline: a heading that groups similar entries, and the entry's text."""
+    """Return (heading, text) for the timeline entry about a recovery. Entries with the same heading can be grouped."""
     return f"{kind} recovered", _ENDINGS[ending] if isinstance(ending, Ending) else f"{ending.state}: {ending.reason}"
 
 
