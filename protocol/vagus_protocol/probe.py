@@ -122,7 +122,7 @@ def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:
 
 
 def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
-    """Return a wide probe that carries `message` in place of the padding.
+    """Return a packet that carries `message`. It uses the format of the padded probes that test the MTU.
 
     The peer replies with an ordinary echo. The sender does not wait for this echo, so no measurement is affected.
     """

@@ -498,8 +498,8 @@ class LinkMonitor:
     def retune(self, idle_interval: float, settings: ProbeConfig, now: float, *, odd: bool = False) -> None:
         """Apply a new probe interval and new settings. The link keeps its state and any running burst of probes.
 
-        `odd` must be True at exactly one end of the link. When the interval grows, that end sends its next probe after
-        only half an interval. The two ends then take turns right away.
+        The two ends of a link send their probes alternately, half an interval apart. To keep that offset when the
+        interval grows, the end with `odd` set waits only half an interval. Set `odd` at exactly one end.
         """
         self._settings = settings
         if idle_interval == self.idle_interval:

@@ -76,7 +76,7 @@ class OrderLog:
         self._published_at = _NEVER
 
     def orders(self, content: OrdersContent, now: float) -> Orders:
-        """Return the handover state in the form that is saved to disk."""
+        """Return the state that the next leader needs, such as pauses and plans, in the form that is saved to disk."""
         return self._orders(content, self.term, self.author, now)
 
     def start_epoch(self, epoch: int) -> None:

@@ -75,8 +75,8 @@ class Plans:
         self._publish_desired = publish_desired
         self._publish_orders = publish_orders
         self._outbox = outbox
-        # Called for each action of a drill, because drills write their own ledger entries. The callback returns the
-        # actions that must follow.
+        # A drill (a rehearsed failover) keeps its own records, so this callback receives each of its executor actions.
+        # The callback returns any further actions to carry out.
         self.on_drill: Callable[[Action, float], list[Action]] = lambda _action, _now: []
         # The ledger entry of each move that is still being verified, by pair.
         self._entries: dict[Pair, LedgerEntry] = {}

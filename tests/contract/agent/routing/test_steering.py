@@ -24,7 +24,7 @@ from vagus_agent.routing.layout import own_rule, wanted_routes
 from vagus_agent.routing.steering import Steering, SteeringOutcome, clear
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 
-# Make the interval so long that the periodic check of the routes never runs during a test. Every repair must then be
+# Use a very long interval, so that the periodic check of the routes never runs during a test. Every repair must then be
 # triggered by a kernel event.
 SETTINGS = SteeringConfig(recheck_s=3600.0)
 LOG = logging.getLogger("test")

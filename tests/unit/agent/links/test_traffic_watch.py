@@ -142,7 +142,7 @@ def test_etcd_member_counts_as_reachable_only_if_its_connection_and_path_are_hea
     assert reached(None) == 0
 
 
-def test_peer_with_a_service_check_counts_as_having_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_counts_as_active_if_the_agent_monitors_a_tcp_port_on_it(monkeypatch: pytest.MonkeyPatch) -> None:
     checks = (CheckConfig(name="db", tcp="10.118.0.3:5432", peer="c"),)
     assert TrafficHarness(monkeypatch, replace(FLEET, checks=checks)).poll(0.0) == {"c"}
 

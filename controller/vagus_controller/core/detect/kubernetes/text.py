@@ -48,8 +48,8 @@ _DOWN: Final = (
     "{node} is Ready in Kubernetes, but no node can reach it",
     "Check its power and internet connection. Kubernetes needs about a minute to notice, and keeps sending it traffic.",
 )
-# The label that the fleet's headline gives a node for each kind of disagreement. `UNREACHABLE` is omitted, because the
-# headline already reports unreachable nodes.
+# The short label that a node gets on the fleet page when Kubernetes and vagus disagree about it. `UNREACHABLE` is
+# omitted, because the page already shows unreachable nodes.
 LABEL: Final = {
     DifferenceKind.PODS_UNREACHABLE: "Pods cut off",
     DifferenceKind.MISSING_ROUTE: "Pods cut off",

@@ -215,8 +215,8 @@ class LoadDetector:
             return str(error)
         self._restored = state.nodes
         if now < state.at:
-            # The controller's machine has rebooted, which reset the monotonic clock. `minutes` stores a load for each
-            # minute of the hour on the old clock. Those minutes do not match the new clock, so discard them.
+            # The controller's machine has rebooted, which reset the monotonic clock. `minutes` records load that
+            # recurs every hour, indexed by monotonic time. The indexes are wrong after the reset, so discard the data.
             for baseline in self._restored.values():
                 baseline.minutes = b""
         return ""

@@ -52,9 +52,9 @@ class Load1:
         self.recent = (0.0, 0.0, 0.0)
 
     def update(self, load1: float, now: float) -> float:
-        """Process a load1 sample.
+        """Update `tasks`, the estimated number of active tasks, from a sample of the one-minute load average.
 
-        Return the number of seconds that the new task count covers, or 0.0 if there is no new count.
+        Return the number of seconds over which the estimate is averaged, or 0.0 if the sample gave no new estimate.
         """
         previous, gap = self._value, now - self._sampled_at
         if previous is not None and 0.0 <= gap < _MIN_GAP_S:
