@@ -32,7 +32,7 @@ SUITE: tuple[Callable[..., None], ...] = (
     suite.test_pair_history_shows_path_shares_and_round_trip_times,
     suite.test_sparklines_are_restored_after_a_restart,
     suite.test_corrupt_chart_row_is_skipped_and_logged,
-    suite.test_archive_with_newer_schema_is_left_untouched_and_another_used,
+    suite.test_archive_with_newer_schema_is_left_untouched_and_a_new_one_is_used,
     suite.test_archive_writes_pending_samples_when_it_stops,
 )
 globals().update({test.__name__: test for test in SUITE})
