@@ -23,7 +23,7 @@ from contract.webhook_receiver import SECRET, WebhookReceiver
 from settings_under_test import FILE_CONFIG
 from vagus_controller.config import Channel, NotifyConfig, Threshold
 from vagus_lab.mosquitto import Mosquitto
-from vagus_lab.polling import until
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 WINDOW = {"at": "Sun 02:00-04:00", "reason": "router firmware", "scope": "site", "target": "osaka"}
 
@@ -31,7 +31,7 @@ WINDOW = {"at": "Sun 02:00-04:00", "reason": "router firmware", "scope": "site",
 @pytest.fixture
 def api(api_server: ApiServer) -> Iterator[httpx.Client]:
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Vagus-Who": "ines"}
-    with httpx.Client(base_url=f"{api_server.url}/api/v1", headers=headers) as client:
+    with httpx.Client(base_url=f"{api_server.url}/api/v1", headers=headers, timeout=DEFAULT_TIMEOUT_S) as client:
         yield client
 
 
