@@ -150,7 +150,7 @@ def _fetch_chain(host: str, port: int, files: TlsFiles, timeout_s: float) -> lis
             context.load_cert_chain(certificate, key, password="")
     with (
         names.connect(host, port, timeout_s) as plain,
-        context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False) as connection,
+        tls.wrap(context, plain, host, handshake=False) as connection,
     ):
         # Ignore handshake errors: a server that refuses the client certificate has already presented its own.
         with suppress(OSError):

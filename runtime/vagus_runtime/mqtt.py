@@ -117,7 +117,7 @@ class MqttConnection(mqtt.Client, ABC):
         assert self._ssl_context is not None
         # Pass an ASCII host name as bytes. A str would make Python load the IDNA codec, which takes 0.3 MB of memory.
         host = self._host.encode() if self._host.isascii() else self._host
-        return self._ssl_context.wrap_socket(tcp_sock, server_hostname=host)
+        return tls.wrap(self._ssl_context, tcp_sock, host)
 
     def _sock_recv(self, bufsize: int) -> bytes:
         data = super()._sock_recv(bufsize)

@@ -1,15 +1,17 @@
-"""Cleans up the PEM files that users provide, so that OpenSSL reads them completely.
+"""Creates TLS client contexts and sockets, and explains TLS errors.
 
-OpenSSL silently skips a certificate whose first line starts with a byte-order mark or whitespace. A CA bundle that
-starts with a byte-order mark would therefore lose its first certificate.
+The PEM files that users provide are cleaned up first. OpenSSL silently skips a certificate whose first line starts
+with a byte-order mark or whitespace, so a CA bundle with a byte-order mark would lose its first certificate.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import socket
 import ssl
 import time
+import traceback
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
@@ -77,6 +79,21 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
                     "-out NEW`"
                 ) from None
     return ssl_context
+
+
+def wrap(
+    ssl_context: ssl.SSLContext, plain: socket.socket, host: str | bytes, *, handshake: bool = True
+) -> ssl.SSLSocket:
+    """Wrap a connected socket like `SSLContext.wrap_socket`, and close the connection if that fails."""
+    try:
+        return ssl_context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=handshake)
+    except OSError as error:
+        # If the server has already reset the connection, Debian 12's Python raises an error without closing the new
+        # socket (CPython gh-113280). That socket owns the file descriptor, and only the traceback refers to it.
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            if isinstance(unfinished := frame.f_locals.get("self"), ssl.SSLSocket):
+                unfinished.close()
+        raise
 
 
 class _PassphraseRequired(Exception):
