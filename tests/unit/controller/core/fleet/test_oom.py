@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from unit.controller.core.detect.quorum.etcd_harness import K3S, TIMED_OUT, EtcdHarness
 from vagus_controller.config import Threshold
 from vagus_controller.core.fleet.oom import AGENT, OomHistory
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import CauseView, Severity
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Etcd, Process, Service, System, Tailscale
 
@@ -65,7 +65,10 @@ def test_configured_memory_threshold_replaces_the_default(
 def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(kills=2))
     [opened] = cluster.collect_notifications(10)
-    assert opened.startswith("[test] warning: out of memory on a")
+    assert (cluster.notifications[-1].what, cluster.notifications[-1].severity) == ("began", Severity.WARNING)
+    assert cluster.notifications[-1].cause == CauseView(
+        kind="machine", scope="node", target="a", path="", state="out-of-memory"
+    )
     assert "the kernel killed 2 processes for lack of memory (OOM): free memory" in opened
     assert "journalctl -k" in opened
     assert len(cluster.collect_notifications(330)) == 1

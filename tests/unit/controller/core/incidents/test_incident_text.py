@@ -10,7 +10,7 @@ import pytest
 import wording
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict, VerdictKind
-from vagus_controller.core.incidents.incident_text import cause_chain, doubts, time_of_day
+from vagus_controller.core.incidents.incident_text import cause_chain, describe_cause, doubts, time_of_day
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.records import Severity
 from vagus_lab.offline import messages as build
@@ -259,3 +259,18 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
 @pytest.mark.parametrize(("wall", "expected"), [(0.0, "00:00:00"), (86_399.9, "23:59:59"), (-1.0, "23:59:59")])
 def test_time_of_day_is_formatted_as_hours_minutes_and_seconds(wall: float, expected: str) -> None:
     assert time_of_day(wall) == expected
+
+
+@pytest.mark.parametrize(
+    ("cause", "state", "expected"),
+    [
+        (IncidentCause("liveness", "node", "a"), "node down", "a is down"),
+        (IncidentCause("liveness", "node", "a"), "offline", "a is offline: its agent was stopped"),
+        (IncidentCause("liveness", "node", "a"), "unknown", "a is silent"),
+        (IncidentCause("machine", "node", "a"), "network-stalls", "network stalls on a"),
+        (IncidentCause("machine", "node", "a"), "out-of-memory", "out of memory on a"),
+        (IncidentCause("link", "fleet", path="overlay"), "down", "overlay is dead everywhere"),
+    ],
+)
+def test_cause_of_an_incident_is_described_in_a_few_words(cause: IncidentCause, state: str, expected: str) -> None:
+    assert describe_cause(cause, state, 1, None) == expected

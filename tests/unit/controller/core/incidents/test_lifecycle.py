@@ -182,7 +182,7 @@ def test_link_that_fails_much_later_opens_a_separate_incident() -> None:
     harness.dead.add((("b", "c"), "overlay"))
     harness.run(30)
     assert harness.open_codes == ["link a--b/overlay down", "link c/overlay down"]
-    assert {view.id for view in harness.published} == {1, 2}, "what was told of a and c goes on"
+    assert {view.id for view in harness.published} == {1, 2}, "the incident about a--c widens to node c"
 
 
 def test_nodes_that_die_during_an_overlay_outage_get_incidents_of_their_own() -> None:

@@ -93,7 +93,7 @@ def test_stopped_agent_is_not_critical_unless_quorum_is_lost() -> None:
     assert harness.run(60) == []
     lose_quorum(harness.incident_harness)
     [lost] = harness.run(60)
-    assert lost.title.startswith("[harbour] critical: etcd quorum is lost: ")
+    assert (lost.what, lost.severity, lost.quorum_lost) == ("began", Severity.CRITICAL, True)
     assert lost.text.startswith("Impact: etcd accepts no writes")
 
 
@@ -146,7 +146,7 @@ def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves(
     harness.incident_harness.link_states = {(pair, "overlay"): "degraded"}
     assert harness.run(20) == []
     harness.incident_harness.link_states = {(pair, path): "down" for path in ("overlay", "backup")}
-    assert harness.run(20) == [], "that was told"
+    assert harness.run(20) == [], "the critical state has already been notified"
 
 
 def test_recurring_incident_is_notified_as_happening_again() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from vagus_controller.core.detect.verdict import Facts, LinkFacts
 from vagus_controller.core.incidents.notifications import NotificationState
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import CauseView, Severity
 from vagus_lab.offline.incidents import IncidentHarness
 from vagus_lab.offline.notifications import NotificationHarness, VerdictFeedHarness, channel, notification_kinds
 from vagus_protocol.messages import Link
@@ -54,7 +54,8 @@ def test_second_overlay_outage_during_an_open_incident_is_notified() -> None:
     assert "Recovered: overlay between austin-1 and " in better.text
     harness.incident_harness.cut("overlay")
     [worse] = harness.run(40)
-    assert worse.title == "[harbour] update, warning: overlay is dead everywhere"
+    assert worse.cause == CauseView(kind="link", scope="fleet", target="", path="overlay", state="down")
+    assert worse.title.startswith("[harbour] update, warning: ")
 
 
 def test_incident_title_follows_the_current_link_states() -> None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from unit.controller.core.engine_harness import NODES
 from unit.controller.core.incidents.paging_harness import PagingHarness
 from vagus_controller.config import Window
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import CauseView, Severity
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Certificate, Etcd, Throttling, Unread
 
@@ -33,7 +33,7 @@ def test_an_agent_that_never_returns_is_notified_once(restart_after_s: int | Non
     harness.run(300)
     [notification] = harness.notifications
     assert notification.severity is Severity.WARNING
-    assert "a is offline" in notification.title
+    assert notification.cause == CauseView(kind="liveness", scope="node", target="a", path="", state="offline")
     assert harness.summary == ("a has a stopped agent", Severity.WARNING)
     harness.revive("a")
     harness.run(90)
@@ -94,9 +94,11 @@ def test_a_silent_node_that_no_peer_probes_is_notified() -> None:
     harness = PagingHarness()
     harness.extra = {"b": {"links": build.links("c")}, "c": {"links": build.links("b")}}
     harness.mute.add("a")
-    [notification] = harness.collect_notifications(120)
+    harness.run(120)
+    [notification] = harness.notifications
     assert harness.engine.liveness.verdicts["a"].state == "unknown"
-    assert "warning: a is silent" in notification
+    assert notification.severity is Severity.WARNING
+    assert notification.cause == CauseView(kind="liveness", scope="node", target="a", path="", state="unknown")
 
 
 def test_a_node_that_is_never_installed_is_notified() -> None:

@@ -155,7 +155,7 @@ def test_network_stalls_are_attributed_to_a_single_node(
     assert expected in verdicts[0].reason
     assert harness.published == []
     harness.run(240)
-    assert harness.only_incident().title == f"network stalls on {node}"
+    assert incident_code(harness.only_incident()) == f"machine {node} network-stalls"
     harness.stall_counts = {}
     harness.run(400)
     assert harness.open == ()

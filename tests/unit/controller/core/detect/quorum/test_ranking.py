@@ -14,7 +14,7 @@ from unit.controller.core.engine_harness import NODES
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.quorum.facts import EtcdFinding, Learner
 from vagus_controller.core.detect.quorum.text import describe
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import CauseView, Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
 
 DAY, GIB = 86_400.0, 2**30
@@ -189,7 +189,9 @@ def test_etcd_refusing_writes_is_reported_ahead_of_a_dead_node(node_dies_first: 
         step(cluster)
         cluster.run(40)
     assert cluster.summary[0].startswith("etcd needs attention: alarm NOSPACE on a; writes are refused, and c does not")
-    assert any("c is down" in sent.title for sent in cluster.notifications)
+    assert CauseView(kind="liveness", scope="node", target="c", path="", state="node down") in [
+        sent.cause for sent in cluster.notifications
+    ]
     notification = next(sent for sent in cluster.notifications if "NOSPACE" in sent.title)
     assert "critical: etcd needs attention: alarm NOSPACE on a; writes are refused" in notification.title
     assert "Impact: writes are refused" in notification.text
