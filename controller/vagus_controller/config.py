@@ -128,14 +128,15 @@ class LoadConfig(Section, frozen=True, kw_only=True):
     # spike.
     enter_per_core: float = 1.4
     exit_per_core: float = 0.8
-    # A load that is twice `enter_per_core` above the usual load becomes a spike after this many seconds. A higher load
-    # becomes a spike sooner. Raising `enter_for_s` or `exit_for_s` gives fewer alerts but a slower reaction.
+    # How quickly a load spike is detected. If the load exceeds the usual load by twice `enter_per_core`, a spike begins
+    # after this many seconds. With a higher load, the spike begins sooner. Raising `enter_for_s` or `exit_for_s` gives
+    # fewer alerts but a slower reaction.
     enter_for_s: float = 4.0
     exit_for_s: float = 20.0
 
 
 def with_limits(base: type[Struct], *, required: bool = False) -> Any:
-    """Return a subclass of `base` with one field for each threshold in the metric registry."""
+    """Return a subclass of `base` with one field for each alert threshold that `LIMITS` defines."""
     fields = [(limit.key, float | None) if required else (limit.key, float | None, None) for limit in LIMITS]
     return defstruct(base.__name__, fields, bases=(base,), frozen=True, kw_only=True)
 
@@ -233,7 +234,7 @@ class FailoverConfig(Section, frozen=True, kw_only=True):
     failback_hold_s: float = 60.0
     # A standby path counts as proven (known to work) only if both ends got a reply within this many seconds.
     proven_within_s: float = 5.0
-    # Seconds to wait for the other end's report after one end reports a link as down.
+    # When one end reports a link as down, wait up to this many seconds for the other end to confirm the failure.
     confirm_within_s: float = 1.0
     # Maximum number of automatic moves in the whole fleet per `moves_window_s`. Further moves need an operator.
     max_moves: int = 200

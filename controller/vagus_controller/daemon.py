@@ -97,7 +97,7 @@ def run(file: Path, config: Config, fleet_key: bytes) -> int:
 
 
 class _DaemonOutbox(EventLog):
-    """Carries out the engine's side effects.
+    """Carries out the I/O that the engine requests, because the engine does none itself.
 
     The base class `EventLog` records the history. This class passes all other output to the broker session, the saved
     state, the live views and the notification service.

@@ -74,7 +74,8 @@ class SignInSecrets(Struct, frozen=True, kw_only=True):
 class WrongCredentials(Exception):
     """The username or the password is wrong.
 
-    After a rollback to an older release, the exception's message explains that some users may be missing.
+    After a rollback, this release cannot read the newer release's accounts file. The exception's message then explains
+    that some users may be missing.
     """
 
 
@@ -233,7 +234,10 @@ class AccessManager:
         self._sessions.retain_tokens({token.id for token in accounts.tokens})
 
     def _reload_if_changed(self) -> None:
-        """Reload the accounts file if another process changed it. The file is checked at most once a second."""
+        """Reload the accounts file if `vagus-controller users` or another process changed it.
+
+        The file is checked at most once a second.
+        """
         if self._change_lock.locked() or monotonic() - self._checked_at < _RELOAD_INTERVAL_S:
             return
         self._checked_at = monotonic()

@@ -95,7 +95,7 @@ def username_error(name: str) -> str:
 
 def password_error(password: str, user: str) -> str:
     """Return why a new password is not acceptable, or "" if it is."""
-    password = password.strip()  # Hashing strips whitespace too.
+    password = password.strip()  # Check the length without surrounding whitespace, which `hash_password` removes too.
     if not MIN_PASSWORD_LENGTH <= len(password) <= MAX_PASSWORD_LENGTH:
         return f"a password must have {MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH} characters"
     if password.casefold() == user.casefold() or len(set(password)) < 4:
@@ -118,7 +118,7 @@ def change_user(
 ) -> Accounts:
     """Return `accounts` with a user's role or password changed. Raises `KeyError` or `Refused`.
 
-    `password` is the new hash, and must come with a new `serial`.
+    `password` is the hash of the new password. Pass a new random `serial` with it to end the user's existing sessions.
     """
     user = accounts.require_user(name)
     if role == "viewer":

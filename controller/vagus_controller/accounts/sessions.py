@@ -38,7 +38,7 @@ class BrowserSession(Struct, kw_only=True):
 
 
 class KnownDevice(Struct, kw_only=True):
-    """A browser that has signed in as `user` before, and so gets its own rate limit (see `throttle`)."""
+    """A browser that has signed in as `user` before. Failed sign-ins from other clients cannot lock it out."""
 
     user: str
     used_at: float

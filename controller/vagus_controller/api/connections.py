@@ -62,7 +62,7 @@ def mark_authenticated(scope: Any) -> None:
 
 
 def track_requests(application: Any) -> Any:
-    """Wrap an ASGI application. Each new request then resets the timeout and the byte count of its connection."""
+    """Wrap an ASGI application so that a connection's time and size limits start afresh with each request."""
 
     async def tracked(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "http":
@@ -153,7 +153,7 @@ class ConnectionAcceptor:
         )
 
     def _drop(self, connection: HttpConnection) -> None:
-        """Shut down a connection's socket without closing it. The asyncio transport closes the socket on EOF."""
+        """Disconnect a client. Only shut the socket down here: asyncio then reads EOF and closes the socket itself."""
         self._open.remove(connection)
         with suppress(OSError):
             connection.socket.shutdown(socket.SHUT_RDWR)

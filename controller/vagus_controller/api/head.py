@@ -19,9 +19,9 @@ def with_head_support(app: ASGIApp) -> ASGIApp:
         request_sent = False
 
         async def receive_wrapper() -> Any:
-            """Return an empty request on the first call, and a disconnect on later calls.
+            """Simulate a client that sends an empty request, and disconnects once the response headers are sent.
 
-            The disconnect is delayed until the response headers are sent. It stops a route that would stream forever.
+            The disconnect stops a route that would otherwise stream forever.
             """
             nonlocal request_sent
             if not request_sent:

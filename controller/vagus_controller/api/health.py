@@ -54,7 +54,7 @@ class ControllerHealth:
         return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
 
     def report(self) -> None:
-        """Pass any problems with storing data to the engine, and add each new warning to the event log.
+        """Report this controller's disk problems to the engine, and add each new warning to the event log.
 
         Warnings go into the event log so that they appear on the web page. The page does not show the daemon's own log.
         """
@@ -69,8 +69,8 @@ class ControllerHealth:
     def _unmatched_settings(self) -> list[str]:
         """Return a warning for each setting that names an unknown node or site.
 
-        The controller learns each node's site from the node's presence message. The list is therefore empty until the
-        broker has delivered those messages.
+        Each node announces its site in a retained MQTT message. The list is therefore empty until the broker has
+        delivered those messages.
         """
         nodes = self.engine.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):

@@ -31,7 +31,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
 
 
 class DisabledEnrolment:
-    """A `views.Enrolment` that refuses all changes, for a controller whose nodes come only from its settings."""
+    """Refuses all requests to add or remove nodes. Used when the settings file alone defines the fleet's nodes."""
 
     def joining(self) -> JoiningView:
         return JoiningView(possible=False)

@@ -117,7 +117,7 @@ def page_routes() -> tuple[HTTPRouteHandler, ...]:
 
 
 def _metrics_json() -> str:
-    """Return the sensors and thresholds as HTML-escaped JSON for `static/metrics.js`."""
+    """Return the definitions of all sensors and thresholds as HTML-escaped JSON, which `static/metrics.js` reads."""
     sensors = [{"name": entry.name, "title": entry.title, **entry.unit._asdict()} for entry in SENSORS]
     return html.escape(json.dumps({"sensors": sensors, "limits": [entry._asdict() for entry in LIMITS]}))
 

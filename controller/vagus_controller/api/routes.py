@@ -74,8 +74,9 @@ ProblemSource = Callable[[], list[str]]
 
 _WHY_HISTORY_LIMIT: Final = 20
 _MAX_PAIRS: Final = 1000
-# An "unknown name" error suggests known names. It suggests names that contain the user's text only if the text has at
-# least `_MIN_SUBSTRING_LENGTH` characters. The list of known names is limited to `_MAX_HINT_LENGTH` characters.
+# If a user mistypes a name, the error suggests known names. A name is suggested for containing the typed text only if
+# that text has at least `_MIN_SUBSTRING_LENGTH` characters. The list of known names in the error is limited to
+# `_MAX_HINT_LENGTH` characters.
 _MIN_SUBSTRING_LENGTH: Final = 3
 _MAX_HINT_LENGTH: Final = 200
 # Size limit in bytes for a request to move several pairs. The limit fits twice `_MAX_PAIRS` names of maximum length.
@@ -129,7 +130,7 @@ class PlansAsk(RequestModel, frozen=True, kw_only=True):
 
 
 class DrillsAsk(RequestModel, frozen=True, kw_only=True):
-    """A request to run a drill for the pair or site named by `target`, or for the whole fleet."""
+    """A request to rehearse a failover for the pair or site named by `target`, or for the whole fleet."""
 
     scope: Literal["pair", "site", "fleet"]
     target: Annotated[str, Meta(max_length=200)] = ""
@@ -413,7 +414,7 @@ def monitoring_routes(
 
 
 async def _explain(operator: Operator, history: HistoryReader, subject: str) -> WhyView:
-    """Collect the verdicts, checks, incidents and history that explain the state of `subject`.
+    """Collect what `vagusctl why` shows about `subject`: its current state, checks, incidents and history.
 
     Raises `NotFoundException` if the subject is neither in the fleet nor in history.
     """

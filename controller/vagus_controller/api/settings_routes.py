@@ -40,9 +40,9 @@ class _ScopeAsk(RequestModel, frozen=True, kw_only=True):
 
 
 class ThresholdAsk(with_limits(_ScopeAsk), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
-    """A request to set thresholds, with the fields of `[[thresholds]]`.
+    """A request to set alert thresholds, with the fields of `[[thresholds]]`.
 
-    An omitted or null value is inherited from the wider scope.
+    If a value is omitted or null, a node inherits it from its site, and a site inherits it from the fleet.
     """
 
 
@@ -52,7 +52,7 @@ class _ScopeView(View, frozen=True, kw_only=True):
 
 
 class ThresholdView(with_limits(_ScopeView, required=True), frozen=True, kw_only=True):  # type: ignore[misc, call-arg]
-    """The thresholds of one scope.
+    """The alert thresholds that are set for one node, one site or the whole fleet.
 
     If `in_file` is true, they come from the settings file and can only be changed there.
     """

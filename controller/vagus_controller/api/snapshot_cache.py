@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from vagus_controller.models.views import FleetChange, FleetView, NodeView, Pair, PairView
 
 _encode = msgspec.json.Encoder().encode
-# The last bytes of a freshly encoded node or pair. The last JSON field is the age of the data, which starts at 0.0. To
-# update the age, `_with_age` replaces only these bytes instead of encoding the whole object again.
+# The JSON of a node or pair ends with the age of its data, which is 0.0 when it is encoded. `_with_age` updates the age
+# by replacing these last bytes, so that the whole object need not be encoded again.
 _ZERO_AGE_SUFFIX: Final = b"0.0}"
 # Cached data younger than this many seconds is sent with an age of zero. More precision is not useful, because this is
 # also the shortest interval between the stream's updates.

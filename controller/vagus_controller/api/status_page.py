@@ -30,7 +30,7 @@ PAGE_TTL_S: Final = 5.0
 UPTIME_TTL_S: Final = 600.0
 _HOUR_S: Final = 3600
 _DAY_S: Final = 86400
-# The liveness state of a node that sends no reports and that no peer can reach.
+# The state that the controller gives to a node that sends no reports and that no peer can reach.
 _DOWN_STATE: Final = "node down"
 # The node states that the status page shows as unknown: the agent was stopped, or we have no information. A node that
 # has only lost its connection to the broker is shown as working, because its peers still reach it.

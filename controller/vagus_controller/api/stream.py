@@ -207,8 +207,8 @@ class ChangeFeed:
         # Starts when the last client leaves, and clears the cache after `LINGER_S` seconds.
         self._linger_timer: asyncio.TimerHandle | None = None
         self._next_poll_at = 0.0
-        # The last full snapshot (None once it is too old to reuse), the time when it was built, and the changes since
-        # then.
+        # The last full snapshot of the fleet, which new clients can reuse, or None once it is too old. The next two
+        # fields hold the time when it was built, and the changes since then.
         self._full_message: StreamMessage | None = None
         self._full_message_at = 0.0
         self._changes_since_full: list[StreamMessage] = []

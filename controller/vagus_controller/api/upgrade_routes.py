@@ -33,7 +33,10 @@ class OrderAsk(RequestModel, frozen=True, kw_only=True):
 
 
 class RolloutAsk(RequestModel, frozen=True, kw_only=True):
-    """A request to start a rollout or a rollback. Give a reason in `force` to start even if the fleet is unhealthy."""
+    """A request to upgrade all nodes one by one, or to roll them back.
+
+    Give a reason in `force` to start even if the fleet is unhealthy.
+    """
 
     rollback: bool = False
     force: Reason = ""

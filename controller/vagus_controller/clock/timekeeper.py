@@ -49,8 +49,9 @@ class Timekeeper:
         self._boot = _boot_id() if boot is None else boot
         self.clock = Clock(*self._read_clocks())
         self._first_id = 0
-        # The starting point for an upper limit on `expiry_time`, as (time of day, boot-clock time). From this point,
-        # the limit advances twice as fast as the boot clock. None until the previous run's clock state has been read.
+        # If the previous run's clock state is read late, `expiry_time` must not jump ahead of the time in that state.
+        # This holds (saved time, boot-clock time when it was read). `expiry_time` may advance from there at twice the
+        # speed of the boot clock. None until the state has been read.
         self._limit: tuple[float, float] | None = None
         self._mark_trusted()
         self._saved_at = float("-inf")

@@ -137,8 +137,8 @@ class Archive:
             HOUR: settings.hour_days * 86400,
         }
         self._max_bytes = settings.max_mb * 1_000_000
-        # Old rows are deleted by the earlier of two times: the wall clock and the result of this function. A wall clock
-        # that runs ahead therefore does not delete rows too early.
+        # A second clock for deciding which rows have expired. A row is deleted only if it is too old by both this clock
+        # and the wall clock. A wall clock that runs ahead therefore does not delete rows too early.
         self.expiry_clock: Callable[[], float] = lambda: math.inf
         self._engine: Engine | None = None
         # Used only by the event loop.
@@ -180,7 +180,7 @@ class Archive:
 
     @property
     def note(self) -> str:
-        """A note that names the fallback database, if a newer release wrote the usual database. Otherwise ""."""
+        """After a downgrade, a notice that chart data goes to a separate database; otherwise ""."""
         return self._database.rollback_note("charts are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -435,7 +435,10 @@ class Archive:
         self._set_mark(level, until)
 
     def _restore_sparks(self) -> None:
-        """Load the last hour of each node's load sparkline from disk. Wait until `collect` has provided the time."""
+        """After a restart, refill each node's small load chart with the last hour from disk.
+
+        Do nothing until `collect` has provided the current time.
+        """
         wall = int(self._clock[0])
         if self._restored or not wall:
             return

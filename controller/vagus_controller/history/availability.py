@@ -27,7 +27,7 @@ from vagus_controller.views.faults import gone_nodes
 from vagus_protocol.json_text import from_json
 
 SLOT_S: Final = 1800
-# For each time range that a client can request: the number of slots, and the seconds per slot.
+# For each period that a client can request: the number of intervals in the answer, and the seconds per interval.
 RANGES: Final = {"24h": (48, SLOT_S), "30d": (60, 24 * SLOT_S)}
 _MAX_SLOTS: Final = 31 * 48
 # If two measurements are more than this many seconds apart, the time between them counts as not observed.
@@ -86,8 +86,8 @@ class AvailabilityMeter:
         if down:
             overlay_s = now - max(self._overlay_until, min(previous_at if self._down else now, outage_start))
             self._overlay_until = now
-        # A pair can fail and be moved between two measurements. Such a pair never appears in `_interrupted`, so add the
-        # pairs that are newly down.
+        # Find the pairs whose interruption was ended by an automatic move. Include the pairs that are newly down: a
+        # pair that failed and was moved between two measurements never appears in `_interrupted`.
         restored = (self._interrupted | (down - self._down)) & moved - interrupted
         end = (
             now
@@ -105,10 +105,11 @@ class AvailabilityMeter:
 
 
 def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
-    """Return the pair's unusable paths. Return an empty set if one of the two nodes may simply have lost power.
+    """Return the pair's unusable paths, or an empty set if one of the two nodes may simply have lost power.
 
-    A power loss is ruled out if both nodes have reported since the paths failed. It is also ruled out if a probe has
-    been answered on any path since the failure. `confirmed` is true if an earlier call already ruled out a power loss.
+    A node without power is not a network outage. A power loss is ruled out if both nodes have reported since the paths
+    failed. It is also ruled out if a probe has been answered on any path since the failure. `confirmed` is true if an
+    earlier call already ruled out a power loss.
     """
     fleet, paths = engine.fleet, engine.fleet.paths_of(pair)
     failed = {
@@ -169,7 +170,7 @@ class Availability:
             del self._slots[next(iter(self._slots))]
 
     def view(self, range_: str, at: float) -> AvailabilityView:
-        """Return the availability over `range_`, ending with the slot that contains `at`."""
+        """Return the availability for the period `range_` ("24h" or "30d") up to the Unix time `at`."""
         count, step_s = RANGES[range_]
         per_slot = step_s // SLOT_S
         first = int(at // SLOT_S) + 1 - count * per_slot

@@ -188,7 +188,7 @@ class SparkBuffer:
             self._counts[slot % SPARK_POINTS] += count
 
     def means(self, now_slot: int) -> list[float | None]:
-        """Return the sparkline's points, ending with the slot `now_slot`."""
+        """Return the mean of each time slot, or None for a slot without samples. The last slot is `now_slot`."""
         points: list[float | None] = []
         for slot in range(now_slot - SPARK_POINTS + 1, now_slot + 1):
             count = self._counts[slot % SPARK_POINTS] if self._last - SPARK_POINTS < slot <= self._last else 0

@@ -82,7 +82,7 @@ class Database:
         return self._fallback_file() if self.is_sqlite else f"{self._configured_name}, schema {self._namespace}"
 
     def rollback_note(self, subject: str) -> str:
-        """Return a note that names the fallback database, or "" if the configured database is in use."""
+        """If a newer release wrote the configured database, return a notice of where data goes instead; else ""."""
         if not self._newer_version:
             return ""
         return (

@@ -23,7 +23,7 @@ from vagus_runtime.rate_limit import RateLimiter
 
 log = logging.getLogger("vagus")
 
-# Two warnings count as the same warning if their first characters are equal. This is the number of characters compared.
+# Repeated warnings are suppressed. A warning counts as a repeat if this many leading characters are the same.
 _WARNING_KEY_CHARS: Final = 80
 _QUIET: Final = (Severity.OK, Severity.INFO, Severity.UNKNOWN)
 
@@ -39,7 +39,8 @@ class EventLog:
         self._broadcast = broadcast
         self._changes = 0
         self._verdicts: dict[tuple[str, str], Verdict] = {}
-        # The nodes, links and other subjects whose state has not been recorded as an event yet.
+        # The nodes, links and other subjects that have had no event yet, because none of their states was worth
+        # recording.
         self._unrecorded: set[tuple[str, str]] = set()
         self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 

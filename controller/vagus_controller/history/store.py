@@ -97,7 +97,7 @@ class HistoryStore:
 
     @property
     def note(self) -> str:
-        """A note that names the fallback database, if a newer release wrote the usual database. Otherwise ""."""
+        """After a downgrade, a notice that the history goes to a separate database; otherwise ""."""
         return self._database.rollback_note("events, decisions and incidents are")
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -410,7 +410,8 @@ class HistoryStore:
                 (journal, list(journal.waiting.values())[:_BATCH]) for journal in self._journals
             ]
             newest = {entry.id for _, entries in batches for entry in entries if isinstance(entry, LedgerEntry)}
-            # A decision's outcome can be written only once the decision's own row is on disk or in this batch.
+            # An outcome is written by updating the decision's row. So that row must be on disk already, or be part of
+            # this batch.
             outcomes = {
                 entry_id: outcome
                 for entry_id, outcome in self._ledger.outcomes.items()

@@ -266,8 +266,9 @@ class Joiner:
             endpoint=endpoints.guess(join, client, claim.addresses, is_local=is_local, port=port),
             current_addresses=claim.addresses,
             ipv6=claim.ipv6,
-            # `is_local` gives the node the first address of the backup network. Other nodes expect the first broker in
-            # `join.brokers` at that address. So set `is_local` only if this controller runs that broker.
+            # `is_local=True` gives the node the first address of the backup network. Other nodes use that address to
+            # reach the fleet's first broker. So pass True only if this controller comes first in `join.brokers`, or the
+            # list is empty.
             is_local=is_local and join.brokers[:1] in ((), (join.address,)),
             keep_addresses=claim.tailscale_addresses if join.keep_addresses else None,
         )

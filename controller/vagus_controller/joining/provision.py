@@ -63,7 +63,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     _write(plans.broker_plan(BrokerSpec(), str(broker)).files, owners)
     if not (broker / "ca.key").exists():
         new_ca = authority.create_ca()
-        # Write ca.key last, because the check above takes that file as proof that the CA is complete.
+        # Write ca.key last. If ca.key exists, later runs assume that the certificate authority is complete.
         _write(
             [
                 PlannedFile(f"{broker}/ca.pem", new_ca["certificate"]),

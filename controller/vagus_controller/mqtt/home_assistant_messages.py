@@ -29,7 +29,7 @@ _QUORUM: Final = ["none", "healthy", "at-risk", "churning", "lost", "unknown"]
 
 
 def filters(fleet: str, prefix: str) -> tuple[tuple[str, int], ...]:
-    """Return the (filter, QoS) subscriptions for the Home Assistant topics that only this fleet writes."""
+    """Return the MQTT subscriptions, as (topic filter, QoS), that cover this fleet's Home Assistant messages."""
     return ((f"{prefix}/+/{_device_id(fleet)}/+/config", 1), (topics.assistant(fleet, "#"), 1))
 
 

@@ -154,9 +154,9 @@ def reads_files(url: str) -> bool:
 
 
 def _plugin_arguments(url: str) -> dict[str, Any]:
-    """Return the arguments that Apprise would pass to the plugin for `url`, or {} if it cannot parse the URL.
+    """Return the options that Apprise reads from `url`, or {} if Apprise cannot parse the URL.
 
-    Aliases and escapes are already resolved.
+    The options have their canonical names and decoded values, however the URL spells them.
     """
     from apprise.plugins import url_to_dict
 

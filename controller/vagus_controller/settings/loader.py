@@ -406,7 +406,7 @@ def _check_hours(hours: str, key: str, report_error: ErrorSink, *, needs_days: b
 
 
 def _check_window(window: Window, report_error: ErrorSink) -> None:
-    # Require days, because hours alone could mean either tonight or every night.
+    # A maintenance window must name its days, because "02:00-04:00" alone could mean either tonight or every night.
     _check_hours(window.at, "at", report_error, needs_days=True)
     if not window.reason.strip():
         report_error("reason", "must not be empty: it is shown while the window blocks moves")

@@ -290,7 +290,7 @@ class SettingsStore:
             label = f"{scope} {target}" if target else "the fleet"
             raise Refused(f"the thresholds for {label} are in the settings file: change them there")
 
-    # --- maintenance windows: all controllers copy the leader's, so that they survive its failure --------------------
+    # --- maintenance windows: standby controllers copy them from the leader, to keep them after a takeover -----------
 
     @property
     def window_orders(self) -> tuple[WindowOrder, ...]:

@@ -18,9 +18,8 @@ ApiSnapshot = dict[str, Any]
 # A baseline records the fleet's state before an upgrade. Use this empty baseline if no state was recorded. The health
 # check then looks only at the upgraded nodes.
 EMPTY_BASELINE: ApiSnapshot = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
-# To force a rollout, the operator sets the Ansible variable `vagus_rollout_force` to a reason. The values in
-# `_NO_REASON` are rejected, because they are not reasons. The values in `_NOT_FORCED` mean that the rollout is not
-# forced.
+# To upgrade an unhealthy fleet, the operator must set the Ansible variable `vagus_rollout_force` to a text that
+# explains why. A bare "yes" (`_NO_REASON`) is rejected. A value in `_NOT_FORCED` counts as not set.
 _NO_REASON = ("true", "yes", "y", "on", "1", "force")
 _NOT_FORCED = ("", "false", "no", "n", "off", "0", "none", "null")
 

@@ -24,7 +24,7 @@ def read_version(folder: Path) -> str:
 
 
 def release_file(folder: Path, name: str) -> Path:
-    """Return the path of a file that SHA256SUMS lists. Raises Refused and OSError."""
+    """Return the path of the release's file `name`, which SHA256SUMS must list. Raises `Refused` and `OSError`."""
     sums = (folder / "SHA256SUMS").read_text(errors="replace")
     if name != "SHA256SUMS" and name not in {line.partition("  ")[2] for line in sums.splitlines()}:
         raise Refused(f"the release has no file {name}")

@@ -19,7 +19,7 @@ _MAX_LINES: Final = 200
 
 
 class RolloutProcess:
-    """Runs one rollout at a time. `record(who, action, subject, reason)` writes a ledger entry."""
+    """Runs one `vagusctl upgrade` process at a time. `record(who, action, subject, reason)` writes to the audit log."""
 
     def __init__(self, http: HttpConfig, record: Callable[[str, str, str, str], object] = lambda *_: None) -> None:
         self._command = (*_VAGUSCTL, "--url", http.local_url, "--token-file", http.token_file, "upgrade")

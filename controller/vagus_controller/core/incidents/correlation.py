@@ -70,7 +70,8 @@ _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "l
 # failed. Such a large outage will soon be recognised as site-wide or fleet-wide.
 _PARTITION_WINDOW_S: Final = 60.0
 _MAX_PARTITION_LINKS: Final = 200
-# Seconds that Tailscale needs to restore its direct connections after a node returns.
+# Tailscale needs this many seconds to restore its direct connections after a node returns. The node's link problems in
+# this time still belong to the incident of the node's outage.
 _RECONNECT_GRACE_S: Final = 60.0
 _HEAT: Final = ("thermal-throttling", "high-temperature")
 # Links in these states cannot cause quorum problems or high load.
@@ -86,9 +87,10 @@ _LONG_BEFORE_S: Final = 30.0
 class Correlation:
     """Keeps track of which incident each trouble (an ongoing problem of one node, link or the quorum) belongs to.
 
-    `live` holds the incidents whose troubles are active or ended recently. When one incident is merged into another,
-    (source, target) is added to `merged`; the caller empties that list. `members()` returns the nodes that run a voting
-    etcd member. `missing()` returns the nodes whose member is outside the quorum.
+    - `live` holds the incidents whose troubles are active or ended recently.
+    - `merged` gets an entry (source, target) whenever one incident is merged into another. The caller empties the list.
+    - `members()` returns the nodes that run a voting etcd member.
+    - `missing()` returns the nodes whose etcd member is currently not part of the quorum.
     """
 
     def __init__(
@@ -106,7 +108,7 @@ class Correlation:
         self._members = members
         self._missing = missing
         self._by_cause: dict[IncidentCause, Incident] = {}
-        # The incidents about network partitions: the entries of `_by_cause` whose scope is "apart".
+        # The subset of `_by_cause` that holds the incidents about network partitions.
         self._partitions: dict[IncidentCause, Incident] = {}
         self._incident_by_key: dict[Key, Incident] = {}
 
@@ -120,7 +122,7 @@ class Correlation:
         return trouble if trouble is not None and trouble.ended_at is None else None
 
     def link_keys(self) -> list[Key]:
-        """Return the keys of two kinds of problem: faulty links, and pairs that cannot fail over."""
+        """Return the keys of all tracked problems about faulty links, and about pairs that cannot fail over."""
         return [key for key in self._incident_by_key if key[0] in ("link", "stuck")]
 
     def detach(self, key: Key) -> None:
@@ -141,8 +143,8 @@ class Correlation:
         if incident.cause.scope == "apart":
             self._partitions[incident.cause] = incident
         for key, trouble in incident.troubles.items():
-            # The same link or node can appear in several restored incidents. If its problem is still active in another
-            # incident, the key must keep pointing to that incident.
+            # The same link or node can appear in several restored incidents. If the problem is still active in an
+            # incident that was restored earlier, `_incident_by_key` must keep pointing to that incident.
             if self.active_trouble(key) is None:
                 self._incident_by_key[key] = incident
             self.scopes.add(trouble, now, explained=True)
@@ -217,8 +219,8 @@ class Correlation:
         elif trouble.key[0] == "liveness" and self._incident_by_key[trouble.key].is_cause(trouble):
             self._absorb_consequences(trouble, self._incident_by_key[trouble.key], at)
         elif trouble.key[0] == "liveness" and trouble.state != "cut off":
-            # The node was only cut off from the controller, but is now down or offline. Bad links cannot explain the
-            # new state, so look for a new cause.
+            # Until now, the node had only lost its connection to the controller, which bad links can explain. Now the
+            # node is down or its agent has stopped. Bad links cannot explain that, so look for a new cause.
             source = self._incident_by_key[trouble.key]
             self.release(source, [trouble], now, at)
             if id(source) in self.live and source.cause[:3] == ("link", "node", trouble.key[1]):
@@ -229,7 +231,7 @@ class Correlation:
                 self._move_to_busy_node(trouble, self._incident_by_key[busy], at)
 
     def on_cause_found(self, quorum: Trouble, now: float, at: float) -> None:
-        """Move etcd's quorum problem to the right incident, now that its cause is known."""
+        """Move etcd's quorum problem to the incident that caused it. Call this when a new cause is reported."""
         self._reassign_quorum(quorum, now, at)
 
     def on_ended(self, trouble: Trouble, at: float) -> None:
@@ -257,8 +259,8 @@ class Correlation:
         for trouble in incident.active_troubles():
             wider = self._wider_incident(trouble, exclude=incident) if trouble.key[0] in ("link", "load") else None
             if trouble.relays:
-                # A relayed link depends on its two ends and on the relay. One of these nodes may be back while another
-                # is still silent.
+                # The node that this incident is about may be back, while the link's relay or one of its ends is still
+                # silent. The link's problem then belongs to the incident of the silent node.
                 silent = self._silent_nodes((*parse_link(trouble.key[1])[0], *trouble.relays), ())
                 wider = next(
                     (self._incident_by_key[key] for key, _ in silent if self._incident_by_key[key] is not incident),
@@ -299,7 +301,7 @@ class Correlation:
         return None
 
     def _wider_incident(self, trouble: Trouble, exclude: Incident | None = None) -> Incident | None:
-        """Return the incident of a wider outage, such as a site or partition, that includes the trouble, or None."""
+        """Return the incident of a larger outage that includes this problem, such as the failure of a site, or None."""
         for scope in trouble.scopes:
             wider = self._by_cause.get(scope)
             if wider is not None and wider is not exclude and self.scopes.has_failed(scope):
@@ -336,9 +338,9 @@ class Correlation:
             yield from self._silent_nodes((subject,), unplaced)
             yield from self._load_causes(trouble)
         elif trouble.state == "cut off":
-            # Failed links explain why this node is cut off only in two cases. Either their incident is about this
-            # node's links, or their incident is about a wider outage, such as a whole site. An incident about a single
-            # pair, or about the links of another node, is not enough.
+            # The node has lost its connection to the controller. Its failed links count as the cause only if their
+            # incident is about this node, or about a larger outage such as a whole site. Links whose incident is about
+            # a single pair, or about another node, do not explain the lost connection.
             for key, because in self._troubled_links(("",), *self._fleet.pairs_of(subject)):
                 cause = self._incident_by_key[key].cause
                 if cause.kind == "link" and (cause.scope not in ("pair", "node") or cause.target == subject):
@@ -417,8 +419,8 @@ class Correlation:
                 continue
             recent = trouble.detected_at - _QUORUM_AFTER_S <= candidate.started_at
             if recent or key[0] == "liveness":
-                # Candidates are sorted by this tuple. A dead etcd member sorts before link and load problems, even if
-                # those problems began earlier, because the dead member is the better explanation.
+                # Candidates are sorted by this tuple, which follows the four rules in the docstring. A dead etcd member
+                # comes before link and load problems that began earlier, because it is the better explanation.
                 candidates.append(
                     (
                         not recent,
@@ -445,10 +447,10 @@ class Correlation:
         yield from ((key, "etcd member") for *_, key in sorted(candidates))
 
     def _can_cause(self, trouble: Trouble, now: float) -> bool:
-        """Return whether this problem can be the cause of other problems.
+        """Return whether this problem is serious enough to cause high load or an etcd quorum problem.
 
-        The answer is always yes, except for some link problems. An unusable link can always be a cause. A link that is
-        only impaired can be a cause if it carries traffic now, or may have carried traffic recently.
+        Only link problems can be too minor. An unusable link is always serious enough. A slow or lossy link is serious
+        enough if it carries traffic now, or may have carried traffic recently.
         """
         if trouble.key[0] != "link" or trouble.state in UNUSABLE:
             return True
@@ -470,8 +472,8 @@ class Correlation:
     def _move(self, trouble: Trouble, target: Incident, at: float, *, belonged: bool = False) -> None:
         """Move a problem to the incident `target`.
 
-        `belonged` is true if the old incident was the right one until now. `belonged` is false if the problem was put
-        in the old incident by mistake.
+        Pass `belonged=True` if the problem really was part of its old incident until now. The old incident then keeps
+        the record of its worst state, which may include this problem.
         """
         source = self._incident_by_key.get(trouble.key)
         if source is not None:
@@ -537,7 +539,7 @@ class Correlation:
         return target
 
     def _reassign_quorum(self, quorum: Trouble, now: float, at: float) -> None:
-        """Choose again which incident etcd's quorum problem belongs to.
+        """Move etcd's quorum problem to another incident, if that incident now explains the problem better.
 
         Call this when the quorum's state has changed, or when a possible cause has appeared. The problem stays in its
         incident if the incident still explains the problem and nothing new has failed. If the quorum is lost after the
@@ -549,7 +551,8 @@ class Correlation:
         incident, causes = self._incident_by_key[quorum.key], [key for key, _ in self._quorum_causes(quorum)]
         if causes:
             better, first = self._incident_by_key[causes[0]], self.active_trouble(causes[0])
-            # Use the detection time for a dead node, because its `started_at` is backdated to its last report.
+            # Find out whether the cause is newer than the quorum's previous state. For a dead node, compare
+            # `detected_at`, because `started_at` is set back to the time of the node's last report.
             since = None if first is None else first.detected_at if causes[0][0] == "liveness" else first.started_at
             is_new = since is not None and since > quorum.previous_detected_at
             if better is incident or not (is_new or all(self._incident_by_key[key] is not incident for key in causes)):
@@ -620,7 +623,7 @@ class Correlation:
             self._merge(source, target, at, whole=whole)
 
     def _narrow(self, incident: Incident, at: float) -> None:
-        """Give an incident its previous cause again, if the incident's outage is smaller than it seemed.
+        """Undo the widening of an incident's cause (for example from one pair to a whole site), if it proves wrong.
 
         When a node dies, all its links fail. Together with an existing link outage, these links can look like a wider
         outage, such as the failure of a whole site. Call this after the dead node's links have moved to the node's own
@@ -652,8 +655,8 @@ class Correlation:
         That is the case when the problems that caused `source` have ended or have moved to another incident. If `whole`
         is true, merge in any case.
         """
-        # An incident about a silent node keeps its cause even after the node is back. Unless `whole` is true, such an
-        # incident is therefore not merged into a later incident about the node's links.
+        # A node's outage stays a separate incident even after the node is back. It is not merged into a later incident
+        # about the node's links, unless `whole` is true.
         is_outage = source.cause.kind == "liveness"
         if not whole and any(
             source.is_cause(trouble) and (is_outage or trouble.ended_at is None) for trouble in source.troubles.values()

@@ -36,8 +36,8 @@ _MAX_NOTES: Final = 100
 _MAX_TROUBLES: Final = 50
 _MAX_UNGROUPED_STEPS: Final = 3
 _MAX_SPIKE_CAUSES: Final = 20
-# An incident's title names a state, such as "degraded". After the state was last seen, the title stays unchanged for
-# this many seconds. Without this delay, a link that flaps between states would keep changing the title.
+# An incident's title names a state, such as "degraded". The title is not changed until that state has been gone for
+# this many seconds. Otherwise a link that flaps between states would keep changing the title.
 _RENAME_S: Final = 60.0
 # If the kernel kills Tailscale for lack of memory, link failures within this many seconds are blamed on that kill.
 _OOM_EXPLAINS_S: Final = 30.0
@@ -51,7 +51,7 @@ L = TypeVar("L", IncidentStep, NoteView)
 class IncidentRecord(msgspec.Struct, kw_only=True):
     """The part of an incident that is saved across restarts. It holds no monotonic times.
 
-    `id` is 0 until the incident is announced.
+    `id` is 0 while the incident is too new to be shown to operators.
     """
 
     id: int = 0
@@ -67,15 +67,15 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     called: str = ""
     called_as: Severity = Severity.OK
     most: int = 0
-    # The `peak` fields are a snapshot of the incident at its worst. They provide the title and explanation after the
-    # incident has ended. `peak` is the score that decides which snapshot is worse. Its three numbers are the rank of
-    # the incident's severity, the rank of the root cause's severity, and the number of problems.
+    # The `peak_*` fields hold the incident's title and explanation from its worst moment. They are shown after the
+    # incident has ended. `peak` is the score of that moment, and a moment with a higher score replaces it. The score is
+    # (rank of the incident's severity, rank of the root cause's severity, number of problems).
     peak: tuple[int, int, int] = (0, 0, 0)
     peak_title: str = ""
     peak_called: str = ""
     peak_why: str = ""
     peak_doubts: tuple[str, ...] = ()
-    # `why` explains the chain of causes. `doubts` lists the questions that the evidence does not answer.
+    # `why` describes how the root cause led to the other problems. `doubts` lists what vagus could not find out.
     why: str = ""
     doubts: tuple[str, ...] = ()
     did: str = ""
@@ -84,13 +84,13 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     acknowledged_at: float | None = None
     resolved_by: str = ""
     resolution: str = ""
-    # The incident's severity when an operator resolved it.
+    # The incident's severity when an operator resolved it. The incident reopens if it becomes more severe than this.
     resolved_as: Severity = Severity.OK
     merged_into: int | None = None
     # The causes of the load spike, if this incident is a spike that harmed neither etcd nor a link. A later spike with
     # the same causes reuses this incident.
     spike_causes: tuple[str, ...] = ()
-    # How often the incident was reopened because a load spike came back. `reopened` includes this count.
+    # How many of the reopenings in `reopened` happened because a harmless load spike came back.
     recurred: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
@@ -141,8 +141,8 @@ class Incident:
         self.acted = False
         self.joined = False
         self.changed = False
-        # The incident's previous cause, if a wider one replaced it (for example, when an outage spread to a whole
-        # site).
+        # The cause that the incident had before a larger one replaced it, for example when an outage of one node seemed
+        # to spread to a whole site. The old cause is restored if the larger one proves wrong.
         self.former: IncidentCause | None = None
         # Entries that have not been added to the timeline yet. They are grouped by (kind, topic), so that similar
         # entries can be combined into one.
@@ -176,7 +176,7 @@ class Incident:
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def no_longer_explains(self, trouble: Trouble) -> bool:
-        """Return whether this incident is about silent nodes that are all back, so that they cannot cause `trouble`."""
+        """Return whether this incident is about a node outage that is over, and so cannot be the cause of `trouble`."""
         return self.cause.kind == "liveness" and not (
             self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
         )
@@ -218,7 +218,8 @@ class Incident:
         at its worst (`record.peak`) may include the problem, so the snapshot is cleared.
         """
         del self.troubles[key]
-        # A node outage keeps its recorded worst state and title, even if the node's links move to another incident.
+        # Exception: if the incident is about a silent node and only a link or pair problem leaves, the snapshot still
+        # describes the outage correctly.
         if not belonged and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
             self.record.peak, self.record.peak_title = (0, 0, 0), ""
         self.changed = True
@@ -265,8 +266,8 @@ class Incident:
             if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 record.title = self._title(active)
             if not record.why or all(trouble.verdict is not None for trouble in active):
-                # After a restart, the restored problems have no verdicts yet. Keep the saved explanation until every
-                # problem has a verdict again.
+                # After a restart, the detectors have not yet reported on the restored problems (`verdict` is None).
+                # Keep the saved explanation until they have reported on all of them.
                 record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time)
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
@@ -274,9 +275,9 @@ class Incident:
             causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
-            # Save a snapshot of the title and explanation whenever the incident is worse than ever before. The last
-            # snapshot provides the final title. That title should name the root cause. So a snapshot with an active
-            # root cause always wins over a snapshot with only consequences, even if the consequences are more severe.
+            # When an incident ends, it gets the title and explanation from its worst moment, so save both whenever the
+            # incident is worse than ever before. The final title should name the root cause. A moment when the root
+            # cause was active therefore always outranks a moment when only consequences remained.
             replaces = self.cause.kind == "machine" or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
@@ -341,9 +342,9 @@ class Incident:
         self.changed = True
 
     def take_over(self, other: Incident) -> None:
-        """Take over the ID and history of the incident `other`, because operators already know that ID.
+        """Give this incident the ID and history of `other`, which is being merged into it.
 
-        This incident keeps its own cause.
+        Operators already know the ID of `other`. This incident keeps its own cause.
         """
         own, self.record = self.record, msgspec.structs.replace(other.record, cause=self.record.cause)
         self.record.called, self.record.called_as, self.record.most = own.called, own.called_as, own.most
@@ -356,7 +357,10 @@ class Incident:
         self.changed = True
 
     def recur(self, past: Incident) -> None:
-        """Reuse the ID, notes and latest timeline entries of an earlier load spike with the same cause."""
+        """Continue the incident `past`, which was about an earlier load spike with the same cause.
+
+        This incident gets the ID, the notes and the latest timeline entries of `past`.
+        """
         record, previous = self.record, past.record
         record.id, record.reopened, record.spike_causes = previous.id, previous.reopened + 1, previous.spike_causes
         record.timeline, record.notes, record.recurred = (
@@ -375,7 +379,7 @@ class Incident:
         self.changed = True
 
     def adopt_steps(self, other: Incident) -> None:
-        """Take over the pending timeline steps of `other`, an incident that was never announced."""
+        """Take over the queued timeline entries of `other`, which is merged into this incident before it got an ID."""
         for key, steps in other._steps.items():
             self._steps.setdefault(key, []).extend(steps)
         self.record.at = min(self.record.at, other.record.at)
@@ -492,7 +496,8 @@ class Incident:
 
     def report(self, now: float) -> IncidentReport:
         active = self.active_troubles()
-        # A node that is only cut off from the controller still answers probes, so it does not count as silent.
+        # Link problems of a silent node are too obvious to list in a notification (`implied`). A node that is only cut
+        # off from the controller still answers probes, so its link problems are listed.
         silent = {trouble.key[1] for trouble in active if trouble.key[0] == "liveness" and trouble.state != "cut off"}
         faults = {
             ":".join(trouble.key): IncidentFault(
@@ -547,15 +552,15 @@ class Incident:
 
 
 def _reported_grade(trouble: Trouble) -> str:
-    """Return the problem's state and the codes of its findings as one string.
+    """Return the problem's simplified state and its error codes as one string, joined with "+".
 
-    A change in this string triggers a new notification.
+    Operators get a new notification when this string changes.
     """
     parts = {trouble.grade, *trouble.problems}
     if isinstance(trouble.facts, QuorumFacts) and trouble.facts.finding_leads and trouble.state != "healthy":
-        # The incident's title names a specific etcd problem, such as an alarm, instead of the quorum's state. Mark this
-        # case in the string. The string then changes when the title goes back to the quorum's state. Operators are thus
-        # notified of the new title, even if the state and the severity stay the same.
+        # `finding_leads` means that the incident's title names a specific etcd problem, such as an alarm, instead of
+        # the quorum's state. Adding a marker makes the string change when the title goes back to the quorum's state.
+        # Operators are then notified of the new title, even if the state and the severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
 

@@ -138,7 +138,7 @@ def quorum_name(state: str, facts: Facts) -> str:
 def _describe_active(
     cause: IncidentCause, state: str, peak_count: int, active_causes: list[Trouble], causes: list[Trouble]
 ) -> str:
-    """Describe the part of an incident's cause that is still active."""
+    """Describe an incident's root cause for the title, leaving out the nodes or links that have recovered."""
     total = len(causes)
     same = [trouble for trouble in active_causes if trouble.grade == grade(trouble.key[0], state)] or active_causes
     others = [trouble for trouble in active_causes if trouble.grade != same[0].grade]
@@ -279,10 +279,10 @@ def after_tailscale_oom(nodes: list[str], chain: str) -> str:
 
 
 def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
-    """Return when the cause began.
+    """Return the time at which the root cause began. `roots` holds the problems that make up the root cause.
 
-    That is normally the start of the cause's first problem. If the cause is an outage of all paths, the cause began
-    when the last path failed.
+    The result is normally the start of the earliest problem. For an outage of all paths, the result is the time at
+    which the last path failed.
     """
     first: dict[str, float] = {}
     for trouble in roots:

@@ -47,8 +47,8 @@ from vagus_protocol.metrics import SENSORS
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
-# A new incident is announced after the nodes involved have reported again, but waits at most this many seconds. The
-# limit is needed because a node on a metered connection may report only every 5 minutes.
+# A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This
+# is the longest wait in seconds. A node on a metered connection may report only every 5 minutes.
 MAX_SETTLE_S: Final = 30.0
 # Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
 # minutes before the agents do.
@@ -68,8 +68,8 @@ _CHURN_S: Final = 300.0
 # longer `_LINGERS_S`.
 _OUTLASTS_S: Final = 30.0
 _LINGERS_S: Final = 120.0
-# A new problem can join an incident whose cause has already ended. The problem may be only a short flap of a path, so
-# it must last this many seconds before it gets its own incident.
+# A new problem can be added to an incident whose cause has already ended. The problem may be only a short flap of a
+# recovering path. It is moved to an incident of its own only after it has lasted this many seconds.
 _FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
 # A problem that returns more than this many seconds after it ended counts as a new problem.
@@ -147,8 +147,8 @@ class Incidents:
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
         # Some detectors measure over minutes. After a restart, they report "good" until they have enough data. Such a
-        # result must not end a problem that was restored from disk. `_unconfirmed` holds these restored problems. Their
-        # "good" results wait in `_deferred`, and are applied `_CHURN_S` seconds after the restart (`_restored_at`).
+        # result must not end a problem that was restored from disk. `_unconfirmed` holds these restored problems, and
+        # `_deferred` holds their early "good" results. The results are applied `_CHURN_S` seconds after `_restored_at`.
         self._unconfirmed: set[Key] = set()
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
@@ -259,9 +259,9 @@ class Incidents:
                 self._correlation.on_cause_found(trouble, now, at)
 
     def _explain_links_again(self, node: str) -> None:
-        """Mark the incidents about the node's links as changed, so that their text is written again.
+        """Mark the incidents about the node's links as changed, so that their explanation is generated again.
 
-        The text may mention that the kernel killed Tailscale on this node for lack of memory.
+        The new explanation can then mention that the kernel killed Tailscale on this node for lack of memory.
         """
         for incident in self._correlation.live.values():
             if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
@@ -411,8 +411,7 @@ class Incidents:
         if age_s < SETTLE_S:
             return False
         if incident.quiet_since is not None:
-            # The incident ended before it was announced. If vagus moved traffic because of the incident, announce the
-            # incident anyway.
+            # The incident ended before operators could see it. Show it only if vagus moved traffic because of it.
             return incident.acted
         if incident.severity not in _ALERTING:
             wait = _INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
@@ -435,10 +434,9 @@ class Incidents:
         )
 
     def _awaits_reports(self, incident: Incident) -> bool:
-        """Return whether the incident still waits for news from one of its nodes.
+        """Return whether the incident should stay hidden because the state of one of its nodes is still unclear.
 
-        The wait for a node ends when the node sends a report after the incident began, or when the node is judged
-        silent.
+        A node's state is clear once the node has sent a report since the incident began, or has been judged silent.
         """
         nodes: set[str] = set()
         for (kind, subject), trouble in incident.troubles.items():
@@ -549,7 +547,8 @@ class Incidents:
         moved_by_path: dict[str, int] = {}
         trial = back = awaiting_approval = 0
         stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
-        # A link problem that came from another incident may have begun before this incident opened.
+        # Use the earliest start time. A link problem that was moved here from another incident may be older than this
+        # incident.
         started_at = min(
             [incident.opened, *(trouble.started_at for key, trouble in incident.troubles.items() if key[0] == "link")]
         )
@@ -662,7 +661,7 @@ class Incidents:
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
     def unannounced(self) -> frozenset[IncidentCause]:
-        """Return the cause of each incident that is not announced yet, although vagus has already moved traffic for it.
+        """Return the causes of the new incidents that are still hidden, although vagus has moved traffic for them.
 
         Operators must be notified of such an incident even if it was very short. The incident must therefore be saved,
         so that it survives a restart.

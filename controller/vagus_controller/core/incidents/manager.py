@@ -21,8 +21,8 @@ from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import IncidentView
 from vagus_protocol.json_text import from_json
 
-# Minor changes to incidents are saved and published at most once in this many seconds. Each save of a large incident
-# writes about 60 kB.
+# Minor changes to incidents are saved and published at most once in this many seconds. This limits disk writes, because
+# each save of a large incident writes about 60 kB.
 _SAVE_INTERVAL_S: Final = 2.0
 
 
@@ -60,13 +60,12 @@ class IncidentManager:
         self._outbox = outbox
         # The incidents that changed since the last save, by ID.
         self._changed: dict[int, IncidentView] = {}
-        # For each open incident, by ID: the values that `_significant_fields` returned when the incident was last
-        # published.
+        # The most important fields of each open incident when it was last published, by ID. If one of these fields
+        # changes, the incident is saved and published at once.
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
-        # Two values from the last tick: the epoch (leadership term), and the result of `tracker.unannounced()`. That
-        # method lists the causes of incidents that have moved traffic but are not visible to operators yet. The state
-        # is saved when either value changes.
+        # The state must also be saved when one of two things changes: the epoch (leadership term), or the set of
+        # incidents that caused a move but are not shown to operators yet. This holds both values from the last tick.
         self._pending: tuple[object, ...] = ()
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
@@ -76,7 +75,8 @@ class IncidentManager:
         """
         changed = self.tracker.tick(now, wall or 0.0)
         for report in changed:
-            # Remove and reinsert, to keep the most recently changed incident last.
+            # A dict keeps insertion order. Remove the incident and add it again, so that incidents are published in the
+            # order of their last change.
             self._changed.pop(report.id, None)
             self._changed[report.id] = report.view()
         notifications = self.policy.tick(changed, now, wall, leads=leads, epoch=epoch)

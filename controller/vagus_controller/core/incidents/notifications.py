@@ -63,15 +63,15 @@ _SAME_LOSS_S: Final = 30.0
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
 _QUORUM: Final = ""
-# An "update" notification is sent only after a change has lasted for some seconds. A new fault must last
-# `_NEW_FAULT_DELAY_S`. A recovery must last `_RECOVERY_DELAY_S`, and so must a fault that is measured over minutes. The
-# recovery delay doubles with each update, up to `MAX_HOLD_S`. The short recoveries of a flapping link therefore soon
-# stop causing updates.
+# An "update" notification is sent only after a change has lasted long enough:
+# - A new fault must last `_NEW_FAULT_DELAY_S` seconds.
+# - A recovery, or a new fault that is measured over minutes, must last `_RECOVERY_DELAY_S` seconds. This delay doubles
+#   with each update, up to `MAX_HOLD_S`, so that a flapping link soon stops causing updates.
 _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _CONFIRM_S: Final = 300.0
-# A special key in `_differs_since`, where the other keys are faults. This key means that the whole incident has become
-# less severe since its last notification.
+# `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
+# severe than in its last notification.
 _MILDER: Final = ""
 
 
@@ -115,7 +115,8 @@ class _SentRecord(Struct, kw_only=True):
     title: str = ""
     updates: int = 0
     # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
-    # latest notification may never have been sent, for example because this controller left the sending to the leader.
+    # channel may not have received the latest notification. For example, this controller was a standby and relied on
+    # the leader to send it.
     ours: bool = True
     unconfirmed: bool = False
 
@@ -154,8 +155,8 @@ class NotificationPolicy:
         # The open incidents, and the ended incidents whose "over" notification has not been sent yet.
         self._incidents: dict[int, IncidentReport] = {}
         self._sent: dict[tuple[str, int], _SentRecord] = {}
-        # For each reported loss (such as a lost quorum or a dead node): the time at which the loss was last seen in any
-        # incident. Each channel has its own entries. `_loss_key` builds the keys.
+        # When each very serious fault (such as a lost quorum or a dead node) was last seen, for each channel that has
+        # been notified of it. This prevents a second notification of the same fault. `_loss_key` builds the keys.
         self._loss_seen_at: dict[str, float] = {}
         # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
         self._worse_since: dict[tuple[str, int], float] = {}
@@ -323,9 +324,7 @@ class NotificationPolicy:
         return None
 
     def _is_still_active(self, channel: str, fault: str, *, closing: bool) -> bool:
-        """Return whether the fault is still active.
-
-        If not, the channel's next notification lists the fault as recovered.
+        """Return whether a fault is still active. If it is not, the channel's next notification lists it as recovered.
 
         `closing` is true if the incident that contained the fault is ending. The fault then counts as active only if it
         now belongs to another incident, and a notification about that incident has listed the fault.
@@ -366,7 +365,8 @@ class NotificationPolicy:
         if sent.faults is None:
             sent.faults = _reported_faults(view)
         if not any(fault.is_cause for fault in view.faults.values()):
-            # The cause has ended, so the incident is about to close. Its remaining faults will get new incidents.
+            # Send no update: the root cause has ended, so the incident is about to close. Any faults that continue will
+            # get incidents of their own.
             return False
         slow = min(_RECOVERY_DELAY_S * 2.0 ** min(sent.updates, 10), MAX_HOLD_S)
         waits = dict.fromkeys(sent.faults.keys() - self._active_faults.keys(), slow)
@@ -416,7 +416,7 @@ class NotificationPolicy:
         if channel.kinds and view.cause.kind not in channel.kinds:
             return (view.quorum_lost or bool(_etcd_losses(view))) and "quorum" in channel.kinds
         if view.quorum_lost:
-            # A lost quorum affects every site, whichever node caused it.
+            # Ignore the channel's site filter, because a lost quorum affects every site.
             return True
         sites = self._sites(view)
         return not channel.sites or not sites or any(same_name(a, b) for a in sites for b in channel.sites)
@@ -558,9 +558,9 @@ def _reported_faults(view: IncidentReport) -> dict[str, str]:
 
 
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, now: float) -> bool:
-    """Return whether the title of a recent notification already describes this link fault.
+    """Return whether a newly failed link needs no update, because a recent notification already reported its outage.
 
-    When a whole network fails, some of its dead links are often detected late. These links need no separate update.
+    When a whole network fails, some of its dead links are often detected only after the first notification.
     """
     recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
     return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)

@@ -176,7 +176,7 @@ def _impact_of_move(links: Sequence[IncidentFault]) -> str:
 
 
 def remedy(view: IncidentReport) -> str:
-    """Return the first thing that an operator should do about the incident, or "" if there is nothing to do."""
+    """Return the advice for the "To do" line of a notification, or "" if the operator has nothing to do."""
     active = [item for item in view.troubles if not item.over]
     cause = next((item for item in active if item.is_cause), None)
     if not active:

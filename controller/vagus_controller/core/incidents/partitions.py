@@ -18,8 +18,9 @@ def find_partitions(
 ) -> list[tuple[IncidentCause, list[Key]]]:
     """Return each network partition as an `IncidentCause`, together with the dead links that the partition explains.
 
-    Each cause has the scope "apart". Partitions that affect all paths come before partitions that affect a single path.
-    `carries(pair, path)` returns whether the pair is connected over `path`. An empty `path` means any path.
+    Each cause has `scope="apart"`, which marks a partition. Partitions that affect all paths come before partitions
+    that affect a single path. `carries(pair, path)` returns whether the pair is connected over `path`. An empty `path`
+    means any path.
     """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:

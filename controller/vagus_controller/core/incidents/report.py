@@ -16,10 +16,11 @@ NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", 
 class IncidentFault(Struct, frozen=True, gc=False):
     """An ongoing problem of one node, one link or the quorum, with the details that notifications need.
 
-    `grade` combines the problem's simplified state (`Trouble.grade`) with its problem codes. `lingers` is true if the
-    problem is measured over minutes and therefore clears slowly. `in_use` is true for a link that carries traffic.
-    `implied` is true if the problem is too obvious to list, like a dead link of a dead node. `began` is a monotonic
-    time.
+    - `grade` is a short summary of the problem, such as "down". A change in `grade` is worth a notification.
+    - `lingers` is true if the problem is measured over minutes and therefore clears slowly.
+    - `in_use` is true for a link that carries traffic.
+    - `implied` is true if the problem is too obvious to list, like a dead link of a dead node.
+    - `began` is the monotonic time at which the problem started.
     """
 
     kind: str

@@ -62,7 +62,7 @@ Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "ex
 
 
 class IncidentCause(NamedTuple):
-    """The root cause of an incident. `records.CauseView` explains the fields."""
+    """The root cause of an incident: what kind of thing failed, and where. `records.CauseView` explains the fields."""
 
     kind: CauseKind
     scope: CauseScope
@@ -80,7 +80,7 @@ class IncidentCause(NamedTuple):
         return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
 
     def separates(self, key: Key) -> bool:
-        """Return whether this cause is a partition and `key` is a link between two of its groups."""
+        """Return whether this cause is a network partition, and the link `key` connects two sides of the partition."""
         if self.scope != "apart" or key[0] != "link":
             return False
         pair, path = parse_link(key[1])
@@ -136,7 +136,7 @@ class Trouble:
 
     @property
     def facts(self) -> Facts:
-        """The detector's facts about the problem. After a restart they are empty until the detector reports again."""
+        """The details that the detector reported about the problem. After a restart, empty until it reports again."""
         return self.verdict.facts if self.verdict is not None else Facts()
 
     @property
@@ -202,7 +202,7 @@ def parse_link(subject: str) -> tuple[Pair, str]:
 
 
 def own_cause(key: Key) -> IncidentCause:
-    """Return the cause to use when a problem is unrelated to all other problems, and so gets its own incident."""
+    """Return the cause that describes only this one problem. It is used when no other problem is related."""
     kind, subject = key
     if kind == "link":
         pair, _, path = subject.partition("/")
@@ -270,7 +270,8 @@ class Scopes:
     def expire(self, now: float) -> None:
         while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
-            # A problem may have been detected again after this entry was queued. Such a problem is not old, so skip it.
+            # `_ages` may hold an outdated entry for a problem that was detected again later. Such a problem is not old,
+            # so skip it.
             if trouble.detected_at <= at:
                 self.mark_explained(trouble)
 
@@ -279,15 +280,15 @@ class Scopes:
         return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
-        """Return whether the problems of one incident affect nearly all links or nodes in the scope.
+        """Return whether one incident still has enough problems in `scope` (such as a site) to blame the whole scope.
 
-        `own` is the number of problems that the incident has in the scope. Links and nodes whose problems have other
-        causes do not count towards the size of the scope.
+        `own` is the number of problems that the incident has in the scope. They must affect nearly all of the scope's
+        links or nodes, not counting those whose problems have other causes.
         """
         return own >= MIN_SCOPE_SHARE * (self._size(scope) - (self._counts[scope] - own))
 
     def fresh(self, scope: IncidentCause) -> list[Key]:
-        """Return the scope's problems that began recently and have no other explanation."""
+        """Return the problems in `scope` (such as a site) that began recently and have no other explanation."""
         return list(self._fresh.get(scope, ()))
 
     def cause(self, trouble: Trouble) -> IncidentCause | None:
@@ -311,9 +312,10 @@ class Scopes:
     # --- topology ----------------------------------------------------------------------------------------------------
 
     def _scopes(self, trouble: Trouble) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
-        """Return two tuples: all scopes that contain the problem, and the scopes in which the problem is counted.
+        """Return the scopes (such as a node, a site or the fleet) of a problem, as two tuples.
 
-        A counted problem is evidence that the whole scope has failed.
+        The first tuple holds all scopes that contain the problem. The second holds only the scopes for which the
+        problem is evidence that the whole scope has failed.
         """
         kind, subject = trouble.key
         nodes = self._fleet.nodes

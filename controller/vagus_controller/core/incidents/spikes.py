@@ -41,7 +41,7 @@ def causes(facts: Facts, *, include_all: bool = False) -> tuple[str, ...]:
     if include_all:
         return (*kinds, *processes)
     if kinds[:1] in (["steal"], ["memory"], ["blocked"], ["undervoltage"]):
-        # These causes slow down all processes, so report the cause itself and do not blame the busiest process.
+        # These causes slow down all processes, so the busiest process is not to blame. Return the cause itself.
         return (kinds[0],)
     return tuple(processes[:1] or kinds[:1])
 
@@ -96,8 +96,8 @@ class Spikes:
 
 
 def _causes(fault: IncidentFault, *, include_all: bool = False) -> tuple[str, ...]:
-    """Return the causes of a load spike.
+    """Return the causes under which a fault of a load spike is remembered, so that a repeat can be recognised.
 
-    A hardware problem, such as overheating, also counts as a cause, because the problem returns with each spike.
+    A hardware fault, such as overheating, is remembered by its own state, because it returns with each spike.
     """
     return (fault.grade,) if fault.kind == "machine" else causes(fault.facts, include_all=include_all)

@@ -1,4 +1,4 @@
-"""Gives the incident tracker a copy of every verdict and ledger entry that the core sends to the outbox."""
+"""Lets the incident tracker observe the core's output: the detectors' results and the recorded decisions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vagus_controller.models.records import LedgerEntry, Severity
 
 
 class IncidentTap:
-    """An `Outbox` that forwards everything to `outbox`, and copies verdicts and ledger entries to two callbacks."""
+    """Wraps an `Outbox`. Detector results also go to `on_verdicts`, and recorded decisions also go to `on_action`."""
 
     def __init__(
         self,

@@ -70,5 +70,5 @@ def notified(channel: str, title: str) -> str:
 
 
 def ledger_reason(incident_id: int, title: str, note: str) -> str:
-    """Return the text for the `reason` field of the ledger entry that records an operator's action on an incident."""
+    """Return the text with which the audit log describes an operator's action on an incident."""
     return f"incident {incident_id} ({title})" + (f": {note}" if note else "")
