@@ -100,9 +100,9 @@ class Commands:
         return self._run_manual_step(step, now, who)
 
     def plan(self, ask: PlanRequest, now: float, *, who: str) -> PlanView:
-        """Move several pairs in stages, starting with one pair as a test. Pairs on a dead path move immediately.
+        """Move several pairs in stages. One pair moves first, and the others follow if its move succeeds.
 
-        A dry run only returns the planned moves.
+        Pairs on a dead path move immediately. A dry run only returns the planned moves.
         """
         self._require_leader()
         if not ask.dry_run:

@@ -89,8 +89,9 @@ TICK_S: Final = 0.5
 # If the engine is not called for this many seconds (six ticks), it assumes that the process was suspended. The next
 # messages have then waited in a queue, so their content is out of date.
 _SUSPEND_GAP_S: Final = 3.0
-# After a node or another controller connects, the leader announces itself once per tick, for this many ticks. One
-# announcement is not enough, because the new client may not have subscribed yet.
+# After a node or another controller connects, the leader publishes its own status once per tick, for this many ticks.
+# This shows the new client that the leader is alive. One message is not enough, because the client may not have
+# subscribed yet.
 _ANNOUNCE_TICKS: Final = 3
 # When another client overwrites this controller's presence (its retained status message), this controller publishes the
 # presence again, at most once in this many seconds. Without the limit, two controllers with the same name would
@@ -197,7 +198,7 @@ class Engine:
         # session ID of the agent that reported the state.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._wall_offset: float | None = None
-        # Number of remaining ticks on which this leader announces itself to newly connected nodes and controllers.
+        # For this many more ticks, the leader publishes its status to show newly connected clients that it is alive.
         self._announcements_left = 0
         # True if another client has overwritten this controller's presence (its retained status message) on the broker.
         # The next field is the earliest time at which this controller may publish its presence again.
@@ -279,13 +280,13 @@ class Engine:
             return
         self._settled = True
         if not self.leadership.leads:
-            # Announce this controller. If another controller is the leader, that controller answers with its own
-            # announcement. The answer proves that the leader is alive.
+            # Publish this controller's status. If another controller is the leader, that controller answers by
+            # publishing its own status, which proves that it is alive.
             self.announce()
         was_leader = self.leadership.leads
         self._lead_or_wait(now)
         self.plans.executor.restart_timeouts(now)
-        # If this controller leads, it must also announce itself to the nodes and controllers that connected earlier.
+        # If this controller is the leader, it must also show the clients that connected earlier that it is alive.
         self._announcements_left = _ANNOUNCE_TICKS
         if was_leader and self.leadership.leads:
             # Publish everything again. The broker may have lost its retained messages. Also, a node that appeared while
@@ -582,8 +583,8 @@ class Engine:
         self.plans.resume([trial for trial in unclaimed if trial.pair not in on_trial], now)
         adopted = self.failover.pop_adopted()
         for decision in adopted:
-            # These moves were taken over from the previous leader. Verify them again, so that both nodes confirm that
-            # the path carries traffic.
+            # The previous leader had moved these pairs to a backup path. Forget their assigned paths and repeat the
+            # moves below, so that both nodes confirm that the path carries traffic.
             self.failover.intents.pop(decision.pair, None)
         primary_paths = {decision.pair: self.fleet.paths_of(decision.pair)[0] for decision in adopted}
         self.plans.apply_decisions(
@@ -616,8 +617,8 @@ class Engine:
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
             # A message with this controller's name has overwritten this controller's status on the broker. The message
-            # may be only a copy from an earlier run, so stop treating its sender as the leader. If a second controller
-            # with the same name really is the leader, that controller will announce itself again.
+            # may only be left over from an earlier run, so stop treating its sender as the leader. If a second
+            # controller with the same name really is the leader, that controller will publish its status again.
             self._presence_overwritten, self._next_presence_fix_at = False, now + _PRESENCE_FIX_INTERVAL_S
             self.leadership.demote_twin()
             self.announce()
@@ -628,9 +629,8 @@ class Engine:
                 self._send_desired(node, self._assignments.sent[node].payload)
             self._overwritten.clear()
             if self._announcements_left:
-                # Announce this leader again for clients that have just connected. Those clients got a retained
-                # announcement from the broker. But a retained message may be old, so it does not prove that the leader
-                # is alive.
+                # Publish this leader's status again for clients that have just connected. The broker gave those clients
+                # a retained copy. But a retained message may be old, so it does not prove that the leader is alive.
                 self._announcements_left -= 1
                 self.announce()
             self.plans.tick(now)

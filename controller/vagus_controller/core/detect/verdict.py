@@ -88,11 +88,12 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     unheard: tuple[str, ...] = ()
     unmoved: str = ""
     alone: bool = False
-    # True if `brief` and `remedy` describe a finding, such as an alarm, that is more serious than the quorum's state.
+    # True if `brief` and `remedy` describe another etcd problem, such as an alarm, instead of the quorum's state. This
+    # happens when the other problem is more serious.
     finding_leads: bool = False
     # Descriptions of the remaining problems, which are less serious than the one in `brief`. Each includes a remedy.
     others: tuple[str, ...] = ()
-    # What the findings mean for etcd's clients; "" if nothing specific is known.
+    # How problems such as an alarm or a nearly full database affect etcd's clients; "" if nothing specific is known.
     impact: str = ""
     # The kinds of active alarms that make etcd refuse writes.
     write_alarms: tuple[str, ...] = ()

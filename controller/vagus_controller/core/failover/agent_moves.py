@@ -28,7 +28,7 @@ _CAUSE_WITHIN_S: Final = 10.0
 class _AgentMove(NamedTuple):
     path: str
     announced_at: float
-    # True if this controller was the agent's leader when the agent first announced the move.
+    # True if the agent was following this controller as its leader when the agent first announced the move.
     was_led: bool
 
 
@@ -40,7 +40,7 @@ class AgentMoves:
         self._down_at: dict[tuple[Pair, str], float] = {}
 
     def on_observed(self, observed: Observed, now: float, *, was_led: bool) -> None:
-        """Record when each of the node's own moves was first announced."""
+        """Record when the node's agent first announced each move that it made without the controller."""
         previous = self._moves.get(observed.node, {})
         self._moves[observed.node] = {
             peer: previous[peer] if peer in previous and previous[peer].path == path else _AgentMove(path, now, was_led)

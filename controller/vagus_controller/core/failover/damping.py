@@ -43,10 +43,10 @@ _MAX_DOUBLINGS: Final = 60.0
 
 
 class SavedDamping(Struct, frozen=True, kw_only=True):
-    """A pair's damping state, in the form that is saved across restarts.
+    """A pair's flap damping state, in the form that is saved across restarts.
 
-    `home_s` is the number of seconds since the pair's automatic failback. `home_s` is None while the pair is not on the
-    primary path.
+    `home_s` is the number of seconds since the pair automatically moved back to its primary path. `home_s` is None
+    while the pair is on another path.
     """
 
     penalty: float = 0.0
@@ -71,7 +71,7 @@ class _PairPenalty:
     __slots__ = ("at", "doublings", "failback_at", "penalty", "suppressed")
 
     def __init__(self, now: float) -> None:
-        # The penalty at time `at`, before any later decay.
+        # The pair's flap penalty as of the time `at`. The current penalty is lower, because penalties decay.
         self.penalty = 0.0
         self.at = now
         self.suppressed = False
@@ -107,7 +107,7 @@ class FlapDamper:
             state.failback_at = None
 
     def on_failover_rolled_back(self, pair: Pair, now: float) -> None:
-        """Remove the penalty that was added for a failover, because the failover was rolled back.
+        """Take back the flap penalty for a failover that was rolled back.
 
         The pair will try again during the same outage. The second attempt must not count as flapping.
         """

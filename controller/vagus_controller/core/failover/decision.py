@@ -95,7 +95,7 @@ class Decision(Struct, frozen=True, kw_only=True):
     reason: str
     evidence: tuple[str, ...] = ()
     was: str = ""
-    # True if the controller made the decision, not an operator.
+    # True if the controller made the decision by itself, and False if an operator made it.
     automatic: bool = False
     # A short reason why the move is waiting; "" if the pair moves.
     brief: str = ""
@@ -108,7 +108,7 @@ class Decision(Struct, frozen=True, kw_only=True):
     # True if the current path still works, and the pair moves only because another path is faster or loses fewer
     # packets.
     degraded: bool = False
-    # True if the pair moves because etcd has no quorum and the current path is impaired.
+    # True if the pair moves to restore etcd's quorum: the quorum is lost, and the current path performs badly.
     quorumless: bool = False
 
     @property

@@ -24,8 +24,8 @@ class Permits(NamedTuple):
     granted: bool = False
     held: frozenset[str] = frozenset()
     backing_off: frozenset[Pair] = frozenset()
-    # True if the failover mode is "auto". For `granted` to be true as well, the limit on automatic moves must also
-    # allow one more move for every pair.
+    # True if the failover mode is "auto". Even in this mode, `granted` is false if the limit on automatic moves would
+    # not allow all pairs to fail over at once.
     automatic: bool = False
 
     def covers(self, pair: Pair) -> bool:

@@ -114,7 +114,8 @@ class FailoverPolicy:
         # The latest decision for each pair whose move is blocked or needs approval. Each new decision is compared with
         # this one, so that the audit log does not record the same decision repeatedly.
         self._waiting: dict[Pair, Decision] = {}
-        # The pairs that this controller found on a backup path while another controller was the leader (see `follow`).
+        # While another controller leads, `follow` notices pairs that are on a backup path and decides to keep them
+        # there. These decisions wait here until this controller becomes the leader.
         self._adopted: dict[Pair, Decision] = {}
         # `due` returns pairs in batches, and these queues hold the pairs for the next batches. The first queue is for
         # pairs that have moved or have a problem. The second queue goes through all pairs in turn.
@@ -165,8 +166,8 @@ class FailoverPolicy:
     def due(self, fleet: Fleet) -> list[Pair]:
         """Return the pairs that must be evaluated even though no new report has arrived.
 
-        A pair is due if it has an explicitly assigned path, a waiting move or an impaired path. A sample of the other
-        pairs is due as well. In a large fleet, each call returns only the next batch of these pairs.
+        These are the pairs that were moved, are waiting to move, or have a slow, lossy or relayed path. A few of the
+        other pairs are included in turn. In a large fleet, each call returns only the next batch of pairs.
         """
         queue = self._recheck_queue or list(
             dict.fromkeys((*self.intents, *self._waiting, *sorted(self.quality.impaired_pairs)))
@@ -237,9 +238,9 @@ class FailoverPolicy:
         return self.permits != previous
 
     def record(self, decision: Decision, now: float) -> None:
-        """Assign the decision's path to the pair and start the trial, in which both ends verify the path.
+        """Start a move: assign the decision's path to the pair, and remember the old path in case of a rollback.
 
-        If there is no previous path to leave (`was` is ""), the assignment takes effect without a trial.
+        Both ends must then verify the new path. If there is no old path (`was` is ""), the assignment is final at once.
         """
         previous = self.intents.get(decision.pair)
         self._set_intent(
@@ -255,7 +256,7 @@ class FailoverPolicy:
             self.quality.reset(decision.pair, [decision.was, decision.path])
 
     def confirm(self, pair: Pair, now: float) -> None:
-        """Record that both ends have verified the pair's move, which ends its trial."""
+        """Make the pair's move final, because both ends have verified the new path."""
         intent = self.intents.get(pair)
         if intent is not None and intent.trial_from:
             self.intents[pair] = replace(intent, trial_from="", trial_from_origin="default", drill=False)
@@ -345,9 +346,10 @@ class FailoverPolicy:
                 self._adopted.pop(pair, None)
 
     def pop_adopted(self) -> list[Decision]:
-        """Return the decisions that `follow` made, and forget them.
+        """Return and forget the decisions to keep pairs on the backup path where another leader had put them.
 
-        This controller records those decisions when it becomes the leader.
+        `follow` makes these decisions on a standby controller. They are recorded when the controller becomes the
+        leader.
         """
         found, self._adopted = list(self._adopted.values()), {}
         return found
@@ -359,7 +361,7 @@ class FailoverPolicy:
         return intent is not None and intent.trial_from != ""
 
     def _in_use(self, fleet: Fleet, pair: Pair, paths: Paths, now: float) -> Candidate:
-        """Return the `Candidate` for the pair's assigned path, even if one of its nodes no longer has that path."""
+        """Return the status of the pair's assigned path, even if one of the two nodes no longer has that path."""
         path = self.intent(fleet, pair).path
         return paths.get(path) or Candidate(self.links.status(fleet, pair, path, now), None)
 
@@ -415,7 +417,8 @@ class FailoverPolicy:
             proposal = replace(_propose_escape(paths, current, intent, without_quorum), quorumless=True)
         else:
             # Try a failback first, and only then a move to a path that performs better. Both can lead to the same path.
-            # But the `failover.quality` settings can make the second kind of move wait for an operator's approval.
+            # A failback is preferred because the other kind of move may need an operator's approval
+            # (`failover.quality`).
             proposal = (
                 reflex
                 or self._propose_failback(paths, current, intent, now)
@@ -483,7 +486,7 @@ class FailoverPolicy:
         return None
 
     def _propose_better_path(self, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
-        """Return a move from an impaired path to a path that is better by the configured margin, or None.
+        """Return a move from a slow, lossy or relayed path to a path that is better by the configured margin, or None.
 
         If an operator chose the current path, always return None.
         """
@@ -521,9 +524,9 @@ class FailoverPolicy:
         return None if since is None else now - since
 
     def _propose_failback(self, paths: Paths, current: LinkStatus, intent: Intent, now: float) -> Decision | None:
-        """Return a failback to the most preferred path that has been healthy for the hold time, or None.
+        """Return a move back to the most preferred path that has been healthy for long enough, or None.
 
-        An operator's switchover stays in effect until an operator ends it.
+        A pair that an operator has moved never fails back automatically.
         """
         for rank, path in enumerate(preferred_paths(list(paths), intent)):
             good_s = self.good_for_s(current.pair, path, now)
@@ -534,7 +537,11 @@ class FailoverPolicy:
         return None
 
     def context(self, fleet: Fleet, situation: Situation, now: float, granted: int = 0) -> GuardContext:
-        """Build the inputs for `guards.py`. `granted` counts moves that were just approved but not yet recorded."""
+        """Collect the inputs for the checks that allow or block a move (`guards.py`).
+
+        `granted` is the number of moves that were just allowed but are not recorded yet. They count towards the limit
+        on automatic moves.
+        """
         return GuardContext(
             settings=self.settings,
             fleet=fleet,
@@ -645,7 +652,7 @@ def _must_leave(link: LinkStatus, intent: Intent) -> bool:
 def _propose_escape(
     paths: Paths, current: LinkStatus, intent: Intent, without_quorum: NoQuorum | None = None
 ) -> Decision:
-    """Return a move to the most usable path that can replace the current one, or a "hold" decision if none can."""
+    """Return a move to the best path that can replace the current one. If there is none, return a "hold" decision."""
     others = [candidate for candidate in paths.values() if candidate.link is not current]
     if without_quorum is not None:
         others = [

@@ -35,8 +35,8 @@ class _PathQuality:
     def __init__(self) -> None:
         self.at = -math.inf
         self.reading: Reading | None = None
-        # `kinds` lists the path's current impairments. `trouble` becomes active when the path has been impaired for
-        # long enough to justify a move.
+        # `kinds` lists the path's current problems, such as loss or delay. `trouble` becomes active when the problems
+        # have lasted long enough to justify a move.
         self.kinds: tuple[Impairment, ...] = ()
         self.trouble: Hysteresis | None = None
         # `better` tracks whether this path has been better than the path `compared_to` by the configured margin.
@@ -52,7 +52,7 @@ class QualityTracker:
         self._settings = settings
         self._links = links
         self._paths: dict[tuple[Pair, str], _PathQuality] = {}
-        # The pairs that have an impaired path now, even if the impairment has only just begun.
+        # The pairs that have a slow, lossy or relayed path now, even if the problem has only just begun.
         self.impaired_pairs: set[Pair] = set()
 
     def mode(self, members: bool) -> str:
@@ -102,7 +102,7 @@ class QualityTracker:
         return state.kinds
 
     def impairments(self, pair: Pair, path: str) -> tuple[Impairment, ...]:
-        """Return the path's current impairments, even if they have only just begun."""
+        """Return the path's current problems, such as loss or delay, even if they have only just begun."""
         state = self._paths.get((pair, path))
         return () if state is None else state.kinds
 

@@ -16,19 +16,20 @@ from vagus_controller.core.fleet.fleet import Pair
 
 _RETRY_S: Final = 10.0
 _MAX_RETRY_S: Final = 600.0
-# The longest backoff while the pair's current path is dead. A retry cannot make things worse then.
+# The longest wait before a failed move is retried, if the pair's current path is dead. The wait is short because a
+# retry cannot make things worse.
 _MAX_RETRY_WHEN_DEAD_S: Final = 60.0
 # After this many doublings, `_RETRY_S` exceeds `_MAX_RETRY_S`.
 _MAX_DOUBLINGS: Final = 6
 
 
 def retry_s(failures: int) -> float:
-    """Return the backoff in seconds after `failures` consecutive failures."""
+    """Return how many seconds a pair must wait before it retries a move that has failed `failures` times in a row."""
     return min(_RETRY_S * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), _MAX_RETRY_S)
 
 
 class _FailureStreak(Struct, frozen=True):
-    """A run of `count` consecutive failed trials. `at` is the time of the last one."""
+    """A move that has failed `count` times in a row. `at` is the time of the last failure."""
 
     count: int
     at: float

@@ -33,8 +33,8 @@ Address = IPv4Address | IPv6Address
 _MAX_BYTES: Final = 8192
 _ENDPOINT: Final = re.compile(r"(?:\[(?P<ipv6>[^\]]*:[^\]]*)\]|(?P<host>[^:]+)):(?P<port>[0-9]{1,5})")
 _HOST_NAME: Final = re.compile(r"[a-z0-9_.-]{1,253}")
-# The system's resolver reads a host name such as 10.1 or 0x7f000001 as an IPv4 address. The last label of such a name
-# matches this pattern.
+# Matches the last part of a host name such as 10.1 or 0x7f000001. Such names need special care, because the system's
+# resolver reads them as IPv4 addresses.
 _NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 

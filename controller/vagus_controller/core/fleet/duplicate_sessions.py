@@ -56,9 +56,10 @@ class DuplicateSessions:
         self._timeout_s = _MIN_TIMEOUT_S
 
     def record(self, since: float, other_boot: bool, now: float) -> bool:
-        """Record a message from the old session, and return whether two agents certainly share the name.
+        """Record a new message from an agent process that seemed to have been replaced.
 
-        `since` is the time at which the current session took over.
+        Return whether two agents certainly share the name. `since` is the time at which the newer agent process took
+        over.
         """
         if now - self.seen_at > max(_WITHIN_S, self._timeout_s):
             self._alternations, self._confirmed, self._timeout_s = 0, False, _MIN_TIMEOUT_S
@@ -71,7 +72,7 @@ class DuplicateSessions:
         return self._confirmed
 
     def confirm(self) -> None:
-        """Record that two agents certainly share the name: the old session is back, and the current one is silent."""
+        """Record that two agents certainly share the name: the older one reports again, and the newer one is silent."""
         self.sent_last, self._confirmed = False, True
 
     def is_active(self, interval_s: float, now: float) -> bool:

@@ -45,7 +45,7 @@ from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]
 Pair = tuple[str, str]
 
-# Minimum seconds between two notices of the same kind about the same node.
+# Minimum seconds between two history entries of the same kind about the same node.
 _REPEAT_S: Final = 60.0
 _MAX_OLD_SESSIONS: Final = 8
 _MAX_RATE_LIMITED: Final = 4096
@@ -264,8 +264,9 @@ class Fleet:
             return tuple(notices)
         last = state.observed
         # When a new agent process replaces an old one, messages from the old process are normally ignored. The
-        # exception is a message with a higher (epoch, generation) than the stored message. Such a message cannot be a
-        # late delivery. The old process must then be the real agent, and the new process is only using the same name.
+        # exception is a message that acknowledges a newer decision (a higher epoch and generation) than the stored
+        # message does. Such a message cannot be a late delivery. So the old process is still the real agent, and the
+        # new process is only using the same name.
         newer = last is None or (observed.epoch, observed.generation) > (last.epoch, last.generation)
         if newer or observed.session not in state._old_sessions:
             state.observed = observed
@@ -409,7 +410,7 @@ class Fleet:
     def _admit(self, name: str, now: float, notices: list[Notice]) -> NodeState | None:
         """Return the node's state, creating it when the node is first seen.
 
-        If the configuration has a list of nodes and this node is not on it, add a notice and return None.
+        If the configuration has a list of nodes and this node is not on it, add a warning to `notices` and return None.
         """
         state = self._nodes.get(name)
         if state is None:
@@ -504,7 +505,7 @@ class Fleet:
         return seen_at is None or self.session_at is None or self.session_at > seen_at or not self.connected
 
     def _allow_notice(self, kind: str, name: str, now: float) -> bool:
-        """Rate-limit notices: return whether this kind of notice may be sent for the node now."""
+        """Return whether to record this kind of event for the node now. Repeats within `_REPEAT_S` are dropped."""
         key = (kind, name)
         last_at = self._last_notice_at.get(key)
         if last_at is not None and now - last_at < _REPEAT_S:
@@ -555,9 +556,9 @@ class Fleet:
         be recognised because they also have the same boot ID.
         """
         for machine in {before.machine if before is not None else "", after.machine} - {""}:
-            # `_machines` may not have this ID yet. When two agents share a name, `on_presence` only sets the second
-            # agent's online message aside. `_accept_session` can make that message current later, without calling this
-            # method.
+            # Use `setdefault`, because the node's previous machine ID may never have been recorded here. This happens
+            # when two agents share a name: `_accept_session` can switch to the other agent's online message without
+            # calling this method.
             names = self._machines.setdefault(machine, set())
             if machine == after.machine:
                 names.add(after.node)

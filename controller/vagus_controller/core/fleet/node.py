@@ -104,8 +104,8 @@ class NodeState:
         # The encoded bytes of the latest report. `_report` caches the decoded report after its first use.
         self.payload = b""
         self._report: Report | None = None
-        # The reference report, which is the last report that changed more than just measurements. Each new report is
-        # compared with the reference report to detect changes.
+        # The last report that changed more than just measurements. Each new report is compared with this one to detect
+        # changes.
         self._reference: Report | None = None
         # Seconds between the node's reports.
         self.interval_s = DEFAULT_INTERVAL_S
@@ -224,7 +224,7 @@ class NodeState:
         self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
 
     def only_metrics_changed(self, report: Report) -> bool:
-        """Return whether `report` differs from the reference report only in its measurements."""
+        """Return whether `report` differs only in its measurements from the report last given to `set_reference`."""
         reference = self._reference
         return (
             reference is not None

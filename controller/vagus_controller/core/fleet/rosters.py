@@ -39,14 +39,14 @@ class Rosters:
         self._former_brokers = join.former_brokers if join else ()
         # The members, sorted by name.
         self.members: tuple[Member, ...] = ()
-        # The latest card from each node. A card waits here until `process_cards` handles it.
+        # The latest card (signed list of addresses and keys) from each node, until `process_cards` handles it.
         self._cards: dict[str, Member] = {}
-        # The card errors that have not been reported yet, as (node, error).
+        # The errors found in nodes' cards that have not been reported yet, as (node, error).
         self._faults: list[tuple[str, CardFault]] = []
-        # The nodes that have sent a card and therefore receive a roster.
+        # The nodes that have sent their addresses and keys, and are therefore sent the member list.
         self._recipients: set[str] = set()
         self._epoch = self._generation = 0
-        # The encoded roster that was last sent to each node.
+        # The signed member list that was last sent to each node.
         self.sent: dict[str, bytes] = {}
 
     def adopt(self, members: tuple[Member, ...]) -> None:
@@ -77,9 +77,10 @@ class Rosters:
             self._expected |= {name}
 
     def remove(self, name: str) -> bytes | None:
-        """Remove a node from all rosters.
+        """Remove a node from the fleet's member list.
 
-        Return an empty roster to send to the removed node, or None if that node does not use rosters.
+        Return an empty member list to send to the removed node, or None if that node does not get its peers from the
+        controller.
         """
         is_recipient = name in self._recipients
         self._recipients.discard(name)
@@ -95,7 +96,7 @@ class Rosters:
         return seal_roster(final_roster, self._key(name))
 
     def start_epoch(self) -> None:
-        """Forget which rosters were sent, because a new leader must send every roster again."""
+        """Forget which member lists were sent, because a new leader must send the list to every node again."""
         self._generation = 0
         self.sent.clear()
 
@@ -125,7 +126,7 @@ class Rosters:
         self.members = tuple(sorted((*others, member), key=lambda each: each.name))
 
     def due(self, epoch: int) -> Iterator[tuple[str, bytes]]:
-        """Yield (node, signed roster) for each node that has not been sent the current roster."""
+        """Yield (node, signed member list) for each node that has not been sent the current list."""
         self._epoch = epoch
         for node in sorted(self._recipients - self.sent.keys()):
             self._generation += 1

@@ -81,7 +81,7 @@ class RttBaseline:
         return self._fallback_at is not None
 
     def set_connection(self, connection: TunnelConnection, now: float) -> None:
-        """Record the link's current connection. Call this before `add_sample`."""
+        """Record how the link is connected now: over the LAN, directly or by relay. Call this before `add_sample`."""
         previous = self.connection
         if connection.transport and connection != previous:
             self.connection, self.switched_at = connection, now

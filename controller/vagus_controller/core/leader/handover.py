@@ -50,8 +50,9 @@ _NO_WORK = InheritedWork()
 class Handover:
     """Publishes the state that the next leader needs (the "orders"), and applies the orders of other controllers.
 
-    `invalidate_old_orders()` sends a new `Desired` message to one node. The message contains the version of the current
-    orders. A later leader reads that version, and so knows that all earlier orders are outdated.
+    The callback `invalidate_old_orders()` keeps a later leader from using outdated orders. It sends one node a new
+    `Desired` message, which contains the version of the current orders. A later leader reads that message, and ignores
+    all orders with an older version.
     """
 
     def __init__(
@@ -79,21 +80,23 @@ class Handover:
         # `_inherited_windows` holds the previous leader's windows until `pop_windows` is called.
         self.windows: tuple[WindowOrder, ...] = ()
         self._inherited_windows: tuple[str, tuple[WindowOrder, ...]] | None = None
-        # Newer handover state from another controller that arrived while this one was leading.
+        # Pauses, plans and other state that another controller published while this one was leading. The state is newer
+        # than ours, and is applied at the next change of leadership.
         self._newer: Orders | None = None
         self._overwritten = False
         # True if a published pause, maintenance window, plan or drill has ended, but `invalidate_old_orders` has not
-        # been called yet. Until that call, a later leader could mistake the older handover state for the current state.
+        # been called yet. Until that call, a later leader could find the older published state and treat the item as
+        # still active.
         self._ended = False
 
-    # --- publishing the handover state -------------------------------------------------------------------------------
+    # --- publishing the state for the next leader --------------------------------------------------------------------
 
     def orders(self, now: float) -> Orders:
-        """Return the current handover state, for saving to disk."""
+        """Return the current pauses, plan, drill and other state that the next leader needs, for saving to disk."""
         return self._order_log.orders(self._content, now)
 
     def publish_orders(self, now: float) -> None:
-        """Publish the handover state for the next leader if it has changed or needs a refresh."""
+        """Publish the pauses, plan and other state for the next leader, if the published copy is out of date."""
         if not self._leadership.leads:
             return
         previous, content = self._order_log.published, self._content
@@ -105,7 +108,7 @@ class Handover:
         self._outbox.publish(topics.orders(self._order_log.fleet, self._order_log.controller), self._order_log.payload)
 
     def tick(self, now: float) -> None:
-        """Keep the published handover state up to date. Call this only while leading."""
+        """Keep the state that is published for the next leader up to date. Call this only while leading."""
         if self._overwritten:
             self._overwritten = False
             self.send_orders()
@@ -116,7 +119,7 @@ class Handover:
 
     @property
     def generation(self) -> int:
-        """The generation (version number) of the newest handover state."""
+        """The version number of the newest state that was published for the next leader."""
         return self._order_log.term[1]
 
     @property
@@ -130,10 +133,10 @@ class Handover:
         others, self._inherited_windows = self._inherited_windows, None
         return others
 
-    # --- receiving the handover state --------------------------------------------------------------------------------
+    # --- receiving the state from another leader ---------------------------------------------------------------------
 
     def on_orders(self, controller: str, payload: bytes, now: float) -> None:
-        """Handle handover state that arrives from the broker.
+        """Handle a message in which a leader published its pauses, plan and other state for its successor.
 
         The newest state wins. If someone has overwritten this controller's retained message, `tick` publishes the
         message again.
@@ -156,7 +159,7 @@ class Handover:
         self._overwritten = self._overwritten or is_own
 
     def adopt(self, orders: Orders, now: float) -> None:
-        """Replace the local state with handover state from another leader, or from before a restart."""
+        """Take over the pauses, plan, drill and members from another leader, or from before a restart."""
         if self._order_log.is_own:
             same_name = orders.controller == self._order_log.controller
             for pause in self._pauses.active:
@@ -167,7 +170,7 @@ class Handover:
         self._order_log.adopt(orders)
         self._newer = None
         self._pauses.restore(orders.pauses, now)
-        if orders.members:  # release 0.1 sends no members
+        if orders.members:  # release 0.1 does not publish the member list
             self._rosters.adopt(orders.members)
         if orders.windows is not None:
             self._inherited_windows = (orders.controller, orders.windows)
@@ -187,10 +190,10 @@ class Handover:
             self.adopt(self._newer, now)
 
     def inherit(self, newest_term: Term, now: float) -> InheritedWork:
-        """Start leading: publish the handover state under the new epoch, and return the previous leader's work.
+        """Start leading: publish the state for the next leader, and return the previous leader's unfinished work.
 
-        Each `Desired` message contains the (epoch, generation) of the handover state that was current when the message
-        was sent. `newest_term` is the newest of these values.
+        `newest_term` is the newest version of that state to which any `Desired` message refers. If the state received
+        from the previous leader has an older version, that state is outdated and is discarded.
         """
         if self._newer is not None:
             self.adopt(self._newer, now)
@@ -201,11 +204,10 @@ class Handover:
         return self._inherited or _NO_WORK
 
     def _validate_inherited(self, inherited: InheritedWork, newest_term: Term, now: float) -> None:
-        """Check whether the handover state from the previous leader is still current.
+        """Check whether the pauses and the plan received from the previous leader are still current.
 
-        If the state is current, record its pauses in the ledger. If the state is outdated, discard its pauses and its
-        plan. The state is outdated if another controller has led in the meantime, or if someone has published an old
-        handover message again.
+        If they are, record the pauses in the ledger. Otherwise discard the pauses and the plan. They are outdated if
+        another controller has led in the meantime, or if someone has published an old message again.
         """
         if self._order_log.term >= newest_term:
             for pause in self._pauses.active:

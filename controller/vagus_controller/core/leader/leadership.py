@@ -71,11 +71,11 @@ class Leadership:
         return [self.name, *(name for name, other in self._others.items() if other.online and name != self.name)]
 
     def record_epoch(self, epoch: int) -> None:
-        """Record an epoch from a trusted source: a signed message or this controller's own disk."""
+        """Record a leader's term number from a trusted source: a signed message or this controller's own disk."""
         self._max_epoch = max(self._max_epoch, epoch)
 
     def record_untrusted_epoch(self, epoch: int) -> None:
-        """Record an epoch from an unsigned `Observed` or presence message, unless it is implausibly large."""
+        """Record a leader's term number from an unsigned message, unless the number is implausibly large."""
         if epoch <= MAX_PLAUSIBLE_EPOCH:
             self.record_epoch(epoch)
 
@@ -102,8 +102,8 @@ class Leadership:
         if (presence.epoch, presence.session) > (self.epoch, self.session):
             return self._stand_by(RoleReason(RoleCause.OUTRANKED, presence.controller, presence.epoch, self.epoch))
         if presence.epoch == self.epoch:
-            # Both leaders have the same epoch. Start a new epoch, so that agents cannot confuse the messages of the
-            # two.
+            # Both leaders use the same epoch (term number). Start a new epoch, so that agents can distinguish this
+            # leader's messages from the other leader's.
             return self._lead(RoleReason(RoleCause.COLLISION, presence.controller, self.epoch))
         return None
 
@@ -118,7 +118,7 @@ class Leadership:
             self._others[self.name] = replace(twin, leader=False)
 
     def on_refused(self, refused_epoch: int, accepted_epoch: int) -> RoleChange | None:
-        """Handle an agent that refused a `Desired` message because it has accepted a newer epoch."""
+        """Handle an agent that refused its path assignments because it has already followed a more recent leader."""
         self.record_untrusted_epoch(accepted_epoch)
         if not self.leads or refused_epoch != self.epoch or not self.epoch < accepted_epoch <= self._max_epoch:
             return None

@@ -56,11 +56,11 @@ class OrdersContent(NamedTuple):
 
 
 class OrderLog:
-    """Tracks the newest handover state (the "orders") that this controller has published or received.
+    """Tracks the newest "orders" that this controller has published or received.
 
-    `is_own` is true if this controller process published the newest orders. `published` is the content that this
-    process last published, and `payload` is the signed message. In a new epoch, `payload` is b"" until the first orders
-    are published.
+    Orders are the state that a leader publishes for its successor, such as pauses and plans. `is_own` is true if this
+    controller process published the newest orders. `published` is the content that this process last published, and
+    `payload` is the signed message. In a new epoch, `payload` is b"" until the first orders are published.
     """
 
     def __init__(self, fleet: str, controller: str, session: str, fleet_key: bytes) -> None:
@@ -80,12 +80,12 @@ class OrderLog:
         return self._orders(content, self.term, self.author, now)
 
     def start_epoch(self, epoch: int) -> None:
-        """Start a new epoch (leadership term), in which the handover state must be published again."""
+        """Start a new epoch (leadership term), in which the state for the next leader must be published again."""
         self.term, self.author, self.is_own = (epoch, 0), self.controller, True
         self.payload, self._published_at = b"", _NEVER
 
     def renew(self, content: OrdersContent, now: float) -> bytes | None:
-        """Return the signed handover state to publish, or None if the last published state is still up to date."""
+        """Return a signed message with `content` for the next leader, or None if the last one is still up to date."""
         stale = bool(content.pauses) and now - self._published_at >= REFRESH_S
         if self.payload and content == self.published and not stale:
             return None
@@ -98,7 +98,7 @@ class OrderLog:
         return self.payload
 
     def open(self, controller: str, payload: bytes) -> Orders | Rejected:
-        """Verify and decode the handover state that `controller` published."""
+        """Verify and decode the state that `controller` published for its successor."""
         orders = open_orders(payload, self._key, self.fleet)
         if isinstance(orders, Orders) and orders.controller != controller:
             return Rejected(text.wrong_author(orders.controller, controller))
@@ -108,7 +108,7 @@ class OrderLog:
         return (orders.epoch, orders.generation) > self.term
 
     def adopt(self, orders: Orders) -> None:
-        """Record `orders` as the newest known handover state."""
+        """Record `orders` as the newest known state that a leader has published for its successor."""
         self.term, self.author, self.is_own = (orders.epoch, orders.generation), orders.controller, False
 
     def _orders(self, content: OrdersContent, term: Term, controller: str, now: float) -> Orders:

@@ -30,7 +30,10 @@ class Predecessor:
 
     @property
     def orders(self) -> Term:
-        """The (epoch, generation) of the newest handover state (`orders.py`) that any `Desired` message refers to."""
+        """The newest version of the previous leader's published pauses and plans that a `Desired` message refers to.
+
+        The version is an (epoch, generation). Published state with an older version is outdated (see `orders.py`).
+        """
         return max(((desired.epoch, desired.orders) for desired in self._desired.values()), default=(0, 0))
 
     def clear(self) -> None:

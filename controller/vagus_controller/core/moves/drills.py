@@ -56,7 +56,10 @@ PairState = Literal["waits", "out", "back", "ok", "aborted", "skipped", "not beg
 
 @dataclass(slots=True)
 class _PairProgress:
-    """The progress of one pair in a drill. `origin` records who chose the pair's path before the drill."""
+    """The progress of one pair in a drill (a rehearsed failover).
+
+    `origin` records who chose the pair's path before the drill.
+    """
 
     path: str = ""
     primary: str = ""
@@ -199,7 +202,11 @@ class Drills:
     # --- preconditions -----------------------------------------------------------------------------------------------
 
     def _refusal(self, now: float, drill: _DrillRun | None = None) -> DrillBlocker | None:
-        """Return why no drill may run now, or None. `drill` is the running drill, which does not block itself."""
+        """Return why no drill may run now, or None.
+
+        `drill` is the drill that is being checked, if it has already started. It does not count as another running
+        drill.
+        """
         active = self._running
         if active is not None and active is not drill:
             return OtherDrill(active.id, active.subject)
@@ -209,7 +216,7 @@ class Drills:
         return self._fleet_problem(now)
 
     def _fleet_problem(self, now: float, drilled: Pair | None = None) -> DrillBlocker | None:
-        """Return a problem in the fleet that forbids drills, or None. The pair being drilled is ignored."""
+        """Return a problem that makes it unsafe to rehearse a failover, or None. The pair under test is ignored."""
         situation = self._situation(now)
         controller, quorum = situation.controller, situation.quorum
         if controller.state != "connected":
@@ -279,8 +286,8 @@ class Drills:
             return
         standby_problem = self._failing_link(pair, (progress.path,), now)
         if primary_problem and not standby_problem and not primary_problem.unusable:
-            # The primary path may be about to fail, so do not send the traffic back yet. This wait cannot last forever,
-            # because the move to the standby path has a timeout.
+            # The primary path may be about to fail, so do not send the traffic back yet. The pair cannot stay on the
+            # standby path forever, because the drill's move has a timeout.
             progress.primary_problem = primary_problem
             return
         problem = primary_problem or progress.primary_problem or standby_problem or self._fleet_problem(now, pair)
@@ -300,7 +307,7 @@ class Drills:
 
     @property
     def order(self) -> DrillOrder | None:
-        """The running drill in the form that is published for the next leader, or None."""
+        """The running drill (a rehearsed failover) in the form that is published for the next leader, or None."""
         drill = self._running
         if drill is None:
             return None
@@ -349,7 +356,11 @@ class Drills:
     # --- results -----------------------------------------------------------------------------------------------------
 
     def on_action(self, action: Action, now: float) -> list[Action]:
-        """Handle an action from a drill's plan, and return the actions that must follow immediately."""
+        """Advance the drill after one of its moves has succeeded or failed.
+
+        Return any actions that must follow at once. For example, a successful move to the standby path starts the move
+        back.
+        """
         drill = self._running
         pair = action.plan.steps[0].pair
         progress = drill.pairs.get(pair) if drill is not None else None
@@ -418,7 +429,7 @@ class Drills:
         self.last[pair] = LastDrill(at=self._situation(now).wall or 0.0, ok=ok, words=message, gap_s=gap_s, unfit=unfit)
 
     def unfit(self) -> dict[Pair, str]:
-        """Return the pairs whose standby path failed its last drill, with the reasons.
+        """Return the pairs whose standby path failed in the last rehearsed failover, with the reasons.
 
         A real failover of these pairs would fail too.
         """

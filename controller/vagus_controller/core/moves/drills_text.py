@@ -1,4 +1,4 @@
-"""Text about drills: why a drill was refused or aborted, and what its result was."""
+"""Text about drills (rehearsed failovers): why a drill was refused or aborted, and what its result was."""
 
 from __future__ import annotations
 
@@ -113,7 +113,10 @@ def leg(action: SendBack | Confirm | RollBack) -> str:
 
 
 def sessions_reset(sessions: Sequence[UnprotectedAt]) -> str:
-    """Return text that lists the sessions that a drill reset, for appending to the drill's result; "" if none."""
+    """Return text that lists the connections, such as Tailscale SSH, that a rehearsed failover reset; "" if none.
+
+    The caller appends this text to the drill's result.
+    """
     return f"; the move reset {unprotected_text.sessions(sessions)}" if sessions else ""
 
 

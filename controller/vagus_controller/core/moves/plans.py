@@ -125,7 +125,10 @@ class Plans:
                 self._record_decision(decision, "vagus", outcome="")
 
     def start_manual(self, plan: MovePlan, now: float) -> LedgerEntry | None:
-        """Start an operator's plan, and return its ledger entry. A plan with one step uses the entry of that step."""
+        """Start the moves that an operator requested, and return the ledger entry that records them.
+
+        Several moves get one entry for the whole plan. A single move has only its own entry.
+        """
         if len(plan.steps) > 1:
             entry = self._outbox.decision(
                 plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
@@ -247,8 +250,8 @@ class Plans:
     def _start(self, plans: list[MovePlan], now: float) -> None:
         unconfirmed = [step.pair for plan in plans for step in plan.steps if step.pair in self._unsent]
         for node in sorted({node for pair in unconfirmed for node in pair}):
-            # First send the confirmation of the pair's previous move. Without it, a failure of the new move would make
-            # the agent undo both moves.
+            # The pair's previous move is verified, but the node has not been sent the confirmation yet. Send it first.
+            # Otherwise a failure of the new move would make the agent undo both moves.
             self._publish_desired(node)
         self._apply([action for plan in plans for action in self.executor.start(plan, now)], now)
 

@@ -1,4 +1,4 @@
-"""Text that describes move plans, and the outcomes of plans and their trials."""
+"""Text that describes single moves and batches of moves (plans), and how they ended."""
 
 from __future__ import annotations
 

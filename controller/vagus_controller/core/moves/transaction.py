@@ -55,9 +55,10 @@ TRIAL_TIMEOUT_S: Final = 5.0
 # Seconds to wait for verification if the old path is dead and neither node has answered. This is longer than the
 # timeout after which agents roll back by themselves.
 MAX_TRIAL_S: Final = 12.0
-# After verification, a drill stays on the standby path for `HOLD_S` seconds. The agents use this time to finish
-# measuring how long traffic was interrupted. The total time on the standby path is at most `MAX_DRILL_S` seconds. The
-# controller must send the pair back before the agents roll back by themselves.
+# In a drill (a rehearsed failover), the pair stays on the standby path for `HOLD_S` seconds after both nodes have
+# verified the path. The agents use this time to finish measuring how long traffic was interrupted. The total time on
+# the standby path is at most `MAX_DRILL_S` seconds. The controller must send the pair back before the agents roll back
+# by themselves.
 HOLD_S: Final = 5.0
 MAX_DRILL_S: Final = 8.0
 # The number of finished plans to keep. Urgent plans are counted separately, because a major outage creates hundreds.
@@ -118,10 +119,10 @@ class Try(Struct, frozen=True):
 
 
 class Confirm(Struct, frozen=True):
-    """Action: confirm the step.
+    """Action: make a pair's move final.
 
-    `outcome` describes the result. For a drill, `gap_s` is the longest interruption of traffic that either end
-    measured.
+    `outcome` describes the result. For a rehearsed failover, `gap_s` is the longest interruption of traffic that either
+    end measured.
     """
 
     plan: MovePlan
@@ -131,7 +132,7 @@ class Confirm(Struct, frozen=True):
 
 
 class SendBack(Struct, frozen=True):
-    """Action: return the pair to its original path after a drill's move to the standby succeeded."""
+    """Action: return the pair to its original path, because a rehearsed failover to the standby path succeeded."""
 
     plan: MovePlan
     step: Decision
@@ -152,7 +153,7 @@ class RollBack(Struct, frozen=True):
 
 
 class Refuse(Struct, frozen=True):
-    """Action: record that the step will not start, because the step failed one of the checks that precede a move."""
+    """Action: record that a move will not start, because it failed one of the checks that precede every move."""
 
     plan: MovePlan
     step: Decision
@@ -173,10 +174,10 @@ class Checks(Protocol):
     """The questions that the executor asks about the fleet's current state."""
 
     def preflight(self, plan: MovePlan, step: Decision, now: float) -> str:
-        """Return a sentence that explains why the step must not start now, or "" if it may."""
+        """Return a sentence that explains why the move `step` must not start now, or "" if it may."""
 
     def dead(self, plan: MovePlan, step: Decision, now: float) -> bool:
-        """Return whether the path that the step leaves is dead."""
+        """Return whether the path that the pair is leaving is dead."""
 
     def silent(self, node: str, now: float) -> bool:
         """Return whether the node has stopped reporting. A move does not wait for the answer of a silent node."""
@@ -270,8 +271,9 @@ class _Trial:
 class PlanRun:
     """The progress of a running or recently finished plan: its current stage and the state of each pair.
 
-    `open` holds the pairs whose trial has not succeeded yet. If `halt` is set, no further stage may begin, and `halt`
-    is the reason. `timeouts_reset_at` is the most recent time at which the controller was unable to receive messages.
+    `open` holds the pairs whose new path has not been verified yet. If `halt` is set, no further stage may begin, and
+    `halt` is the reason. `timeouts_reset_at` is the most recent time at which the controller was unable to receive
+    messages.
     """
 
     plan: MovePlan
@@ -301,7 +303,7 @@ class Executor:
         self._finished: deque[PlanRun] = deque(maxlen=_MAX_FINISHED_PLANS)
         self._finished_urgent: deque[PlanRun] = deque(maxlen=_MAX_FINISHED_PLANS)
         self._by_pair: dict[Pair, PlanRun] = {}
-        # Maps each node to its pairs that have a move being verified, and each of these pairs to its plan.
+        # The moves that are being verified now: for each node, its moving pairs and the plan that moves each pair.
         self._by_node: dict[str, dict[Pair, PlanRun]] = {}
         self._next_id = 1
 
@@ -435,14 +437,14 @@ class Executor:
         return self._evaluate_stage(run, now)
 
     def restart_timeouts(self, now: float) -> None:
-        """Restart the timeout of every trial, because the controller could not receive answers for a while."""
+        """Restart the timeouts of all unverified moves, because the controller was unable to receive answers."""
         for run in self._runs.values():
             run.timeouts_reset_at = now
             for trial in run.trials.values():
                 trial.since = now
 
     def abandon(self, reason: str) -> list[Action]:
-        """Finish all plans without confirming or rolling back their trials, because another controller now leads."""
+        """End all plans without confirming or rolling back their moves, because another controller now leads."""
         finished: list[Action] = []
         for run in self.running:
             run.trials.clear()
@@ -498,7 +500,7 @@ class Executor:
             self._by_node.setdefault(node, {})[step.pair] = run
 
     def _evaluate_stage(self, run: PlanRun, now: float) -> list[Action]:
-        """Confirm the stage once all its trials succeed, or roll it back as soon as one fails."""
+        """Confirm the current stage's moves once all of them are verified. Roll them back as soon as one fails."""
         if not run.trials:
             return self._advance(run, now)
         outcomes = [(trial, self._outcome(run.plan, trial, now)) for trial in run.trials.values()]
@@ -526,7 +528,7 @@ class Executor:
         return [*actions, self._finish(run, stopped)]
 
     def _outcome(self, plan: MovePlan, trial: _Trial, now: float) -> TrialOutcome | None:
-        """Return the trial's outcome, or None while it is still running."""
+        """Return the result of verifying a pair's new path, or None while the verification is still running."""
         step, elapsed_s = trial.step, now - trial.since
         ends = [end for end in trial.ends if end.term is not None]
         if not ends:
@@ -602,9 +604,9 @@ def _refused_term(observed: Observed) -> Term:
 
 
 def _is_still_measuring(plan: MovePlan, trial: _Trial, awaited: list[_TrialEnd], now: float) -> bool:
-    """Return whether a drill must wait after a verified move.
+    """Return whether the nodes are still measuring how long a rehearsed failover interrupted their traffic.
 
-    The drill waits while the nodes are still measuring how long traffic was interrupted.
+    The drill waits for this measurement before it continues.
     """
     if plan.drill == "back":
         return trial.gap_s is None and now - trial.since < TRIAL_TIMEOUT_S

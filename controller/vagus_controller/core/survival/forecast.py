@@ -16,7 +16,7 @@ from vagus_controller.core.survival.prediction import Answer, Loss, LossCause, P
 from vagus_controller.models.records import Severity
 from vagus_controller.models.survival import RemainingView, RiskView, ScenarioView, SurvivalView
 
-# The severity of each answer. The order matters: the worst answer comes first.
+# The severity of each answer to "would the fleet survive?". The order matters: the worst answer comes first.
 _SEVERITY: Final[dict[Answer, Severity]] = {
     "no": Severity.CRITICAL,
     "partly": Severity.WARNING,

@@ -128,7 +128,7 @@ class LossCause(StrEnum):
 
 
 class Loss(NamedTuple):
-    """A predicted loss of connectivity. `subject` is the responsible path, node or pod risk, if there is one."""
+    """A predicted loss of connectivity. `subject` is the path, node or pod network problem that causes it, if any."""
 
     cause: LossCause
     subject: str = ""

@@ -46,7 +46,10 @@ def title(failure: Failure, *, tailscale: bool) -> str:
 
 
 def summary(answer: Answer, subjects: Sequence[str]) -> str:
-    """Return one sentence that sums up the forecast. `subjects` are the failures that lead to `answer`."""
+    """Return one sentence that answers "would the fleet survive?".
+
+    `subjects` names the paths, hosts or sites whose failure leads to `answer`.
+    """
     names = (
         join_limited(subjects, 4)
         if len(subjects) > 4

@@ -27,7 +27,10 @@ _CLOCK_WRONG_S: Final = 5 * 365 * 86_400.0
 def find_expiring(
     service: Literal["broker", "etcd"], node: str | None, certificates: Iterable[Certificate], age_s: float
 ) -> list[ExpiringCertificate]:
-    """Return the certificates that have expired or will expire soon. `age_s` is the age of the report on them."""
+    """Return the certificates that have expired or will expire soon.
+
+    `age_s` is the number of seconds since the certificates were reported.
+    """
     findings = []
     for certificate in certificates:
         if certificate.expires_s is not None and (left_s := certificate.expires_s - age_s) < _WARN_S:

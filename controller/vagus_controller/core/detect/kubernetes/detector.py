@@ -162,7 +162,7 @@ def _key(difference: Difference) -> _Key:
 
 
 def _key_by_agent(fleet: Fleet, nodes: Iterable[KubernetesNode]) -> dict[str, KubernetesNode]:
-    """Key the Kubernetes Nodes by agent name, matching first by address and then by name."""
+    """Return the Kubernetes Nodes by the name of the agent on each. Agents are matched by address, then by name."""
     owners = {
         address: name for name, state in fleet.nodes.items() if state.presence for address in state.presence.addresses
     }

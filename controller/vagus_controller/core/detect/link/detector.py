@@ -44,8 +44,9 @@ Key = tuple[Pair, str]
 class _LinkCache:
     """The cached state of one link.
 
-    `healthy` is True if both ends last saw the link up and reported no obstacle (a problem that keeps the path from
-    carrying traffic). `measured_at` holds the arrival times of the reports whose measurements were last classified.
+    `healthy` is True if both ends last saw the link up and reported no problem that keeps the path from carrying
+    traffic. `measured_at` holds the arrival times of the last reports that `measure` processed, so that no report is
+    processed twice.
     """
 
     __slots__ = ("connection", "evaluator", "healthy", "hindered", "measured_at", "verdict")
@@ -100,7 +101,7 @@ class LinkDetector:
         return evaluator.evaluate(fleet, self._settings, now)
 
     def measure(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
-        """Classify the link's newest measurements without waiting for `evaluate`, and return both ends' reports."""
+        """Check the link's newest measurements for loss or delay right away, and return both ends' reports."""
         cache = self._cache.get((pair, path))
         if cache is None:
             cache = self._cache[pair, path] = _LinkCache(
@@ -132,7 +133,7 @@ class LinkDetector:
         return sorted(self._hindered)
 
     def relayed_by(self, relay: str) -> list[Key]:
-        """Return the working links that go through `relay`, sorted."""
+        """Return the working links whose traffic is forwarded by `relay`, sorted."""
         return sorted(self._by_relay.get(relay, ()))
 
     def evaluate(self, fleet: Fleet, now: float, pair: Pair | None = None) -> dict[Key, Verdict]:
@@ -228,8 +229,8 @@ class LinkDetector:
 
 def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict:
     healthy, obstructed, was_healthy = link.severity is Severity.OK, link.has_obstacle, cache.healthy
-    # A link that loses large probes may soon drop all large packets, so keep checking the link. This fault shows only
-    # in the measurements, and new measurements alone do not trigger a check.
+    # If a link loses large probes, it may soon drop all large packets. Treat such a link as unhealthy in the cache, so
+    # that every evaluation checks it. Otherwise the link would be checked only when its state changes.
     suspicious = obstructed or any(end is not None and end.link.large_lost_s is not None for end in link.ends)
     cache.healthy = healthy and link.states == (LinkState.UP, LinkState.UP) and not suspicious
     cache.hindered = link.condition in _HINDERED or link.defect is not None or (healthy and obstructed)

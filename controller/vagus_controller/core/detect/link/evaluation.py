@@ -67,9 +67,9 @@ _EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
 # An agent reports a link as down after it loses several probes in a row. On a lossy link, that can happen by chance. So
 # if the other end loses at least this share of its own probes, the link counts as lossy rather than down.
 _LOSSY_SHARE: Final = 0.1
-# When only one end reports a link as down, the link counts as dead after this many seconds. That end must still reach
-# its peer over another path. The wait covers an end that lost a few probes by chance: such an end needs more than a
-# second to report the link as up again.
+# If only one end reports a link as down, but still reaches its peer over another path, the link counts as dead after
+# this many seconds. The wait avoids a false alarm when that end lost a few probes by chance. The end then needs more
+# than a second to report the link as up again.
 _ONE_SIDED_S: Final = 3.0
 _DEFECT_CONDITIONS: Final = {
     Usability.DIVERTED: Condition.DIVERTED,
@@ -156,7 +156,7 @@ class LinkEvaluator:
         self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
 
     def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
-        """Return whether one node still reports the outage, but reaches its peer over another path."""
+        """Return whether the node that reported this link as down still does so, but reaches its peer another way."""
         local = ends[outage.end]
         if local is None or local.link.state is not LinkState.DOWN:
             return False

@@ -134,7 +134,8 @@ class _EndCounters:
         reordered = link.reordered - self.reordered
         self.at, self.sent, self.received, self.reordered = seen.at, link.sent, link.heard, link.reordered
         if not link.sent or elapsed_s > _MAX_GAP_S or min(sent, received, reordered) < 0:
-            # Start over: the agent has no counters, was silent for too long, or has restarted.
+            # The counters cannot be compared with the previous ones, so discard the rates. The agent has sent no
+            # counters, was silent for too long, or has restarted.
             self.reset()
             return
         decay = math.exp(-elapsed_s / _TAU_S)
@@ -152,7 +153,7 @@ class _EndCounters:
 
 
 class Classifier:
-    """Classifies the impairments of one link. Processing the same reports again has no effect."""
+    """Detects loss, delay and reordering on one link. Processing the same reports again has no effect."""
 
     def __init__(self, settings: config.QualityConfig, baseline: RttBaseline) -> None:
         self.figures = LinkMetrics()
@@ -223,8 +224,8 @@ class Classifier:
 
     def _classify(self, reading: Reading, etcd_limit_s: float | None) -> tuple[Impairment, ...]:
         settings, previous = self._settings, self.figures.impairments
-        # Between etcd members, double the loss, so that half as much loss reaches the threshold. If nothing was lost in
-        # the last 10 s, treat the loss as zero, although the 60 s average still shows some.
+        # Links between etcd members tolerate only half as much loss, so their loss counts double. If nothing was lost
+        # in the last 10 s, treat the loss as zero, although the 60 s average still shows some.
         loss = reading.loss_60s * (1 if etcd_limit_s is None else 2) if reading.loss_10s else 0.0
         limit_s = math.inf if etcd_limit_s is None else etcd_limit_s
         impairments = []

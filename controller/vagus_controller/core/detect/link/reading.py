@@ -16,7 +16,8 @@ from vagus_controller.core.fleet.connection import RELAYED
 from vagus_controller.core.fleet.rtt_baseline import MIN_EXCESS_S
 from vagus_protocol.messages import Link
 
-# Linux retransmits after the round-trip time plus four deviations (RFC 6298), but no sooner than after 0.2 s.
+# Linux resends a lost TCP segment after the round-trip time plus four times its variation (RFC 6298), but no sooner
+# than after 0.2 s.
 _MIN_RTO_S: Final = 0.2
 _DEVIATIONS: Final = 4.0
 _UNANSWERED_SHARE: Final = 0.01

@@ -148,7 +148,7 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
     # The link's state at each end. While an agent is still checking a possible failure (`suspect`), this field keeps
     # the previous state of that end.
     states: States
-    # The reasons why the link is not proven. The tuple is empty when both ends have recently received probe replies.
+    # The reasons why the link is not known to work. Empty if both ends have recently received probe replies.
     missing: tuple[MissingProof, ...]
     outage: Outage | None
     defect: Defect | None
@@ -183,7 +183,7 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def is_only_suspect(self) -> bool:
-        """Return whether the link is unproven only because one or both ends report the state `suspect`.
+        """Return whether the only reason not to trust the link is that one or both ends report the state `suspect`.
 
         In that state, the agent has missed probe replies and is still checking whether the link has really failed.
         """

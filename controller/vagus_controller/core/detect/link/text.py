@@ -82,7 +82,7 @@ def evidence(link: LinkStatus) -> tuple[str, ...]:
 
 
 def unproven(link: LinkStatus) -> str:
-    """Explain why the link is not proven, starting with any cause that an agent has diagnosed."""
+    """Explain why the link is not known to work, starting with any cause that an agent has diagnosed."""
     reasons = [_missing(link, proof) for proof in link.missing]
     if link.defect is not None:
         reasons.append(_defect(link, link.defect)[0])
@@ -113,7 +113,7 @@ def first_symptom(link: LinkStatus) -> str:
 
 
 def impairments(figures: LinkMetrics, kinds: Iterable[Impairment]) -> str:
-    """Describe a path's impairments as a phrase to follow its name, such as "is relayed"."""
+    """Describe a path's quality problems as a phrase to follow the path's name, such as "is relayed"."""
     if (current := figures.reading) is None:
         return "has not been measured"
     rtt = f"has a round trip of {format_ms(current.rtt_s)}"

@@ -178,7 +178,7 @@ class LivenessDetector:
         self.verdicts: dict[str, Verdict] = {}
         self.updates: list[Verdict] = []
         self.expired: Mapping[str | None, ExpiringCertificate] = {}
-        # Maps each node whose state is not "fresh" to the time when it left that state.
+        # Maps each node that is not reporting normally (its state is not "fresh") to the time when its problem began.
         self._not_fresh: dict[str, float] = {}
         # Nodes whose machine has just rebooted.
         self._booted: set[str] = set()
@@ -194,7 +194,7 @@ class LivenessDetector:
     def evaluate(
         self, fleet: Fleet, now: float, excused: Callable[[str], bool] = lambda _node: False
     ) -> dict[str, Verdict]:
-        """Update and return the nodes' verdicts. Only nodes that changed or may not be fresh are checked.
+        """Update and return each node's verdict. Nodes that report on time and show no change are not checked again.
 
         `excused(node)` returns whether a pause or a maintenance window covers the node.
         """
@@ -358,7 +358,7 @@ class LivenessDetector:
 
 
 def _has_timed_out(fleet: Fleet, state: NodeState, now: float) -> bool:
-    """Return whether the node has exceeded its silence timeout, or would already be declared down."""
+    """Return whether the node has been silent for too long. A shorter timeout applies if no peer can reach the node."""
     waited = now - _waited_since(fleet, state)
     if waited > fleet.silent_after(state):
         return True

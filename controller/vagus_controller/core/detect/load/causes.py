@@ -15,8 +15,8 @@ from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
-# Thresholds for the causes of a spike. `_MIN_MEMORY_AVAILABLE` is a fraction of the total memory. The other four are
-# fractions of time.
+# A load spike is blamed on disks, memory or CPU steal when these thresholds are reached. `_MIN_MEMORY_AVAILABLE` is a
+# fraction of the total memory. The other four are fractions of time.
 _IO_SHARE: Final = 0.2
 _DISK_BUSY: Final = 0.9
 _MEMORY_PRESSURE: Final = 0.1

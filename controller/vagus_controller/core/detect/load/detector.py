@@ -60,7 +60,7 @@ _GAP_INTERVALS: Final = 5.0
 _TEXT_UPDATE_STEP: Final = 0.25
 # Throttling that is first reported within this many seconds of a spike's start may have begun before the spike.
 _SIMULTANEOUS_S: Final = 6.0
-# Maximum number of seconds for which tasks that have ended still appear in the count derived from the load average.
+# The load average lags, so a task that has ended still appears in it for up to this many seconds.
 _LOAD1_LAG_S: Final = 12.0
 # A process's usual CPU use is the mean of samples taken every `_PROCESS_SAMPLE_S` seconds. The mean is used once there
 # are `_MIN_SAMPLES` samples (five minutes). Later samples change the mean only slowly.
@@ -73,8 +73,9 @@ _MAX_PROCESSES: Final = 4
 class _SavedBaseline(msgspec.Struct, array_like=True):
     """What the detector has learned about one node's usual load, saved so that it survives a restart.
 
-    `average` and `minutes` are the attributes of the same names in `Surge`. `spike` is True if a spike was in progress.
-    `steals` is the value of `Steal.episodes`.
+    `average` is the node's average load, and `minutes` is the extra load that recurs at each minute of the hour (see
+    `Surge`). `spike` is True if a spike was in progress. `steals` counts the recent periods of CPU steal (see
+    `Steal.episodes`).
     """
 
     average: float
@@ -84,9 +85,9 @@ class _SavedBaseline(msgspec.Struct, array_like=True):
 
 
 class _SavedBaselines(msgspec.Struct):
-    """The saved baselines of all nodes.
+    """The usual load of all nodes, as saved for the controller's next run.
 
-    `at` is the monotonic time when the baselines were saved. Each baseline's `minutes` are counted on the same clock.
+    `at` is the monotonic time of saving. `restore` compares `at` with the current time to detect a reboot.
     """
 
     at: float
@@ -190,8 +191,8 @@ class LoadDetector:
         self._config = config
         self._updates: list[Verdict] = []
         self._series: dict[str, _NodeLoad] = {}
-        # Baselines from the controller's previous run. A node's entry is removed when the node first reports system
-        # metrics.
+        # Each node's usual load, as saved by the controller's previous run. A node's entry is used and removed when the
+        # node first reports system metrics.
         self._restored: dict[str, _SavedBaseline] = {}
 
     def dump_state(self, now: float) -> bytes:
@@ -305,7 +306,7 @@ class LoadDetector:
         return series.verdict
 
     def _create_surge(self, node: str, system: System) -> Surge:
-        """Create a node's `Surge` from its first metrics in this run, using its saved baseline if there is one."""
+        """Create a node's spike detector, starting from the node's saved usual load or else from an estimate."""
         saved = self._restored.pop(node, None)
         if saved is None:
             return Surge(self._config.load, _level(_estimate_baseline(system), system))
@@ -331,7 +332,7 @@ class LoadDetector:
         return replace(settings, enter_per_core=enter, exit_per_core=leave)
 
     def _sample(self, series: _NodeLoad, node: str, report: Report, system: System, step: float, now: float) -> bool:
-        """Feed a report's load into the node's surge detector, and return whether there is a spike."""
+        """Pass a report's load to the node's spike detector, and return whether there is a spike."""
         load1, surge = series.load1, series.surge
         covered_s = load1.update(system.load1, now)
         if system.runnable is None and system.active_mean is None:

@@ -40,8 +40,8 @@ class Load1:
     __slots__ = ("_sampled_at", "_updated_at", "_value", "recent", "tasks")
 
     def __init__(self) -> None:
-        # `_value` is the last load1, `_updated_at` the time of the last counted update, and `_sampled_at` the time of
-        # the last sample.
+        # `_value` is the last load1 value, and `_sampled_at` is when load1 was last sampled. `_updated_at` is the
+        # estimated time at which the kernel last recomputed load1.
         self._value: float | None = None
         self._updated_at = self._sampled_at = 0.0
         self.tasks = 0.0

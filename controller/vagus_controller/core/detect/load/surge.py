@@ -44,7 +44,8 @@ _HOURLY_DECAY: Final = 0.96
 # Load that stays high for this many seconds is a surge even at the time of an hourly job, because such jobs are
 # expected to be shorter.
 _MAX_JOB_S: Final = 100.0
-# One sample can add at most this fraction of the threshold to the running sum, so a surge takes at least two reports.
+# A surge begins when the accumulated excess load reaches a threshold. One sample can contribute at most this fraction
+# of the threshold, so a surge takes at least two reports.
 _SAMPLE_SHARE: Final = 0.6
 # A parallel software build deliberately runs up to 1.5 jobs per core on top of the usual work. So a load that looks
 # like a build may reach this multiple of `enter_per_core` without counting as a surge. A higher load is detected

@@ -119,8 +119,8 @@ class MachineDetector:
             self._on_wifi.discard(node)
         stalls = self._attribute_stalls(node, report)
         stalling_s = self._track_symptom(node, "stalls", bool(stalls), clear_after_s, now)
-        # If the stalls could be either node's fault, wait: reports from other peers may soon show which node causes
-        # them.
+        # Delayed packets between two nodes can be the fault of either node. If both nodes are equally likely causes,
+        # wait before blaming this node. Reports from other peers may soon settle the question.
         tied = all(self._rank(node)[:2] == self._rank(peer)[:2] for peer in stalls)
         if stalls and stalling_s is not None and (not tied or stalling_s >= _CLEAR_AFTER_S):
             severity = Severity.WARNING if stalling_s >= _HOT_S else Severity.INFO
@@ -195,7 +195,7 @@ class MachineDetector:
         }
 
     def _stalls_by_peer(self, node: str) -> dict[str, Stalls]:
-        """Return the node's network stalls by peer, as reported by either end."""
+        """Return the repeated packet delays between the node and each of its peers, as reported by either end."""
         return {
             peer: reported[node] for peer, reported in self._stall_reports.items() if node in reported
         } | self._stall_reports.get(node, {})
@@ -227,7 +227,7 @@ class MachineDetector:
         return episode[1] - episode[0]
 
     def _update_verdict(self, node: str, findings: list[_Finding], now: float) -> None:
-        """Update the node's machine verdict. The first finding determines its state."""
+        """Update the verdict on the node's machine. Its state is the name of the first problem in `findings`."""
         state = findings[0][0] if findings else "well"
         severity = max((finding[1] for finding in findings), key=SEVERITY_ORDER.index, default=Severity.OK)
         reason = text.describe(finding[2] for finding in findings)

@@ -107,7 +107,11 @@ _STATE: Final = {
 
 
 class QuorumFindings(msgspec.Struct, frozen=True):
-    """The facts on which the quorum verdict is based. `impaired` lists links between members that are not fully up."""
+    """The facts on which the quorum verdict is based.
+
+    `margin` is the number of voting members that can still fail without losing quorum. `impaired` lists the links
+    between members that are relayed or not up.
+    """
 
     voters: tuple[Voter, ...] = ()
     leader: str = ""
@@ -130,8 +134,8 @@ class QuorumDetector:
         self._reported_timers: list[EtcdTimers] = []
         # When the reads of each member were first seen to fail.
         self._reads_failing_since: dict[str, float] = {}
-        # Some members have a peer address that is reachable over only one path. Maps each such member's ID to that
-        # path.
+        # Some etcd members use an address that exists on only one path, so their traffic cannot fail over. This maps
+        # each such member's ID to that path.
         self._path_of: dict[str, str] = {}
         self._cluster = ""
         self._node_of: dict[str, str] = {}
@@ -165,7 +169,7 @@ class QuorumDetector:
 
     @property
     def election_timers(self) -> EtcdTimers:
-        """Return the etcd timers from which this detector derives how long an election may take."""
+        """Return the heartbeat interval and election timeout that determine how long an etcd election may take."""
         return members.slowest_timers(self._quality, self._membership, self._reported_timers)
 
     def missing(self) -> frozenset[str]:
@@ -335,7 +339,10 @@ class QuorumDetector:
         return sorted(voters, key=lambda voter: voter.name)
 
     def _allow_for_election(self, voters: list[Voter], now: float) -> list[Voter]:
-        """Return the voters, with the status `READS_WAIT` for those whose failed reads may be due to an election."""
+        """Keep voting members from counting as failed while an ordinary election could explain their failed reads.
+
+        Return all voting members. The members that are given more time have the status `READS_WAIT`.
+        """
         timers, previous = self.election_timers, self._reads_failing_since
         self._reads_failing_since = {}
         adjusted = []
@@ -344,9 +351,9 @@ class QuorumDetector:
             if voter.etcd is not None and voter.condition == "failing":
                 since = self._reads_failing_since[voter.name] = previous.get(voter.name, now)
                 reported_s = voter.etcd.reads_failing_s
-                # Older agents do not report how long reads have been failing. But with short etcd timers, a whole
-                # election takes less time than one read needs to time out. In that case, even one failed read has
-                # lasted too long to be explained by an election.
+                # Failed reads are tolerated for as long as an election may take. Older agents do not report how long
+                # reads have been failing. But if etcd's timers are short, an election finishes before a single read
+                # times out. An election then cannot explain even one failed read, so do not wait.
                 too_long = reported_s is None and timers.read_outlasts_election
                 waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
             adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
@@ -457,7 +464,11 @@ class QuorumDetector:
             self._leadership, self._leadership_at = (leader, term), now
 
     def _is_election(self, voters: list[Voter], now: float) -> bool:
-        """Return whether all members that cannot read are waiting for an election that is not yet overdue."""
+        """Return whether an ordinary election explains why some members cannot serve reads.
+
+        This is the case if all those members are waiting for a leader, and have not waited longer than an election
+        takes.
+        """
         missing = {voter.condition for voter in voters} - {"reads"}
         if "electing" not in missing:
             self._electing_since = None
@@ -479,8 +490,9 @@ class QuorumDetector:
                 # No member is reporting, so the state is unknown. A peer may report that the members' machines are
                 # dead, but that proves nothing: the peer itself may be cut off.
                 return Tally(QuorumOutcome.NONE_HEARD)
-            # A member that accepts connections but has never answered is still starting, and cannot finish without a
-            # quorum. Such a member cannot be part of a working majority.
+            # Members with an unknown state might still form a working majority. But a member that accepts connections
+            # and has never answered is still starting up, and needs a quorum to finish. Do not count such a member
+            # towards that majority.
             hanging = sum(voter.status is VoterStatus.VACANT and voter.absence == "stuck" for voter in voters)
             if counts["unheard"] - hanging >= majority:
                 return Tally(QuorumOutcome.FEW_HEARD)
@@ -517,10 +529,10 @@ def _build_facts(
     severity: Severity,
     timers: EtcdTimers,
 ) -> QuorumFacts:
-    """Build the facts for the quorum verdict.
+    """Build the structured data of the quorum verdict: its cause, its remedy and the affected members.
 
-    `findings` must be sorted by `ranking.rank_findings`. `severity` is the severity of the quorum state, without regard
-    to the findings.
+    `findings` holds the other etcd problems, such as alarms, sorted by `ranking.rank_findings`. `severity` is the
+    severity of the quorum's state alone, without those problems.
     """
     cause = leading = ranking.leading_finding(severity, findings)
     if leading is None and not any(each.status is VoterStatus.NODE_DOWN for each in voters):
@@ -592,8 +604,8 @@ def _unreported_status(fleet: Fleet, state: NodeState, now: float) -> VoterStatu
 
 def _answering_status(etcd: Etcd) -> VoterStatus:
     if etcd.age_s > etcd.patience_s:
-        # The agent's last etcd reading is too old. If the member were frozen, the agent would have reported a timeout
-        # by now, so the agent itself must be stuck.
+        # The agent's last result from its etcd member is too old. If only the member were frozen, the agent would have
+        # reported a timeout by now. So the agent itself must be stuck.
         return VoterStatus.STALE
     fails = etcd.read_s is None and etcd.read_error not in ("", EtcdError.UNTRIED)
     if fails and etcd.read_error.endswith(EtcdError.ELECTED):

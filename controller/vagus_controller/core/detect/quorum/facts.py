@@ -60,9 +60,9 @@ class EtcdTimers(NamedTuple):
 
     @property
     def election_limit_s(self) -> float:
-        """Return the longest time that an ordinary election takes in the agents' reports.
+        """Return for how many seconds an ordinary etcd election can appear to last.
 
-        The time allows for one split vote.
+        The result allows for one split vote, and for the delay until an agent next polls its member.
         """
         return _ELECTION_ROUNDS * _TIMEOUTS_PER_ROUND * self.election_s + _POLL_S
 
@@ -96,7 +96,7 @@ class VoterStatus(Enum):
     # The member's reads have only just started to fail. The cause may still be an ordinary election.
     READS_WAIT = auto()
     UNTRIED = auto()
-    # The member does not respond. GONE means that it responded earlier, VACANT that it never did.
+    # The member does not respond. GONE means that it has responded before, and VACANT means that it never has.
     GONE = auto()
     VACANT = auto()
     UNASKED = auto()
@@ -171,10 +171,10 @@ class QuorumOutcome(Enum):
 
 
 class Tally(NamedTuple):
-    """The result of counting etcd's voters.
+    """The state of the quorum, as determined by counting the voting etcd members that work.
 
-    `margin` is the number of voters that can still fail without losing quorum. `churn` holds the times of recent leader
-    changes.
+    `margin` is the number of voting members that can still fail without losing quorum. `churn` holds the times of
+    recent leader changes.
     """
 
     outcome: QuorumOutcome

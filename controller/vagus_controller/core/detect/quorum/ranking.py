@@ -1,4 +1,4 @@
-"""Decides which etcd problem is named first in the headline, the incident and the notification.
+"""Decides which etcd problem is named first on the fleet page, in the incident and in the notification.
 
 A problem is either a bad state of the quorum, or a finding. A finding is any other etcd problem, such as an alarm or an
 expiring certificate.
@@ -46,7 +46,7 @@ _ORDER: Final = (
 
 
 def finding_code(finding: EtcdFinding) -> str:
-    """Return the stable code of a finding, as stored with incidents."""
+    """Return the code that identifies this kind of etcd problem in stored incidents."""
     return _CODES[finding.stage if isinstance(finding, ExpiringCertificate) else type(finding)]
 
 

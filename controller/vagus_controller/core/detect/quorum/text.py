@@ -129,7 +129,7 @@ def with_remedy(finding: EtcdFinding) -> str:
 
 
 def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
-    """Describe the state of the quorum, without causes or findings.
+    """Describe only the state of the quorum, without its causes or other etcd problems.
 
     When another etcd problem is more serious, this text is shown after the description of that problem.
     """
@@ -137,7 +137,7 @@ def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
 
 
 def impact(finding: EtcdFinding | None) -> str:
-    """Return what the finding means for etcd's clients, or "" if it does not affect them yet."""
+    """Return how an etcd problem, such as an alarm, affects etcd's clients. Return "" if no effect is known."""
     match finding:
         case Alarm() if finding.refuses_writes:
             return f"{WRITES_REFUSED}, so nothing that etcd stores can change"
