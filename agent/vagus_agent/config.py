@@ -79,7 +79,8 @@ class Peer(Section, frozen=True, kw_only=True):
     # The peer's service addresses: the single IPs (/32, /128) that applications use, whichever path carries the
     # traffic.
     addresses: tuple[Address, ...]
-    # Prefixes behind the peer, such as a site's LAN. They use the same path as the peer's service addresses.
+    # Networks that are reached through the peer, such as its site's LAN. Traffic to these networks uses the same path
+    # as traffic to the peer itself.
     prefixes: tuple[Network, ...] = ()
     # For each path, the peer's addresses in the path's network (at most one per IP version). Routes to the peer use
     # them as gateways (`via … onlink`). For a path without an entry, the route names only the interface.
@@ -122,7 +123,7 @@ class ProbeConfig(Section, frozen=True, kw_only=True):
     # but delays failure detection by the same amount.
     confirm_floor_s: float = 0.08
     # Seconds between probes while this node exchanges no traffic with a peer. The two nodes take turns to probe, so
-    # they detect a failure in about half this time. When traffic begins, they detect a failure at once.
+    # they detect a failure in about half this time. If TCP starts to retransmit to the peer, the agent probes at once.
     quiet_interval_s: float = 18.0
     # The number of consecutive successful probes that bring a down link back up.
     up_after: int = 5
@@ -145,7 +146,8 @@ class SteeringConfig(Section, frozen=True, kw_only=True):
     mark: int = 0x80000
     mask: int = 0xFF0000
     recheck_s: float = 30.0
-    # After a move, delete the conntrack entries whose source was translated to an address of the previous path.
+    # After a move, delete the NAT (conntrack) entries that still use an address of the previous path. Otherwise these
+    # connections would keep sending from the old address.
     flush_conntrack: bool = False
 
 
@@ -243,9 +245,9 @@ class Config(Section, frozen=True, kw_only=True):
     # With `reflex = "orphaned"`, the agent may move traffic on its own after it has had no broker or no leading
     # controller for this number of seconds.
     orphaned_after_s: float = 5.0
-    # Whether the controller may move this node's traffic automatically. Even if False, the controller carries out
-    # operators' commands. The controller also takes over any move that an agent made on its own, and later moves the
-    # traffic back to the primary path.
+    # Whether the controller may move this node's traffic automatically. Two kinds of move happen even if this is False.
+    # The controller still carries out operators' commands. And if an agent has left the primary path on its own, the
+    # controller later moves the traffic back.
     automatic: bool = True
     # Whether a clean stop keeps or removes the routes that move peers off their primary path.
     on_stop: Literal["keep", "clear"] = "keep"

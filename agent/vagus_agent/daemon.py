@@ -100,7 +100,7 @@ class Agent:
     _obstacles: ObstacleWatch
 
     def __init__(self, file: Path, config: Config, keys: AgentKeys) -> None:
-        """Create the components that are needed to find the peers. `run` creates the others."""
+        """Create only the components that determine the list of peers. `run` creates the others."""
         self._keys = keys
         self._session = secrets.token_hex(8)
         self._notifier = Notifier(os.environ)

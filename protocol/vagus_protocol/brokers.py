@@ -44,11 +44,12 @@ REFUSED_CAP_S: Final = 60.0
 # A session must last this number of seconds to count as stable. A shorter session counts as a failed attempt, so the
 # wait between attempts keeps growing.
 STABLE_S: Final = 10.0
-# Seconds between attempts to return to a preferred broker. The wait doubles while the attempts fail.
+# While a client is connected to a fallback broker, it tries to return to its preferred broker after this number of
+# seconds. The wait doubles after each failed attempt.
 RETURN_S: Final = 60.0
 RETURN_CAP_S: Final = 600.0
-# A controller may have fallen back to the broker of a standby controller. It then tries to return to its preferred
-# broker at this interval, in seconds. The agents follow as soon as they find no controller on the standby's broker.
+# A shorter interval for returning to the preferred broker, in seconds. A controller uses it after falling back to the
+# broker of a standby controller. The agents return too, as soon as they find no controller on the standby's broker.
 RETURN_SOON_S: Final = 3.0
 
 

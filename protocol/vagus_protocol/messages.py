@@ -59,7 +59,7 @@ class PathOffer(Message, frozen=True, kw_only=True):
 
 
 class PeerOffer(Message, frozen=True, kw_only=True):
-    """A peer in this node's configuration. The controller may assign only the paths listed here."""
+    """A peer in this node's configuration. For traffic to this peer, the controller may choose only from `paths`."""
 
     name: Name
     addresses: tuple[str, ...]
@@ -89,7 +89,7 @@ class Presence(Payload, frozen=True, kw_only=True):
     paths: tuple[PathOffer, ...] = ()
     peers: tuple[PeerOffer, ...] = ()
     reflex: Literal["orphaned", "always", "off"] = "orphaned"
-    # Whether the controller may move this node's pairs automatically.
+    # Whether the controller may move traffic between this node and its peers without an operator's command.
     automatic: bool = True
     etcd_member: bool = False
     reason: Text = ""
@@ -189,9 +189,10 @@ class Link(Message, frozen=True, kw_only=True):
 
 
 class Relayed(Message, frozen=True, kw_only=True):
-    """The traffic that this node relayed from `peer` to other members.
+    """The traffic that this node relayed from `peer` to other nodes.
 
-    `bytes` restarts from 0 when the relay's members change. `bps` is the current rate in bytes per second.
+    `bytes` restarts from 0 when the set of nodes that the relay serves changes. `bps` is the current rate in bytes per
+    second.
     """
 
     path: Name
@@ -580,7 +581,8 @@ class Report(Payload, frozen=True, kw_only=True):
     services: tuple[Service, ...] = ()
     epoch: Count = 0
     generation: Count = 0
-    # The `seq` of the newest event when this report was made. The report supersedes all events up to that number.
+    # The `seq` of the agent's newest event when this report was made. The link states in this report replace the link
+    # states from that event and all earlier events.
     event_seq: Count = 0
     dropped_events: Count = 0
     broker: Text = ""
@@ -776,9 +778,9 @@ class Tunnel(Message, frozen=True, kw_only=True):
     # The node's WireGuard listen port. 0 means an agent of release 0.2, which supports neither endpoint discovery nor
     # relays.
     port: Annotated[int, Meta(ge=0, le=65535)] = 0
-    # True if the node relays traffic between other members.
+    # True if the node relays traffic between other nodes.
     relay: bool = False
-    # The node's private IPv4 addresses, for members on the same LAN.
+    # The node's private IPv4 addresses. Nodes on the same LAN use them to connect directly.
     lan: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
@@ -848,17 +850,17 @@ class Redirect(Payload, frozen=True, kw_only=True):
 
 
 class NodeList(Payload, frozen=True, kw_only=True):
-    """A signed copy of a controller's `nodes.json`, for the other controllers."""
+    """A signed copy of `nodes.json` (the nodes that have joined the fleet), sent from one controller to the others."""
 
     fleet: Name
     content: str
 
 
-# --- standing orders -----------------------------------------------------------------------------------------------
+# --- state for a standby controller ----------------------------------------------------------------------------------
 
 
 class PauseOrder(Message, frozen=True, kw_only=True):
-    """A pause of automatic moves. `left_s` is its remaining duration at the time when the orders were published."""
+    """A pause of automatic moves. `left_s` is the time that was left when the `Orders` message was published."""
 
     id: Count
     scope: Literal["fleet", "site", "node"]
@@ -879,7 +881,7 @@ class WindowOrder(Message, frozen=True, kw_only=True):
 
 
 class StepOrder(Struct, frozen=True, array_like=True, gc=False):
-    """One step of a plan: a pair, and the path that the pair must move to.
+    """One step of a `PlanOrder`: a pair, and the path that the pair must move to.
 
     A step is encoded as an array to save space, because a plan may have thousands of steps.
     """

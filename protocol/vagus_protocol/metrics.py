@@ -76,7 +76,7 @@ class Sensor(NamedTuple):
 
     @property
     def state(self) -> str:
-        """Return the name of the state that a machine has while this sensor is above its threshold."""
+        """Return the name of the warning for a reading above the threshold, such as "high-nvme-temperature"."""
         return "high-" + self.name.replace("_", "-")
 
     def rounded(self, value: float) -> float:
@@ -241,11 +241,11 @@ METRICS: Final = {
         "Sent by each physical interface and each path", BYTES_PER_S, _per_item("net_io", "interface", "sent_bps")
     ),
     "process": Metric("CPU usage of each configured process", CORES, _per_item("processes", "name", "cpu")),
-    # These metrics have one series per PEER:PATH.
+    # These metrics have one series per link, labelled PEER:PATH.
     "rtt": Metric("Round-trip time", SECONDS),
     "jitter": Metric("Jitter", SECONDS),
     "loss": Metric("Loss over 10 s", SHARE),
-    # These metrics have one series per PEER.
+    # These metrics have one series per peer.
     "direct": Metric("Time that traffic used the primary path, with a direct connection", SHARE),
     "relayed": Metric("Time that traffic used the primary path, through a relay", SHARE),
     "backup": Metric("Time that traffic used a backup network", SHARE),

@@ -35,7 +35,11 @@ class Firewall(Struct, frozen=True, kw_only=True):
 
 
 class Query(Struct, frozen=True, kw_only=True, tag="query"):
-    """Asks about one of the receiver's ports on the path that this message arrives on."""
+    """Asks whether the receiver listens on a TCP port.
+
+    The sender uses the answer to distinguish a blocked port from a closed port. The query concerns the path over which
+    it arrives.
+    """
 
     id: int
     address: str
@@ -52,7 +56,7 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
     overloaded: bool = False
     # The path over which the answering node routes its TCP replies, or "" if it uses none of vagus's paths.
     route: str
-    # The firewall is described only if the query lists blocked ports.
+    # The answering node's firewall. It is included only if the query lists blocked ports.
     firewall: Firewall | None = None
 
 

@@ -91,7 +91,7 @@ class Packet(NamedTuple):
 
 
 def name_hash(name: str) -> int:
-    """Return the 64-bit hash that represents a node's name (or boot id) in packets."""
+    """Return the 64-bit hash that represents a node's name in packets."""
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=8).digest())
 
 
@@ -131,7 +131,7 @@ def enclose(sender: int, receiver: int, message: bytes, key: bytes) -> bytes:
 
 
 def enclosed(data: bytes) -> bytes:
-    """Return the message enclosed in a packet that `unpack` has accepted, or empty bytes if there is none."""
+    """Return the message that `enclose` put into a packet, or empty bytes. `unpack` must have accepted the packet."""
     return data[_HEAD.size : -TAG].rstrip(b"\0") if data[4] == 3 and not data[_HEAD.size - 1] else b""
 
 

@@ -61,7 +61,7 @@ def compressed(fleet: str, name: str) -> str:
 
 
 def parse_compressed(topic: str) -> NodeTopic | None:
-    """If `topic` is a node's topic for compressed reports, return the parts of the same node's `report` topic.
+    """Parse the topic of a node's compressed reports as if it were the node's `report` topic.
 
     Return None for every other topic.
     """

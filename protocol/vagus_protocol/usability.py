@@ -46,12 +46,12 @@ class Usability(IntEnum):
 
 
 def is_black_hole(large_lost_s: float | None, loss_10s: float | None) -> bool:
-    """Return whether large probes are lost because of their size rather than general packet loss."""
+    """Return whether a link loses full-size probes because of their size, and not because of general packet loss."""
     return large_lost_s is not None and (loss_10s or 0.0) <= (_SOME_LOSS if large_lost_s < _LONG_S else _HEAVY_LOSS)
 
 
 def ceiling(black_hole: bool, blocked_ports: Sequence[int]) -> Usability:
-    """Return the best rating that a link can have, given the results of its large probes and port checks."""
+    """Return the best rating that a link can have if it drops large packets (`black_hole`) or has blocked ports."""
     if black_hole:
         return Usability.BLACK_HOLE
     return Usability.BLOCKED if blocked_ports else Usability.PROVEN

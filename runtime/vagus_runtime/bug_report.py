@@ -115,9 +115,8 @@ def _printable_settings(file: Path, schema: type, secrets: set[str]) -> str:
     for path in re.findall(r"""_file\s*=\s*["'](/[^"'\n]+)""", content):
         secrets.update(_secrets_in(Path(path)))
     for _, value in hidden:
-        # Do not redact a value that is printed elsewhere in the settings. For example, a misspelt key may hold the
-        # node's name. The value of an unknown key counts as a possible secret, but logs without the node's name would
-        # be useless.
+        # Do not redact a value that the report shows anyway under another key. For example, the value of a misspelt key
+        # is hidden as a possible secret, but may just be the node's name. Logs without that name would be useless.
         if f'"{value}"' not in printable:
             forms = (value, str(Path(value)), json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
             secrets.update(*((form.strip(), form[:_QUOTED_LENGTH].strip()) for form in forms))

@@ -70,7 +70,7 @@ def check_readable(path: str, key: str, report_error: ErrorSink) -> None:
 def check_contents(table: CredentialFiles, report_error: ErrorSink) -> None:
     """Check that the password and TLS files named in a settings table have valid contents.
 
-    Only `check-config` calls this. A daemon keeps running with invalid files.
+    Only the `check-config` command calls this. Invalid contents do not stop the agent or the controller.
     """
     from vagus_runtime import tls
 

@@ -9,7 +9,7 @@ from typing import Final, NoReturn
 
 # `install-release` writes this file into the virtual environment that it creates.
 _RELEASE_MARKER: Final = "vagus-release.json"
-# The extras that a release includes, named as in the `--parts` option of `install-release`.
+# The optional components that a release archive can install, named as in the `--parts` option of `install-release`.
 _PARTS: Final = frozenset({"etcd", "controller", "oidc"})
 
 

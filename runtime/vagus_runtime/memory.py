@@ -38,7 +38,7 @@ def use_single_heap() -> bool:
 
 @contextmanager
 def importing() -> Iterator[None]:
-    """Disable garbage collection during large imports, and freeze the imported objects afterwards.
+    """Turn off garbage collection during large imports, and exclude the imported objects from later collections.
 
     Nearly all of these objects are permanent, so the collector never needs to scan them, not even at exit.
     """

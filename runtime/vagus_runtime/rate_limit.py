@@ -22,10 +22,10 @@ class RateLimiter:
         self._logged: dict[str, dict[str, float]] = {}
 
     def admit(self, subject: str, text: str, now: float) -> str | None:
-        """Return None if the warning must not be logged. Otherwise return extra text to add to the warning.
+        """Decide whether to log the warning `text` about `subject`.
 
-        The extra text is normally "". When the warning reaches the limit for `subject`, the extra text is the `notice`
-        that further warnings are suppressed.
+        Return None if the warning must be suppressed. Otherwise return text to add to the warning, normally "". For the
+        last warning that the limit allows, this text is the `notice` that further warnings are suppressed.
         """
         recent = {message: at for message, at in self._logged.get(subject, {}).items() if now - at < _WINDOW_S}
         if text in recent or len(recent) >= _MAX_PER_SUBJECT:

@@ -139,7 +139,7 @@ def build(kind: type[S], raw: Mapping[str, Any], errors: ErrorCollector, checks:
 
 
 def within(bounds: Mapping[str, tuple[float, float]]) -> Check:
-    """Return a check that each named number lies within its inclusive bounds. NaN always fails."""
+    """Return a validator for a table. `bounds` maps each key to its lowest and highest value. NaN is never valid."""
 
     def check(table: Any, report_error: ErrorSink) -> None:
         for name, (low, high) in bounds.items():
@@ -151,7 +151,7 @@ def within(bounds: Mapping[str, tuple[float, float]]) -> Check:
 
 
 def element(key: str, index: int, name: str = "") -> str:
-    """Return the label of a list element for error messages. `index` counts from 0, and the label from 1."""
+    """Return a label such as `peers[1]` for error messages. `index` counts from 0, but the label counts from 1."""
     return f"{key}[{index + 1}] {format_value(name)}" if name else f"{key}[{index + 1}]"
 
 
@@ -267,7 +267,7 @@ class _StructBuilder:
         return table if valid else _INVALID
 
     def _redacting_sink(self, values: Mapping[str, Any], key: str) -> ErrorSink:
-        """Return the error callback for a table's validator. It hides any secret that a message quotes."""
+        """Return the function through which a table's validator reports errors. The function hides quoted secrets."""
 
         def add(inner: str, message: str) -> None:
             if isinstance(value := values.get(inner), str) and inner not in redaction.HARMLESS_TEXT:

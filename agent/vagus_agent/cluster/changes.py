@@ -45,7 +45,7 @@ def read_installed(config: Config) -> HostChanges:
 
 
 def reconcile_admissions(config: Config, enabled: ClusterConfig, has_pods: bool) -> None:
-    """Add or remove the rules that admit the backup's packets in Tailscale's firewall. Raises OSError."""
+    """Add or remove the rules that let packets from the backup network pass Tailscale's firewall. Raises OSError."""
     chains = firewall.read()
     firewall.reconcile(chains, plan.admissions(config, enabled, has_pods, chains.drops))
 
@@ -149,7 +149,7 @@ def _describe_container_rules(rules: Sequence[str]) -> Iterator[HostChange]:
 
 
 def _describe_installation(config: Config) -> Iterator[HostChange]:
-    """Yield a `routes show` entry for each service address and for each part of a tunnel that vagus creates."""
+    """Yield a `routes show` entry for each service address, and for each tunnel's interface, rules and relay routes."""
 
     def line(change: str, setting: str, present: object) -> HostChange:
         return HostChange(change, setting, "ok" if present else "missing")

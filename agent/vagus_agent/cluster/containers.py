@@ -58,12 +58,12 @@ def find_masquerades(
 
 
 def installed_rules() -> list[str]:
-    """Return the comment of each rule that this module's table currently has in the kernel."""
+    """Return the rules that this module's table has in the kernel. Each rule is identified by its nftables comment."""
     return sorted(rule.comment for rule in nft.rules(nft.INET, TABLE))
 
 
 def describe_rules(config: Config, masquerades: Sequence[Masquerade]) -> list[str]:
-    """Return the comments of the rules that `masquerades` needs. Callers compare them with `installed_rules`."""
+    """Return the rules that the table should have for `masquerades`, in the same form as `installed_rules`."""
     return sorted(comment for _, _, comment in _rules(config, masquerades))
 
 

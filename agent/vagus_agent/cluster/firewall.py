@@ -46,8 +46,9 @@ def read() -> TailscaleChains:
     chains = TailscaleChains({}, {})
     for chain in (INPUT, FORWARD):
         for rule in nft.rules(nft.IPV4, _TABLE, chain):
-            # The comment can be in two places. Kubernetes' network policy controller rewrites the table with
-            # iptables-restore, and iptables-restore moves the comment into the rule's expressions.
+            # vagus recognizes its own rules by their comment. The comment is normally an attribute of the rule. But
+            # Kubernetes' network policy controller rewrites the table with iptables-restore, which moves the comment
+            # into the rule's expressions.
             if rule.comment == _COMMENT or _COMMENT.encode() in rule.expressions:
                 names = (
                     value.rstrip(b"\0").decode(errors="replace")
@@ -67,8 +68,9 @@ def reconcile(chains: TailscaleChains, wanted: Collection[Admission]) -> None:
     for chain, interface in set(wanted) - chains.admitted:
         match = nft.meta(_META_IIFNAME) + nft.equals(interface.encode() + b"\0") + nft.address_in(CGNAT, source=True)
         rule = nft.rule(_TABLE, chain, match + nft.expression("counter") + nft.verdict(nft.RETURN), _COMMENT)
-        # Insert the new rule directly before Tailscale's drop rule. Tailscale empties a chain before it deletes the
-        # chain. If the drop rule has just gone, the insert fails, and the chain stays empty as Tailscale expects.
+        # Position the new rule by the handle of Tailscale's drop rule, directly before that rule. This also makes the
+        # insert fail if Tailscale has just emptied the chain in order to delete it. A new rule in that chain would get
+        # in the way of the deletion.
         steps.append((nft.INSERT_RULE, rule + attribute(_POSITION, chains.drops[chain])))
     for (chain, handle), admission in chains.own_rules.items():
         if admission not in wanted:

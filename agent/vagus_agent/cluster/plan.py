@@ -139,7 +139,7 @@ def snat_rules(config: Config, enabled: ClusterConfig, networks: Sequence[Flanne
 
 
 def find_risks(config: Config, network: FlannelNetwork, owners: SubnetOwners, installed: HostChanges) -> Iterator[str]:
-    """Yield the risk codes that apply to a pod network; see `messages.PodNetwork`."""
+    """Yield a code for each reason why pod traffic would not survive a failover. `messages.PodNetwork` lists them."""
     needed, device = wanted_changes(config, ALL_ENABLED, [network], ()), network.device
     if device is not None and device.name in needed.rebound and device.lower != "lo":
         yield "vxlan-bound"

@@ -129,7 +129,7 @@ def backend(pods: FlannelNetwork, owners: SubnetOwners) -> Backend:
 
 
 def routed_by_tailscale(networks: Iterable[FlannelNetwork], owners: SubnetOwners) -> dict[Network, str]:
-    """Return the owning peer of each pod subnet that Tailscale routes directly, without a flannel tunnel."""
+    """Return the pod subnets that Tailscale routes without a flannel tunnel, each mapped to the peer that owns it."""
     return {
         subnet: owner.peer
         for pods in networks

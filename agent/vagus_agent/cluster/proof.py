@@ -10,8 +10,8 @@ from typing import Final, Literal
 # find a broken pod network on a working path, and a failover would not repair such a fault.
 PING_INTERVAL_S: Final = 30.0
 _RETRY_S, _DOWN_RETRY_S = 1.0, 5.0
-# A subnet counts as down after more than this number of unanswered pings in a row. Pings are retried once per second,
-# so a failover or a restart of flannel ends before the limit is reached.
+# A subnet counts as down after more than this number of unanswered pings in a row. Pings are retried once per second.
+# The limit is high enough that a failover or a restart of flannel does not mark the subnet as down.
 _MAX_MISSES: Final = 8
 
 

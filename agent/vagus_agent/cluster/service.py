@@ -90,7 +90,10 @@ class ClusterService:
         self._survey_due, self._firewall_due, self._save_due = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def start(self) -> None:
-        """Load the pod networks and their saved owners, so that restarting the agent moves no traffic."""
+        """Load the pod networks, and the saved list of which peer owns each subnet.
+
+        A restarted agent needs this list at once, so that its routes to the peers' pod subnets stay as they are.
+        """
         with suppress(OSError):
             async with asyncio.timeout(_LOAD_TIMEOUT_S):
                 self._networks = await threads.run(

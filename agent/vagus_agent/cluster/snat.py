@@ -33,8 +33,8 @@ _PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
 _META_MARK, _META_FAMILY, _META_PROTOCOL = 3, 15, 16
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 # Chain priorities; a lower number runs earlier. SNAT must run before masquerading (priority 100), because only the
-# first translation applies. The guard chains run just after conntrack (priority -200). They exist only during `adopt`,
-# and drop packets whose conntrack entry is being replaced.
+# first translation applies. While `adopt` replaces conntrack entries, temporary chains (`_GUARDS`) drop the packets of
+# the affected connections. These chains run just after conntrack (priority -200).
 _SNAT_PRIORITY, _GUARD_PRIORITY = 90, -190
 _GUARDS: Final = {"adopting-in": _PREROUTING, "adopting-out": _OUTPUT}
 _KUBE_MARK: Final = struct.pack("=I", 0x4000)
@@ -99,7 +99,7 @@ def _encode_rule(rule: SnatRule) -> bytes:
     return nft.rule(TABLE, "translate", match + translate_to(rule.own_address), str(rule))
 
 
-# --- adoption: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h ----------------------
+# --- constants for `adopt`, from nfnetlink_conntrack.h, nf_conntrack_common.h and nf_conntrack_tcp.h -----------------
 
 _NEW, _GET, _DELETE = 0x100, 0x101, 0x102
 _ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8

@@ -1,1 +1,1 @@
-"""Collectors that monitor the machine, etcd, Kubernetes and services. They return protocol messages."""
+"""Monitors the machine, etcd, Kubernetes and services, and returns the results as parts of the agent's report."""

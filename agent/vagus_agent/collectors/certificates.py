@@ -25,10 +25,11 @@ def to_report(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Cer
 
 
 def missing_address(names: Iterable[Any], host: str, wanted: Sequence[str]) -> str:
-    """Return the first address in `wanted` if the certificate lacks a suitable name or address.
+    """Return an address that must be added to a certificate, or "" if the certificate needs no change.
 
-    Return "" if the certificate is valid for `host` or for any address in `wanted`. `names` holds the certificate's
-    subject alternative names, in the format of Python's `ssl` module.
+    The certificate needs no change if it is valid for `host` or for any address in `wanted`. Otherwise the result is
+    the first address in `wanted`. `names` holds the certificate's subject alternative names, in the format of Python's
+    `ssl` module.
     """
     addresses: set[IPv4Address | IPv6Address] = set()
     for kind, name in names:

@@ -77,9 +77,9 @@ _REASON_LENGTH: Final = 300
 # Fetch the member list only once in this many probes, or immediately after an election. Each RPC wakes grpc's threads
 # about ten times, and membership changes only when an operator changes it.
 _MEMBER_LIST_EVERY: Final = 5
-# A linearizable read involves all members, and the leader's read already proves that there is a quorum. A follower in a
-# stable cluster therefore reads only once in `_READ_EVERY` probes. The cluster counts as stable after `_DOUBT_PROBES`
-# good probes in a row. A probe is good if there is no election, no failed read and no unreachable member.
+# The agent tests the quorum with a linearizable read, which causes work for all members. The agent on the leader makes
+# this read at every probe, so a follower in a stable cluster reads only once in `_READ_EVERY` probes. The cluster
+# counts as stable after `_DOUBT_PROBES` probes in a row with no election, no failed read and no unreachable member.
 _READ_EVERY, _DOUBT_PROBES = 5, 15
 # Seconds between certificate checks while a certificate is faulty or unreadable. The interval is short, because an
 # operator may be fixing the certificate.
@@ -137,7 +137,8 @@ class EtcdProbe:
         # the agent's own client certificate files.
         self._certificates: dict[str, tuple[float, list[Certificate]]] = {}
         self._certificates_due = 0.0
-        # The member's TLS peer addresses from the latest member list, or None before the first list.
+        # The addresses at which this member accepts TLS connections from other members. None until the member list has
+        # been fetched.
         self._peers: tuple[str, ...] | None = None
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="etcd-probe", daemon=True)
@@ -159,8 +160,8 @@ class EtcdProbe:
         self._membership: tuple[Sequence[EtcdMember], str] = (), ""
         # The error message from the last request for the member list, or "".
         self._member_list_error = ""
-        # Whether the endpoint has ever answered. An endpoint that has never answered may not be a member at all, so its
-        # silence does not prove a failure.
+        # Whether etcd has ever answered at the configured address. If not, the address may simply be wrong, so the lack
+        # of an answer does not prove that a member has failed.
         self._ever_answered = False
 
     def start(self) -> None:
@@ -486,9 +487,10 @@ class EtcdProbe:
         )
 
     def _with_paths(self, members: Iterable[EtcdMember], before: Iterable[EtcdMember]) -> tuple[EtcdMember, ...]:
-        """Return the members with `path` filled in. `path` is set if a peer URL is reachable over one path only.
+        """Return the members, with `path` set for each member that this node can reach over one path only.
 
-        The path cannot be determined while its interface is missing. The member then keeps its `path` from `before`.
+        etcd's traffic to such a member cannot fail over. While a path's interface is missing, the path cannot be
+        determined, and the member keeps its `path` from `before`.
         """
         previous_paths = {(member.id, member.peer_urls): member.path for member in before}
         return tuple(
@@ -553,11 +555,12 @@ class EtcdProbe:
 def needs_service_address(members: Sequence[EtcdMember], own_id: str, addresses: Sequence[str]) -> bool:
     """Return whether this member's peer certificate must be valid for one of the node's service addresses.
 
-    The question arises when the member listens on a different address. The answer is yes in two cases:
+    This can be necessary even if the member listens on a different address, in two cases:
 
     - This member connects to other members from a service address. etcd checks the source address against the
       certificate.
-    - Some member's address is reachable over one path only. The members must then switch to service addresses.
+    - Some member's address is reachable over one path only. To survive a failover, the members must be reconfigured to
+      use service addresses.
 
     Neither case applies to members that communicate over a LAN.
     """

@@ -19,7 +19,7 @@ ELECTION_MS: Final = "election-timeout"
 QUOTA_BYTES: Final = "quota-backend-bytes"
 
 _NUMERIC_SETTINGS: Final = (HEARTBEAT_MS, ELECTION_MS, QUOTA_BYTES)
-# Matches a flag, a YAML key, or an item of k3s' `etcd-arg`.
+# Matches an etcd setting and its value, written as a command-line flag, a YAML key, or an item of k3s' `etcd-arg`.
 _SETTING: Final = re.compile(
     rf"""(?<![\w-])-{{0,2}}({"|".join(_NUMERIC_SETTINGS)}|name|config-file)"""
     r"""["']?(?:[=\0]|:[ \t]*)["']?([^\s\0"',\]}]+)"""
@@ -30,14 +30,14 @@ _COMMENT: Final = re.compile(r"(?:^|[ \t])#.*", re.MULTILINE)
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,14}")
 _MAX_CHARACTERS: Final = 256 * 1024
 _K3S_DEFAULTS: Final = {HEARTBEAT_MS: "500", ELECTION_MS: "5000"}
-# Later files override earlier ones.
+# The k3s files under /etc that can contain options for etcd. Later files override earlier ones.
 _K3S_FILES: Final = (
     "rancher/k3s/config.yaml",
     "rancher/k3s/config.yaml.d/*.yaml",
     "systemd/system/k3s.service",
     "systemd/system/k3s.service.d/*.conf",
 )
-# The environment files of Debian's package and of kubespray.
+# The files under /etc in which Debian's etcd package and kubespray set etcd's environment variables.
 _ENVIRONMENT_FILES: Final = ("default/etcd", "etcd.env")
 
 

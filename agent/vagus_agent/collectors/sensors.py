@@ -1,4 +1,4 @@
-"""Reads the CPU temperature, throttling and undervoltage flags, and the sensors listed in the metric registry."""
+"""Reads the CPU temperature, the throttling and undervoltage flags, and the sensors listed in `metrics.SENSORS`."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Sensors:
         return max(values, default=None)
 
     def readings(self, now: float) -> dict[str, float]:
-        """Return the values of the registered sensors that this machine has, by name."""
+        """Return the value of each sensor in `metrics.SENSORS` that this machine has, keyed by the sensor's name."""
         if now - self._read_at >= _READ_INTERVAL_S:
             values: dict[str, float] = {}
             for sensor, file in self._files:

@@ -37,7 +37,8 @@ from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, Syst
 PID_SLICES: Final = 8
 # Seconds between searches for new devices and sensors.
 RESCAN_S: Final = 60.0
-# The search for the busiest processes starts at this number of running or blocked tasks per core.
+# The agent looks for the processes that use the most CPU only while the machine is busy. Busy means at least this
+# number of running or blocked tasks per core.
 _BUSY_PER_CORE: Final = 2
 # How often the active tasks are counted in each report interval. More samples give a more accurate average load.
 _SAMPLES: Final = 4
@@ -109,7 +110,8 @@ class SystemProbe:
         self._hang_guard = HangGuard()
         self._sensors = Sensors(sys, self._read_text)
         self._container = ContainerLoad(proc)
-        # False in a container whose /proc/stat comes from lxcfs and shows the host's task counts.
+        # Whether the task counts in /proc/stat describe this machine. In an LXC container with lxcfs, they describe the
+        # host instead.
         self._has_own_task_counts = True
         self._wifi = ""
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
@@ -143,7 +145,7 @@ class SystemProbe:
         self._sample_times = [due - remaining * interval / _SAMPLES for remaining in range(1, _SAMPLES)]
 
     def sample_if_due(self, now: float) -> None:
-        """Take a sample if one is due. Call this whenever the agent is awake anyway."""
+        """Count the active tasks if a count is due. Call this whenever the agent is awake anyway."""
         if self._sample_times and now >= self._sample_times[-1]:
             self._sample_times.pop()
             self.sample(now)
@@ -168,7 +170,7 @@ class SystemProbe:
             self._top_processes.step(now, active >= _BUSY_PER_CORE * cores)
 
     def _pop_mean(self) -> float | None:
-        """Return the mean of the task samples since the last call, or None if there were none."""
+        """Return the mean number of active tasks since the last call, or None if they were not counted in that time."""
         with self._count_lock:
             active = self._active / self._samples if self._samples else None
             self._active = self._samples = 0
@@ -533,10 +535,10 @@ def _same_device(file: str, directory: str) -> bool | None:
 
 
 def _mount_points(mountinfo: str | None) -> dict[str, str]:
-    """Map each mount point to the root of its mount, which is a directory inside the mounted file system.
+    """Map each mount point to the directory that is mounted there: usually "/", the root of the file system.
 
-    If several mounts share a mount point, the latest mount wins. The mount point is field 5 of mountinfo, and the root
-    is field 4; see proc(5). mountinfo escapes whitespace and backslashes in octal.
+    If several mounts share a mount point, the latest mount wins. The mount point is field 5 of mountinfo, and the
+    mounted directory is field 4; see proc(5). mountinfo escapes whitespace and backslashes in octal.
     """
     lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
     return {_OCTAL.sub(lambda match: chr(int(match[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}

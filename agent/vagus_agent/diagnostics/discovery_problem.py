@@ -1,4 +1,4 @@
-"""Reads the problem that `vagus-agent discover` recorded on its last run, for the doctor."""
+"""Reads the problem, if any, that `vagus-agent discover` found with this machine's k3s. The doctor shows it."""
 
 from __future__ import annotations
 

@@ -251,10 +251,10 @@ def _format_link(link: Link, blocked: bool) -> str:
 
 
 def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
-    """Check the WireGuard peers that the agent manages.
+    """Check the WireGuard peers that the agent configures itself.
 
-    A fault is normally a problem. It is only a note if no peer is affected, or if the affected peer may simply be
-    switched off.
+    An obstacle is normally reported as a problem. It is only a note if no peer is affected, or if the affected peer may
+    simply be switched off.
     """
     all_running = replace(facts, answering=frozenset(peer.name for peer in config.peers))
     for path in config.paths:
@@ -268,7 +268,7 @@ def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
 
 
 def _as_problems(found: Iterable[Obstacle]) -> list[Finding]:
-    """Convert obstacles to problem findings, without duplicates."""
+    """Return one finding with the severity "problem" for each distinct obstacle."""
     return [Finding.of("problem", obstacle) for obstacle in dict.fromkeys(found)]
 
 
@@ -327,7 +327,7 @@ def _estimate_volume(config: Config) -> Finding:
 
 
 def _check_conntrack() -> Finding:
-    """Check that NAT entries can be flushed. This call blocks."""
+    """Check that the agent can delete NAT entries, as `flush_conntrack` requires. This call blocks."""
     if error := read_facts.conntrack_error():
         return Finding.of("problem", conntrack_obstacle(error))
     return Finding("ok", "conntrack", "NAT entries can be flushed after a move")

@@ -171,9 +171,9 @@ async def _exits(kernel: Kernel, tunnels: Mapping[str, TunnelState], peers: Iter
 
 
 async def _tailscale_exits(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, str]:
-    """Return the interface that Tailscale's own packets would use to reach each peer's `via` address.
+    """Return the interface that Tailscale's own packets would use to reach each peer's address inside a tunnel.
 
-    Only tunnel paths are checked, because Tailscale is allowed to use a LAN path.
+    This shows whether Tailscale could run on top of the backup. LAN paths are skipped, because Tailscale may use them.
     """
     if config.tailscale is None:
         return {}

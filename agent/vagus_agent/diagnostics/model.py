@@ -27,7 +27,7 @@ class DeviceState:
 
 @dataclass(frozen=True, slots=True)
 class RouteLookup:
-    """The result of a kernel route lookup. `path` is "" if the route is not one of vagus's paths."""
+    """The result of a kernel route lookup. `path` is "" if the route does not use any of vagus's paths."""
 
     path: str = ""
     device: str = ""
@@ -101,7 +101,7 @@ class HostFacts:
     lookups: Mapping[str, RouteLookup] = field(default_factory=dict)
     # For each service address of a peer, the paths that have a route to this address in vagus's table.
     routed_paths: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    # Maps each address family to other programs' rules that come before vagus's rule.
+    # The routing rules of other programs that the kernel evaluates before vagus's rule, for each address family.
     shadowing: Mapping[int, tuple[Rule, ...]] = field(default_factory=dict)
     # Why the kernel would drop incoming packets, keyed by (the peer's service address, the incoming interface). The
     # value is "" if the kernel would accept the packets.
@@ -116,7 +116,8 @@ class HostFacts:
     tailscale: TailscaleSelf | None = None
     # The peers that answer over at least one path.
     answering: frozenset[str] = frozenset()
-    # The firewall rules that drop the CGNAT range on any interface. None if no tool could read the firewall.
+    # The firewall rules that drop Tailscale's range (100.64.0.0/10), whichever interface they apply to. None if no tool
+    # could read the firewall.
     firewall: tuple[str, ...] | None = None
     # The interfaces whose wg-quick@ unit is enabled or running.
     wg_quick: frozenset[str] = frozenset()
@@ -149,7 +150,7 @@ def tunnel_peers_of(peer: Peer, path: PathConfig, facts: HostFacts) -> list[Tunn
 
 
 def peer_covering(tunnel: TunnelState, destination: Network) -> TunnelPeer | None:
-    """Return the WireGuard peer with the longest prefix that covers `destination`, or None."""
+    """Return the peer to which WireGuard would send packets for `destination`, according to AllowedIPs, or None."""
     covering = [
         (network.prefixlen, peer)
         for peer in tunnel.peers

@@ -181,7 +181,8 @@ class ObstacleWatch:
                 changed.append(link)
                 if current:
                     log.warning("%s to %s has an obstacle: %s", link.path, link.peer, format_obstacles(current))
-        # Probe the changed links now. An idle link's state may be a minute old and contradict the new findings.
+        # Probe the links whose obstacles have changed. An idle link is probed rarely, so its state may be a minute old
+        # and contradict the new obstacles.
         for link in changed:
             self._probe(link.peer, link.path)
 

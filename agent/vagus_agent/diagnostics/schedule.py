@@ -15,8 +15,8 @@ MIN_CHECK_INTERVAL_S: Final = 30.0
 MAX_CHECK_INTERVAL_S: Final = 600.0
 # The maximum number of links to examine at once, since each costs a few kernel queries.
 MAX_LINKS_PER_CHECK: Final = 50
-# Codes of obstacles that only explain why a link gets no replies. Such an obstacle is forgotten as soon as the link is
-# no longer down.
+# Codes of obstacles that matter only while a link is down, because they explain why no replies arrive. Such an obstacle
+# is forgotten as soon as the link is no longer down.
 _SILENCE_CODES: Final = frozenset(
     {"endpoint-silent", "own-endpoint-unreached", "relay-silent", "relayed-peer-silent"}
     | {"no-reachable-node", "no-relay", "peer-not-relayable", "behind-vpn"}

@@ -45,7 +45,7 @@ class TailscaleConnection:
     relay: Relay | None = None
     transport: str = ""
     relayed_by: str = ""
-    # The networks behind the peer that the tailnet has approved.
+    # The subnet routes that the peer offers and that the tailnet has approved.
     subnets: tuple[Network, ...] = field(default=(), compare=False)
 
 
@@ -60,11 +60,11 @@ def unassigned(status: TailscaleSelf, networks: Iterable[Network]) -> list[Netwo
 
 
 def unadvertised(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
-    """Return the `networks` that this node needs to advertise but does not."""
+    """Return the `networks` that Tailscale cannot route to this node, because the node does not advertise them."""
     return [network for network in networks if not is_covered(network, (*TAILSCALE_RANGES, *status.advertised))]
 
 
 def unapproved(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:
-    """Return the advertised routes that cover some of `networks` but have not been approved."""
+    """Return this node's advertised routes that `networks` need, but that the tailnet's admin has not approved."""
     waiting = [network for network in networks if not is_covered(network, (*TAILSCALE_RANGES, *status.allowed))]
     return [route for route in status.advertised if any(is_covered(network, (route,)) for network in waiting)]

@@ -86,7 +86,11 @@ _decoder = msgspec.json.Decoder(_LocalApiStatus)
 
 
 class TailscaleProbe:
-    """Queries tailscaled. `other_networks` maps every path except Tailscale's to its networks."""
+    """Queries tailscaled.
+
+    `other_networks` maps each of the other paths to its IP networks. If Tailscale reaches a peer at an address in these
+    networks, then Tailscale is running on top of the backup.
+    """
 
     def __init__(self, tailscale: config.TailscaleConfig, other_networks: Mapping[str, Sequence[Network]]) -> None:
         self._config = tailscale
@@ -254,7 +258,7 @@ def _connection(
 
 
 class _PeerRoutes:
-    """Finds the Tailscale peer that handles an address.
+    """Finds the Tailscale peer to which Tailscale routes an address.
 
     Routes to a single address are compared as text. A tailnet can have thousands of them, and parsing them all would
     take too long.

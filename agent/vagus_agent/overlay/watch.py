@@ -74,6 +74,6 @@ class TailscaleWatch:
             self._warn(f"tailscale: {text}")
             self._on_change()
         if before.exit_node != after.exit_node:
-            # With an exit node, all traffic that has no specific route goes through Tailscale. This may include the
-            # tunnel packets of the other paths.
+            # Turning an exit node on or off can affect the other paths too. With an exit node, all traffic that has no
+            # specific route goes through Tailscale, possibly including the packets of the backup's tunnel.
             self._on_change()

@@ -73,7 +73,8 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
     check runs as the user `reader`.
     """
     raw = settings.read_toml(path)
-    # Fall back to the etcd settings that `vagus-agent discover` wrote.
+    # Without an `[etcd]` table, use etcd.toml. `vagus-agent discover` writes that file when it finds etcd on this
+    # machine.
     if "etcd" not in raw and (etcd_file := path.parent / "etcd.toml").is_file():
         raw |= {key: table for key, table in settings.read_toml(etcd_file).items() if key == "etcd"}
     _fill_metered(raw)

@@ -61,7 +61,7 @@ class ConfigManager:
         self._peers_changed = asyncio.Event()
 
     def start(self) -> Config:
-        """Add the roster's peers and the pod subnets that are known at the start, and return the configuration."""
+        """Return the configuration to start with: the settings file, plus the peers and pod subnets known so far."""
         self.config = self._add_dynamic_peers(self.config)
         return self.config
 
@@ -124,7 +124,7 @@ class ConfigManager:
         self._publish(f"configuration reloaded; changed: {changed}", logging.INFO)
 
     async def update_peers(self) -> None:
-        """Add and remove peers and their pod subnets to match the fleet's roster. No other setting is affected."""
+        """Update the peers and their pod subnets from the controller's list of nodes. No other setting is affected."""
         async with self._lock:
             before = self.config
             config = self._add_dynamic_peers(replace(before, peers=self._file_peers))

@@ -75,9 +75,9 @@ class FirewallCheck:
         return [*_finding(UnprotectedCode.MASQUERADED, exposed), *self._forwarding]
 
     def unexplained_nat(self, context: FirewallInputs) -> list[Unprotected]:
-        """Report the open connections to peers that use NAT although `run` found no NAT rule for them.
+        """Report open connections to peers that use NAT, although the check of the firewall's rules did not predict it.
 
-        `run` cannot evaluate the rules of iptables-legacy, or rules that match on ipsets, ports or marks.
+        That check (`run`) cannot evaluate the rules of iptables-legacy, or rules that match on ipsets, ports or marks.
         """
         networks = host.read(context.config)
         sources = (

@@ -1,4 +1,4 @@
-"""Decides when to send a traffic query to a peer, and remembers the queries and the answers.
+"""Decides when to ask a peer about traffic that would not survive a move, and remembers the queries and answers.
 
 Suppose that node A sends traffic to node B. Each node lacks one fact for its checks, so A sends a query and B answers.
 
@@ -35,7 +35,7 @@ _FORGET_S: Final = 3600.0
 
 @dataclass(slots=True)
 class PeerExchange:
-    """The state of the traffic queries exchanged with one peer."""
+    """Tracks the `TrafficQuery` messages that this node exchanges with one peer, and their answers."""
 
     # These fields describe the last query to the peer: the prefixes in the query, the peer's ports that this node was
     # connected to, and the time of sending.

@@ -72,7 +72,7 @@ class UnprotectedTraffic:
         self._due.set()
 
     def report(self) -> tuple[Unprotected, ...] | None:
-        """Return the findings, or None while the node has not been checked."""
+        """Return the traffic that would not survive a move, or None until the first check has finished."""
         if self._from_firewall is None:
             return None
         findings = [*self._from_firewall, *self._from_slow_check]
@@ -141,7 +141,7 @@ class UnprotectedTraffic:
                 self._send(peer.name, msgspec.json.encode(query))
 
     def _prefixes(self, peer: Peer) -> list[Network]:
-        """Return the peer's prefixes, except the pod subnets. `cluster/service.py` checks pod subnets with pings."""
+        """Return the networks behind the peer, except pod subnets, which `cluster/service.py` checks with pings."""
         return [prefix for prefix in peer.prefixes if not any(map(prefix.overlaps, self._pod_networks()))]
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:

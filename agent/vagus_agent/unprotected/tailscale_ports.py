@@ -31,7 +31,7 @@ _PORT_SETTING: Final = re.compile(
 
 
 def intercepted(services: TailscaleServices) -> frozenset[int]:
-    """Return all ports whose connections end inside tailscaled."""
+    """Return the TCP ports that tailscaled serves itself, including the SSH port if Tailscale SSH is on."""
     return services.served_ports | ({SSH_PORT} if services.ssh else set())
 
 

@@ -49,7 +49,7 @@ class Installation:
         return self._trial.is_symlink() and self._trial.readlink().name == self.active
 
     def confirm(self) -> None:
-        """Confirm the active release by removing the `trial` marker."""
+        """Mark the active release as permanent, so that the node does not roll it back by itself."""
         if self._trial.is_symlink():
             self._trial.unlink(missing_ok=True)
             os.sync()
@@ -68,7 +68,7 @@ class Installation:
             if not trial or offer.version != self.active:
                 self.confirm()
             if trial and offer.version != self.active:
-                # No sync is needed here, because install-release syncs the disk before it switches releases.
+                # The symlink need not be flushed to disk here. install-release does so before it switches releases.
                 self._trial.symlink_to(f"releases/{offer.version}")
             self._run_installer(folder / "install-release", "--release", folder, "--digest", offer.digest, "--upgrade")
             shutil.rmtree(folder.parent)
@@ -95,7 +95,8 @@ class Installation:
             if hashlib.sha256(file.read_bytes()).hexdigest() != sums.get(str(file.relative_to(folder))):
                 file.unlink()
         missing = ["install-release", "release.json"]
-        # Download in three rounds: the two files above, then the lock files, then the wheels.
+        # Each round of downloads reveals which files are needed next. The rounds fetch the two files above, then the
+        # lock files, then the wheels.
         for _ in range(3):
             for number, name in enumerate(missing, 1):
                 if name.endswith(".whl") and number % 10 == 0:

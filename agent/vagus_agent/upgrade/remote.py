@@ -27,10 +27,11 @@ _EXPIRED: Final = Order(id="expired", action="rollback")
 
 
 def next_order(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:
-    """Return the controller's upgrade order to carry out now, or None.
+    """Return the upgrade order to carry out now, or None.
 
-    `done` is the ID of the last finished order. `silent_s` is the number of seconds since an order was last seen or
-    finished.
+    This is the controller's `order`, unless its ID equals `done`, the ID of the last finished order. Without an order,
+    the result is a rollback if a new release has waited too long for confirmation. `silent_s` is the number of seconds
+    since an order was last seen or finished.
     """
     if order is not None:
         return order if order.id != done else None
@@ -58,10 +59,10 @@ class OrderPoller:
         self._ordered_at = now
 
     def run(self) -> None:
-        """Poll until a different release is active and no work is pending. systemd then restarts this service.
+        """Poll the controller until an upgrade or rollback has finished. systemd then restarts this service.
 
-        During the trial of a new release, this process still runs the code of the old release. The old code is known to
-        work, so a rollback stays possible. After the restart, the service runs the new release.
+        Until the controller confirms a new release, this process keeps running the code of the old release. The old
+        code is known to work, so a rollback stays possible. After the restart, the service runs the new release.
         """
         while (busy := self.poll(time.monotonic())) or self._installation.active == __version__:
             time.sleep(_BUSY_S if busy else _IDLE_S)
@@ -80,8 +81,8 @@ class OrderPoller:
             self._ordered_at = now
         on_trial = self._installation.on_trial
         if self._work is None and not on_trial:
-            # Remove the `trial` symlink if it is stale. The symlink is stale if its release never became active, or was
-            # rolled back by hand.
+            # No release is waiting for confirmation, so remove any leftover `trial` symlink. The symlink is left over
+            # if its release never became active, or was rolled back by hand.
             self._installation.confirm()
         if self._work is None and (
             todo := next_order(order, self._done, on_trial=on_trial, silent_s=now - self._ordered_at)

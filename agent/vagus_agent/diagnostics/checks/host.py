@@ -54,7 +54,7 @@ def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Ob
 
 
 def check_address_placement(address: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
-    """Return an obstacle if a service address is not on lo.
+    """Return an obstacle if a service address is not on lo, the only interface that never disappears.
 
     `unit` names the systemd unit that should add the address, or is "" if there is none.
     """
@@ -120,7 +120,10 @@ def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacl
 
 
 def check_conntrack(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle for a standby path if `flush_conntrack` is on but this host cannot flush NAT entries."""
+    """Yield an obstacle if `flush_conntrack` is on, but this host cannot delete NAT entries after a move.
+
+    The obstacle is reported for every path except the primary path.
+    """
     if facts.conntrack_error and path != config.paths[0]:
         yield conntrack_obstacle(facts.conntrack_error)
 

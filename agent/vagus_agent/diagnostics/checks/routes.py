@@ -21,7 +21,7 @@ from vagus_protocol.messages import LinkState
 
 
 def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield an obstacle if the route to the peer over `path` is missing. A failover to `path` would fail too."""
+    """Yield an obstacle if vagus's table has no route to the peer over `path`, although the path's interface is up."""
     device = facts.devices.get(path.name)
     for address in peer.addresses:
         routed_paths = facts.routed_paths.get(str(address))
@@ -105,7 +105,7 @@ def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Ob
 
 
 def check_link_misrouted(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the obstacles of `check_misrouted`, unless `check_diverted` already names the cause."""
+    """Yield an obstacle if the kernel ignores vagus's routes to the peer, unless `check_diverted` reports this too."""
     if not _is_diverted(peer, path, facts):
         yield from check_misrouted(config, peer, facts)
 
@@ -178,7 +178,7 @@ def check_endpoint_captured(config: Config, path: PathConfig, facts: HostFacts) 
 
 
 def check_link_endpoint_captured(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the obstacles of `check_endpoint_captured` that concern the endpoint of `peer`."""
+    """Yield an obstacle if the backup tunnel's own packets to `peer` travel over the overlay."""
     return _captured_endpoints(config, path, facts, tunnel_peers_of(peer, path, facts))
 
 

@@ -93,15 +93,15 @@ def find_for_link(config: Config, peer: Peer, path: PathConfig, facts: HostFacts
 
 
 def check_path(topic: Topic, config: Config, path: PathConfig, facts: HostFacts) -> list[Obstacle]:
-    """Run the path checks of one topic."""
+    """Run the checks in `topic` that examine a path, and return the obstacles that they find."""
     return [found for row in CHECKS if row.topic == topic and row.path for found in row.path(config, path, facts)]
 
 
 def check_peer(topic: Topic, config: Config, peer: Peer, facts: HostFacts) -> list[Obstacle]:
-    """Run the peer checks of one topic."""
+    """Run the checks in `topic` that examine a peer, and return the obstacles that they find."""
     return [found for row in CHECKS if row.topic == topic and row.peer for found in row.peer(config, peer, facts)]
 
 
 def check_link(topic: Topic, config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> list[Obstacle]:
-    """Run the link checks of one topic."""
+    """Run the checks in `topic` that examine a link, and return the obstacles that they find."""
     return [found for row in CHECKS if row.topic == topic and row.link for found in row.link(config, peer, path, facts)]

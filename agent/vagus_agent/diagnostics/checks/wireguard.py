@@ -96,7 +96,7 @@ def check_faults(config: Config, path: PathConfig, facts: HostFacts) -> Iterator
 
 
 def check_link_faults(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
-    """Yield the obstacles of `check_faults` that affect `peer`."""
+    """Yield an obstacle for each error in configuring the WireGuard tunnel that affects the link to `peer`."""
     return _fault_obstacles(
         path, facts, facts.agent.faults.get(path.name, {}).keys() & _needed_parts(config, peer, path, facts)
     )
