@@ -115,7 +115,7 @@ class FailoverDriver:
             self._timer.cancel()
 
     async def stop(self) -> None:
-        """Remove or keep the routes of moved peers according to `on_stop`, and save the state one last time."""
+        """Save the state one last time. If `on_stop` is "clear", first return all peers to their primary path."""
         overrides = self._selector.moved
         if overrides and self._config.on_stop == "clear":
             with suppress(SteeringError):
@@ -129,7 +129,7 @@ class FailoverDriver:
     # --- loops -------------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Write the selector's paths to the kernel whenever they change."""
+        """Update the kernel's routes whenever the selector chooses another path for a peer."""
         while True:
             await self._steer_due.wait()
             self._steer_due.clear()
@@ -212,7 +212,7 @@ class FailoverDriver:
     # --- the selector's outputs --------------------------------------------------------------------------------------
 
     def apply_outputs(self) -> None:
-        """Carry out the actions that the selector requests. This must follow every input to the selector."""
+        """Carry out the actions that the selector requests. Call this after passing any event to the selector."""
         if self._selector.overrides != self._steering.overrides:
             self._steer_due.set()
         if self._config.steering.flush_conntrack:

@@ -86,14 +86,14 @@ def decide(
 
 
 def _is_urgent(link: LinkMonitor) -> bool:
-    """Return whether the link is certainly dead and carries traffic.
+    """Return whether the link is certainly dead and carries traffic, so that a failover should not wait.
 
     The link is certainly dead if this node finds it down, and one of these conditions also holds:
 
     - The peer reports the link as down too. A report of "suspect" is not enough, because lossy links are often suspect.
     - No probe was lost or delayed in the minute before the failure.
 
-    The link carries traffic if either node sees traffic, because one node notices new traffic before the other.
+    It is enough that one of the two nodes sees traffic, because the other node may notice new traffic later.
     """
     certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
@@ -112,10 +112,10 @@ def describe_failure(link: LinkMonitor) -> str:
 def remaining_moves(
     accepted: Mapping[str, str], held: Mapping[str, str], links: Mapping[str, Sequence[LinkMonitor]]
 ) -> dict[str, str]:
-    """Return the agent's own moves that stay in effect after the controller has sent new assignments.
+    """Return the failovers that the agent made by itself and that stay in effect despite new assignments.
 
     `held` maps peers to the paths that the agent chose on its own. `accepted` maps peers to the paths that the
-    controller has just assigned. An assignment normally replaces the agent's move. The agent's move stays if the
+    controller has just assigned. An assignment normally replaces the agent's choice. The agent keeps its choice if the
     assigned link is unusable and the agent's path is better.
     """
     remaining = {}

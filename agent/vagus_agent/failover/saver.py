@@ -85,9 +85,9 @@ class StateSaver:
             await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _FINAL_SAVE_TIMEOUT_S)
 
     def _save(self, state: SelectorState, due: bool) -> bool:
-        """Write the state if a write is `due` or the disk may be failing, and return whether it was written.
+        """Write the state file if `due` is True, and return whether the file was written. Runs in a thread.
 
-        Runs in a thread.
+        Also write the file if the disk may be failing, because only a real write shows whether the disk works.
         """
         if not due and self._failure is None and not self._file.is_likely_unwritable():
             return False

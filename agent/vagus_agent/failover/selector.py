@@ -136,7 +136,7 @@ class PathSelector:
 
     @property
     def moved(self) -> dict[str, str]:
-        """Return the entries of `overrides` for the peers that are not on their primary path."""
+        """Map each peer that should use a backup path now to that path. Peers on their primary path are left out."""
         return {peer: path for peer, path in self.overrides.items() if path != self._primary_path(peer)}
 
     @property
@@ -154,7 +154,7 @@ class PathSelector:
 
     @property
     def term(self) -> tuple[int, int]:
-        """Return the (epoch, generation) of the last accepted decisions. Newer decisions have a greater pair."""
+        """Return the (epoch, generation) of the controller's last accepted message. Newer ones have a greater pair."""
         return self._accepted.term
 
     @property
@@ -207,7 +207,7 @@ class PathSelector:
         return now >= self._orphaned_at
 
     def reason(self, peer: str) -> str:
-        """Return the reason that was given for the peer's current path, or "" if there is none."""
+        """Return the text that explains why the peer is on its current path, or "" if there is none."""
         return self._reasons.get(peer, "")
 
     def pop_verify_requests(self) -> list[VerifyRequest]:
@@ -259,8 +259,8 @@ class PathSelector:
         else:
             self._reflex_paths = {}
             for peer in self._links:
-                # A peer that is not in `installed` is on its primary path, even if another path is assigned. This
-                # counts as the agent's own move only if the saved state records such a move.
+                # A peer that is not in `installed` is on its primary path, even if the controller assigned another
+                # path. Leave the peer there only if the saved state shows that the agent chose the primary path itself.
                 current_path = installed.get(peer, self._primary_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and current_path != trial.path:
@@ -427,7 +427,10 @@ class PathSelector:
     # --- trials ------------------------------------------------------------------------------------------------------
 
     def _start_verifications(self) -> None:
-        """Start verifying each trial whose route is installed. Fail a trial if the kernel uses a different path."""
+        """Start testing each unconfirmed move whose route is installed.
+
+        If the kernel does not use the new path, mark the move as failed instead.
+        """
         for peer, trial in self._trials.items():
             if not trial.running or self._requested.get(peer) != trial.path or trial.state == "failed":
                 continue
@@ -500,8 +503,8 @@ class PathSelector:
                 continue
             trial = self._trials.get(peer)
             if trial is not None and trial.running:
-                # The path of the running trial has failed. Roll back the trial first. `_assigned_path` then returns the
-                # last confirmed path for the comparison below.
+                # The controller's unconfirmed move led to a path that has failed. Roll that move back first, so that
+                # `_assigned_path` below returns the last confirmed path.
                 trial.revert(move.reason)
             if move.path is None or move.path == self._assigned_path(peer):
                 self._reflex_paths.pop(peer, None)

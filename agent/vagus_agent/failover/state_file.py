@@ -39,8 +39,8 @@ class StateFile:
     def load(self) -> tuple[SelectorState, str]:
         """Return the saved state and an error message, which is "" on success.
 
-        A damaged file is renamed, so that it is not overwritten. If possible, the epoch and generation of the last
-        accepted decision are recovered from the damaged file.
+        A damaged file is renamed, so that it is not overwritten. If possible, `_salvage` recovers enough from the
+        damaged file that the agent still refuses outdated decisions.
         """
         try:
             data, _ = text.read(self._path)
@@ -104,10 +104,11 @@ class RosterFile:
 
 
 def _salvage(data: bytes) -> SelectorState:
-    """Recover the last decision's epoch and generation from a file that cannot be fully decoded, as after a downgrade.
+    """Recover the minimum state from a file that cannot be fully decoded, for example after a downgrade.
 
-    With these two numbers, the agent still refuses older decisions. The generation is lowered by one. The agent then
-    accepts the controller's last decision again, which restores the assignments.
+    Two numbers, the epoch and the generation, identify the last decision that the agent accepted. With these numbers,
+    the agent still refuses older decisions. The generation is lowered by one, so that the agent accepts the last
+    decision again. That decision restores the lost path assignments.
     """
     try:
         term = from_json(data, _Term)

@@ -21,7 +21,10 @@ TrialState = Literal["pending", "verified", "failed", "reverted"]
 
 
 class SavedTrial(Struct, frozen=True, omit_defaults=True):
-    """An unconfirmed move (a trial) as saved on disk. `state` and `reason` apply only once the trial has ended."""
+    """A move that the controller has not confirmed, as saved on disk.
+
+    `running` becomes False when the agent stops waiting for the confirmation. `state` and `reason` are saved only then.
+    """
 
     path: str
     epoch: int
@@ -59,7 +62,10 @@ class Trial:
 
     @classmethod
     def from_saved(cls, saved: SavedTrial, now: float) -> Trial:
-        """Restore a saved trial after a restart. If it was running, its timeout and its verification start over."""
+        """Restore an unconfirmed move after the agent has restarted.
+
+        If the agent was still waiting for the confirmation, the wait and the tests of the new path start over.
+        """
         trial = cls(saved.path, saved.epoch, saved.generation, saved.within_s, now + saved.within_s)
         if not saved.running:
             trial.running, trial.state, trial.reason = False, saved.state, saved.reason
@@ -84,7 +90,7 @@ class Trial:
     # --- verification ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Record that the kernel uses the trial's path, and that the packet test and service checks have started."""
+        """Record that the kernel uses the new path, and that the tests of that path have started."""
         self.started = True
         self.reason = "testing the kernel's route"
 
@@ -104,7 +110,7 @@ class Trial:
         self.state, self.reason = "failed", reason
 
     def revert(self, reason: str) -> None:
-        """End the trial, so that traffic returns to the confirmed path."""
+        """Give up the move, so that traffic returns to the last path that the controller confirmed."""
         self.running, self.state, self.reason = False, "reverted", reason
 
     def _conclude(self) -> None:

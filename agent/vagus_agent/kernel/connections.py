@@ -19,7 +19,8 @@ _SOCK_DIAG_BY_FAMILY: Final = 20
 _REQUEST: Final = struct.Struct("=BBBxI48x")
 # Socket state bits. A UDP socket counts as established once it is connected.
 _ESTABLISHED, _SYN_SENT = 1 << 1, 1 << 2
-# Half-open incoming connections are excluded, so that a peer's port probe does not count as traffic.
+# The states that count as a connection. SYN_RECV is left out, because peers test our ports with a single SYN, and such
+# a test must not count as traffic.
 _ACTIVE_STATES: Final = _ESTABLISHED | _SYN_SENT
 # Offset of the remote address in inet_diag_msg. It follows four status bytes, two ports and the local address.
 _REMOTE_OFFSET: Final = 24

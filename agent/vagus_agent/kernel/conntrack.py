@@ -46,7 +46,8 @@ def flush(peer_of: Callable[[NatEntry], str]) -> Counter[str]:
     deleted: Counter[str] = Counter()
     for family, prefix in _FAMILIES:
         with _open_table(family) as table:
-            # Check the status again, because kernels older than 5.15 ignore the dump's filter.
+            # Check the source NAT bit here too, because kernels older than 5.15 ignore the filter and return all
+            # entries.
             stale = [
                 (owner, entry)
                 for entry in table.dump(status=_IPS_SRC_NAT, status_mask=_IPS_SRC_NAT)
@@ -68,7 +69,7 @@ def _to_nat_entry(entry: Any, prefix: str) -> NatEntry:
 
 
 def _delete(table: Any, entry: Any) -> int:
-    """Delete `entry` and return 1, or return 0 if it has already ended or been replaced."""
+    """Delete a conntrack entry, and return the number of deleted entries: 0 if the entry was already gone, else 1."""
     from pyroute2.netlink.exceptions import NetlinkError
 
     zone = entry.get_attr("CTA_ZONE")

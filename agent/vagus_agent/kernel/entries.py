@@ -40,11 +40,11 @@ class Route:
     device: str | None = None
     gateway: str | None = None
     source: str | None = None
-    # The TCP segment size to advertise, or 0 for the default. It is only a hint, so it is ignored when routes are
-    # compared.
+    # The TCP segment size to advertise, or 0 for the default. The size is only an optimization, so two routes that
+    # differ only in this field compare equal.
     mss: int = field(default=0, compare=False)
-    # The route's MTU in bytes, or 0 for the interface's MTU. It is ignored when routes are compared: a wrong MTU is
-    # corrected, but is not reported as a change made by another program.
+    # The route's MTU in bytes, or 0 for the interface's MTU. Two routes that differ only in this field compare equal.
+    # The agent therefore corrects a wrong MTU without warning that another program has changed the route.
     mtu: int = field(default=0, compare=False)
 
     @property

@@ -112,7 +112,7 @@ def has_keep_out(network: Network, protocol: int = 0) -> bool:
 
 
 def keep_outs(protocol: int) -> frozenset[Network]:
-    """Return the destination networks of the installed keep-out rules that have this protocol number."""
+    """Return the networks that routing rules with this `protocol` number keep Tailscale's own packets out of."""
     networks = set()
     for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
         _, length, action = _RULE_HEAD.unpack_from(reply)
@@ -138,8 +138,9 @@ def _encode_keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
     body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
     head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
     if protocol:
-        # Only the rules for pod networks have a protocol number. These rules block only UDP, because tailscaled may
-        # need TCP connections to a pod. Examples are `tailscale serve` and a headscale server in the cluster.
+        # A `protocol` is passed only for the rules that keep Tailscale out of pod networks. These rules block only UDP,
+        # because tailscaled may need TCP connections to a pod. Examples are `tailscale serve` and a headscale server in
+        # the cluster.
         body += attribute(_PROTOCOL, bytes([protocol])) + attribute(_IP_PROTOCOL, bytes([socket.IPPROTO_UDP]))
     return head, body + attribute(_TO, network.network_address.packed)
 

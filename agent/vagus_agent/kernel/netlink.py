@@ -48,7 +48,10 @@ class NetlinkMessage(NamedTuple):
 
     @property
     def explanation(self) -> str:
-        """Return the kernel's text for an error, or "". The socket needs NETLINK_EXT_ACK and NETLINK_CAP_ACK."""
+        """Return the kernel's text for an error, or "" if there is none.
+
+        This works only if the socket has the options NETLINK_EXT_ACK and NETLINK_CAP_ACK.
+        """
         # The error number is followed by the request's header, and then by the attributes.
         fields = dict(attributes(self.body[4 + _HEADER.size :])) if self.flags & _ACK_TLVS else {}
         return fields.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace")
@@ -88,9 +91,10 @@ def parse(data: bytes) -> Iterator[NetlinkMessage]:
 
 
 def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[bytes]:
-    """Send the messages and return the bodies of the replies. One message must have the flag ACK or DUMP.
+    """Send netlink messages to the kernel, and return the bodies of the replies. Raises OSError.
 
-    A dump is cut short once it exceeds `max_bytes`. Raises OSError.
+    One of the messages must have the flag ACK or DUMP, so that the kernel marks the end of its replies. Reading stops
+    early once the replies exceed `max_bytes`.
     """
     replies: list[bytes] = []
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:

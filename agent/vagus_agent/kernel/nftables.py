@@ -40,7 +40,7 @@ class RawRule(NamedTuple):
 
 
 def commit(family: int, *steps: BatchStep) -> None:
-    """Apply the steps as one atomic transaction."""
+    """Apply a list of nftables commands as one atomic transaction."""
     begin, end = (netlink.message(kind, 0, _SUBSYSTEM.to_bytes(4)) for kind in (_BEGIN, _END))
     messages = (
         _message(family, abs(command), _FLAGS.get(command, CREATE | APPEND) | ACK * (position == len(steps)), body)

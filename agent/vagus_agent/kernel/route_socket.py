@@ -60,7 +60,8 @@ def open_socket() -> socket.socket:
     with suppress(OSError):
         kernel.setsockopt(_SOL_NETLINK, _CAP_ACK, 1)
         kernel.setsockopt(_SOL_NETLINK, _EXT_ACK, 1)
-        # Let the kernel filter dumps by table, so that a full BGP table on the same host costs nothing.
+        # Let the kernel filter route listings by table. Otherwise we would have to read all routes, which is slow on a
+        # host with a full BGP table.
         kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
     return kernel
 
@@ -88,7 +89,8 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
         _MARK: mark and _U32.pack(mark),
         _IIF: incoming and _U32.pack(incoming),
     }
-    # Without RTM_F_LOOKUP_TABLE, IPv4 always reports table main. IPv6 reports the real table and rejects the flag.
+    # For IPv4, the kernel always reports the main table unless RTM_F_LOOKUP_TABLE is set. For IPv6, the kernel reports
+    # the real table anyway, and rejects the flag.
     flags = _RTM_F_LOOKUP_TABLE if family == socket.AF_INET else 0
     head = _RTMSG.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
     reply = _request(kernel, _RTM_GETROUTE, 0, head + _pack(query))
@@ -135,8 +137,8 @@ def _parse_entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Rou
         destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
         metric=numbers.get(_PRIORITY, 0),
         kind=_KINDS.get(kind, "other"),
-        # The kernel reports `lo` as the device of an unreachable IPv6 route. We added the route without a device, so
-        # ignore `lo` to make the two compare equal.
+        # The kernel reports `lo` as the device of an unreachable IPv6 route, although we added the route without a
+        # device. Ignore `lo`, so that the route that we read equals the route that we added.
         device=name_of(numbers[_OIF]) if kind == UNICAST and numbers.get(_OIF) else None,
         gateway=texts.get(_GATEWAY),
         source=texts.get(_PREFSRC),
@@ -188,7 +190,7 @@ def _request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes
 
 
 def _pack(attributes: Mapping[int, object]) -> bytes:
-    """Encode the attributes whose value is `bytes` and skip the others."""
+    """Encode the netlink attributes whose value is `bytes`. Any other value, such as 0 or "", omits its attribute."""
     return b"".join(netlink.attribute(kind, value) for kind, value in attributes.items() if isinstance(value, bytes))
 
 

@@ -82,7 +82,7 @@ class Kernel(Protocol):
     async def routes(self) -> RouteTable: ...
 
     async def strays(self) -> frozenset[StrayRoute]:
-        """Return the routes outside our table that have our protocol number.
+        """Return vagus's routes that are in the wrong routing table. They are recognized by their protocol number.
 
         This scans every table, so do not call it on every check.
         """
@@ -319,7 +319,10 @@ class Netlink:
         return self._routes
 
     async def events(self) -> AsyncIterator[str]:
-        """Yield a description of each relevant change. Only headers are parsed, to keep this cheap on a busy host."""
+        """Yield a description of each change by another program that may affect our routes.
+
+        Only the headers of the kernel's notifications are parsed, to keep this cheap on a busy host.
+        """
         if self._events is None:
             raise SteeringError("netlink is not open")
         loop = asyncio.get_running_loop()
@@ -350,7 +353,7 @@ class Netlink:
     async def _write(
         self, action: str, write: Callable[..., None], route: Route, table: int, ignored_errnos: tuple[int, ...] = ()
     ) -> None:
-        """Add or delete a route with `write`. An errno in `ignored_errnos` means there was nothing to do."""
+        """Call the function `write` to add or delete a route. Errors in `ignored_errnos` count as success."""
         kernel = await self._route_socket()
         try:
             write(
@@ -378,7 +381,7 @@ class Netlink:
     ) -> list[Any]:
         """Send a pyroute2 request and convert failures to SteeringError.
 
-        An errno in `ignored_errnos` means there was nothing to do.
+        Errors in `ignored_errnos` count as success, for example when a rule to delete is already gone.
         """
         if self._requests is None:
             await self.open()

@@ -246,7 +246,7 @@ def parse_endpoint(text: str) -> Endpoint:
 
 @lru_cache(maxsize=8)
 def public_key(private: bytes) -> str:
-    """Derive the public key, because wireguard-go reports only the private key.
+    """Derive a WireGuard public key from its private key. wireguard-go reports only the private key.
 
     Python loads OpenSSL but does not expose X25519, so this calls OpenSSL through ctypes.
     """

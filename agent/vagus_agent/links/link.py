@@ -87,13 +87,15 @@ _INITIAL_TIMEOUT_S: Final = 1.0
 # Seconds before a link that has never answered may be declared down. If both ends of a WireGuard tunnel start a
 # handshake at once, both may fail, and they retry after 5 s (REKEY_TIMEOUT) plus up to a third of a second.
 _FIRST_WAIT_S: Final = 5.5
-# Seconds to wait for a peer's first reply on any path. After that reply, the peer's standby paths get the same time
-# again. A relayed tunnel needs two WireGuard handshakes, one with the relay and one with the peer. This value allows
-# two retries of each handshake. The drawback is that a standby that never works is reported only after this wait.
+# Seconds that a new link may stay unanswered before it is declared down. The wait starts again when the peer first
+# answers on another path. A relayed tunnel needs two WireGuard handshakes, one with the relay and one with the peer.
+# This value allows two retries of each handshake. The drawback is that a backup path that never works is reported only
+# after this wait.
 _STARTUP_S: Final = 25.0
 # With a new peer, one end delays its first probe by this many seconds, so that the first handshakes do not collide.
 _STAGGER_S: Final = 0.6
-# The number of replies that bring an unknown link up. One stray echo is not enough proof.
+# The number of replies in a row that change a new link's state from `unknown` to `up`. A single reply is not enough
+# proof that the link works.
 _FIRST_STREAK: Final = 2
 # A link's first probe is sent within `FIRST_PROBE_WITHIN_S` seconds. If a link answers but is not up yet, its next
 # probe is sent within `_REPROBE_WITHIN_S`. Both limits also apply to rarely probed links, such as those on a metered
@@ -219,15 +221,16 @@ class LinkMonitor:
         self.peer = peer
         self.path = path
         self.idle_interval = idle_interval
-        # `wants_s` is the probe interval that this node asks for, or None if the current interval is fine.
-        # `peer_wants_s` is the interval that the peer asks for, or None until the peer has reported one. See
-        # links/pace.py.
+        # The two ends of a link agree on how often to probe it; see links/pace.py. `wants_s` is the interval that this
+        # node proposes, or None to propose `idle_interval`. `peer_wants_s` is the interval that the peer proposes, or
+        # None until the peer has reported one.
         self.wants_s: float | None = None
         self.peer_wants_s: float | None = None
         # Seconds between the peer's own probes.
         self.peer_every_s = inf
-        # A probe can announce to the peer when the next probe will be sent. `promised_at` is that announced time.
-        # `beats` counts the latest probes in a row that asked for no echo.
+        # On a stable link, most probes ask for no echo. Each probe then announces when the next one will be sent, so
+        # that the peer notices a missing probe. `promised_at` is the time that this node has announced. `beats` counts
+        # the probes without echo since the last ordinary probe.
         self.promised_at = inf
         self.beats = 0
         self.state = UNKNOWN
@@ -246,17 +249,17 @@ class LinkMonitor:
         self.changes = changes
         # True if traffic to the peer is routed over this link.
         self.carries = False
-        # True unless the pair is known to have no traffic.
+        # False only if this node is known to have no traffic with the peer on any path.
         self.in_use = True
         # The time when the peer was first known to be running, or None. This is the send time of the first probe that
         # the peer answered on another path.
         self._peer_seen: float | None = None
-        # A link that carries traffic but has never answered is declared down after the time for this many WireGuard
-        # handshakes.
+        # How many attempts at a WireGuard handshake to wait for, before a link that has never answered is declared
+        # down. This applies only if traffic is routed over the link.
         self._handshakes = 1
-        # `_transport` holds how the tunnel reaches the peer, and the name of the relay if there is one. A new transport
-        # has a different round trip time. `_relearn_from` holds the time of the change until the new round trip has
-        # been measured.
+        # `_transport` holds how the tunnel reaches the peer (for example over the LAN or through a relay), and the name
+        # of the relay. When this changes, the old round trip time is no longer valid. `_relearn_from` is then the time
+        # of the change, and the first reply to a later probe replaces the estimate.
         self._transport = ("", "")
         self._relearn_from = inf
         # True if the peer's last probe arrived out of order.
@@ -273,8 +276,8 @@ class LinkMonitor:
         self._burst_left = 0
         self._burst_started_at = start
         self._burst_deadline: float | None = None
-        # The earliest time at which an unanswered burst makes the link down. It is None until another path answers a
-        # probe sent during the burst, which shows that the peer is alive.
+        # A suspect link cannot go down for missing replies before this time. The value is None until the peer has
+        # answered on another path, which shows that this link has failed and not the peer.
         self._counts_from: float | None = None
         # When the peer suspects this link, the peer sends a quick series of probes over it. This is the time by which
         # one of those probes must arrive here. See `expect_burst`.
@@ -355,8 +358,8 @@ class LinkMonitor:
                 )
                 self._apply(LinkSignal.LOST, now, unanswered + detail)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            # No probe is due yet. However, the previous probe may have announced the next one for now. In that case,
-            # send a probe anyway.
+            # No probe is due by the schedule. But if the previous probe announced the next one for now, send one
+            # anyway. Otherwise the peer would suspect the link.
             return now >= self.promised_at - early
         self.last_sent = now
         if self._burst_left:
@@ -434,10 +437,10 @@ class LinkMonitor:
 
     @property
     def _confirm_wait(self) -> float:
-        """Return the seconds to wait for a reply to the first probe of a burst (the probes that confirm a failure).
+        """Return the seconds to wait for a reply to the first of the quick probes that confirm a failure.
 
-        The wait is about 2.5 round trips, not counting `_lag_allowance`. Before the burst, one probe has already timed
-        out, so the total wait is nearly four round trips. A sudden rise in the round trip time therefore does not look
+        The wait is about 2.5 round trips, not counting `_lag_allowance`. One routine probe has already timed out by
+        then, so the total wait is nearly four round trips. A sudden rise in the round trip time therefore does not look
         like an outage.
         """
         if self.rtt is None:
@@ -452,9 +455,9 @@ class LinkMonitor:
 
     @property
     def _first_overdue(self) -> float:
-        """Return the time at which the first probes of the current burst count as unanswered.
+        """Return the time until which to wait for replies to the first of the quick probes that confirm a failure.
 
-        If the link had no recent loss or delay before the burst, the wait ends when the third probe times out, at the
+        A link without recent loss or delay is judged sooner: the wait ends when the third probe times out, at the
         latest.
         """
         if self.state is not SUSPECT or not self.was_flawless:
@@ -463,10 +466,10 @@ class LinkMonitor:
 
     @property
     def _last_wait(self) -> float:
-        """Return the seconds to wait after the last probe of a burst.
+        """Return the seconds to wait for a reply after the last of the quick probes that confirm a failure.
 
-        The usual timeout is enough, because the earlier probes of the burst have already had more time. If the link had
-        no recent loss or delay before the burst, wait only until the third probe has timed out.
+        The usual timeout is enough, because the earlier probes have already had more time. If the link had no recent
+        loss or delay, wait only until the third probe has timed out.
         """
         settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
         usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
@@ -474,18 +477,20 @@ class LinkMonitor:
 
     @property
     def _head_start(self) -> float:
-        """Return by how many seconds the peer's burst began before this node's, if the peer saw the failure first.
+        """Return how many seconds earlier the peer began to confirm this link's failure, or 0 if this node began first.
 
-        Both bursts should end together, because a path counts as dead only when both ends agree.
+        This node shortens its own wait by that time, so that both ends declare the link down together. A failover needs
+        both ends to agree.
         """
         return (self.rtt or 0.0) / 2 if self._alarmed and self.state is SUSPECT else 0.0
 
     @property
     def _lag_allowance(self) -> float:
-        """Return the extra seconds to wait for a burst's last reply, because this node or the peer is running late.
+        """Return the extra seconds to wait before declaring the link down, because a busy machine may delay the
+        replies.
 
-        The extra time is the current lag of the slower end, so it includes a delay that began during the burst. The
-        extra time is added only once. Otherwise an event loop that is always late could postpone the decision forever.
+        The extra time is the current lag of this node or of the peer, whichever is greater. It is added only once.
+        Otherwise an event loop that is always late could postpone the decision forever.
         """
         return 0.0 if self.rtt is None else max(self.own_lag, self.peer_lag)
 
@@ -509,7 +514,7 @@ class LinkMonitor:
         if not self.in_burst and slower and self.state is not UNKNOWN:
             self.next_send = self.last_sent + idle_interval / (2 if odd else 1)
         elif not self._burst_left:
-            # Never schedule the probe in the past, which would be mistaken for event loop lag.
+            # Never schedule the probe in the past. `Prober` would conclude that the event loop is running late.
             self.next_send = min(self.next_send, max(self.last_sent + idle_interval, now))
         self._settle(now)
 
@@ -527,9 +532,10 @@ class LinkMonitor:
         return self._phase + round((midway - self._phase) / slot) * slot
 
     def align(self, moment: float, now: float) -> None:
-        """Schedule the next routine probe for `moment`, unless that is over 1.5 intervals after the last probe.
+        """Schedule the next routine probe for `moment`, so that this node and the peer take turns.
 
-        Without the limit, a peer that sends many probes in a row could postpone this node's probes indefinitely.
+        Do nothing if `moment` is over 1.5 intervals after the last probe. Without this limit, a peer that sends many
+        probes in a row could postpone this node's probes indefinitely.
         """
         settled = self._burst_deadline is None and self.state is not UNKNOWN and not self._settling
         if settled and now < moment <= self.last_sent + 1.5 * self.idle_interval:
@@ -538,7 +544,7 @@ class LinkMonitor:
     # --- events ------------------------------------------------------------------------------------------------------
 
     def on_reply(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
-        """Record a reply that took `rtt` seconds, excluding the time that the responder held the probe."""
+        """Record the reply to a probe. `rtt` is the round trip in seconds, without the time the peer took to answer."""
         if self.rtt is not None and rtt - self.rtt >= DELAYED_S:
             self._flawed_at = now
         if self.rtt is None or rtt < self.rtt / 2:
@@ -617,8 +623,8 @@ class LinkMonitor:
         elif self.state is not SUSPECT or self._counts_from is not None or sent < self._burst_started_at:
             return False
         elif sent > self._burst_started_at + self._settings.burst * self._settings.burst_interval_s:
-            # The other path answered only a probe that was sent after the burst. All paths may have been silent during
-            # the burst, so the missing replies prove nothing. Start a new burst.
+            # The peer answered on the other path only after this link's test probes had ended. The peer may have been
+            # unreachable on all paths until then, so the missing replies prove nothing. Test this link again.
             self._start_burst(now)
         # If the other path's packets were delayed, allow this path's replies to be a little later too.
         if self._is_outlived_by(other, now) and other.rtt is not None:
@@ -668,8 +674,8 @@ class LinkMonitor:
         """
         if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
             return
-        # The last condition checks that the peer's probes stopped arriving well before the peer sent its report. If the
-        # probes kept arriving, the link may have failed only in the direction towards the peer.
+        # Shorten the wait only if this link alone has failed, and in both directions. The last condition checks the
+        # directions: the peer's probes must have stopped arriving well before the peer sent its report.
         if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
             burst_duration = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
             self._overdue_at = min(self._overdue_at, now + burst_duration - min(other.rtt, self.rtt))
@@ -704,13 +710,13 @@ class LinkMonitor:
         return 2 * (self.sent + self.heard) - self._all_beats
 
     def is_flawless(self, now: float) -> bool:
-        """Return whether no probe was lost or delayed in the last minute, not counting outages."""
+        """Return whether no probe was lost or delayed in the last minute. Probes lost during an outage do not count."""
         return now - self._flawed_at >= _WINDOW_S
 
     def loss(self, now: float, window: int) -> float | None:
         """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.
 
-        For a working link, only probes since it came up count.
+        If the link works now, ignore the probes from before it came up. A past outage then does not appear as loss.
         """
         total, lost = self._loss_counts(now, window)
         return lost / total if total else None
@@ -799,14 +805,14 @@ class LinkMonitor:
 
     @property
     def usability(self) -> Usability:
-        """Return how usable the link is, based on what this end knows."""
+        """Return how fit the link is to carry traffic, judging by its state, lost large packets and blocked ports."""
         if self.state is DOWN:
             return Usability.DEAD
         best_possible = ceiling(self.black_hole, self.blocked_ports)
         return best_possible if self.state in ALIVE or best_possible.unusable else Usability.UNPROVEN
 
     def can_replace(self, other: LinkMonitor) -> bool:
-        """Return whether `other` is unusable, while this link answers and has a higher `usability`."""
+        """Return whether traffic should move here from `other`, because `other` is unusable and this link is better."""
         return other.usability.unusable and self.state in ALIVE and self.usability > other.usability
 
     def large_lost_s(self, now: float) -> float | None:
@@ -877,9 +883,10 @@ class LinkMonitor:
         self._burst_left, self._burst_deadline, self._overdue_at = 0, None, inf
 
     def _next_idle(self, now: float) -> float:
-        """Return the latest time on this link's original schedule that is at most one interval after `now`.
+        """Return when to send the next routine probe, so that the link returns to the schedule that it started with.
 
-        Links that keep their original schedule send together, so the node wakes up less often.
+        The result is at most one interval after `now`. Links that keep their original schedule send together, so the
+        node wakes up less often.
         """
         return self._phase + (now + self.idle_interval - self._phase) // self.idle_interval * self.idle_interval
 

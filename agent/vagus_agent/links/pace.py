@@ -34,15 +34,16 @@ from vagus_protocol.messages import LinkState
 
 # The maximum number of pairs that one node probes at full rate.
 MAX_WATCHED: Final = 4
-# A pair that is probed at full rate loses its place only to a pair with this many times as much traffic.
+# When all `MAX_WATCHED` places are taken, a peer replaces another only if it has this many times as much traffic. This
+# keeps peers with similar traffic from swapping places all the time.
 _DISPLACE_FACTOR: Final = 2.0
-# Seconds between probes of a pair that has traffic but is not among the top `MAX_WATCHED`. The two ends take turns, so
-# a failure is detected within a second, even on a link with a long round trip.
+# Seconds between probes of a peer that has traffic, but is not one of the `MAX_WATCHED` most important peers. The two
+# ends take turns, so a failure is detected within a second, even on a link with a long round trip.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
-# The standby path of one of the `MAX_WATCHED` most important pairs is sometimes probed at full rate. This happens
-# during the standby's first `_WARMUP_PROBES` probes, and while the standby may be better than the current path. The
-# standby may be better if the current path loses packets or is much slower. Much slower means by the factor
+# A standby path is normally probed rarely. For the `MAX_WATCHED` most important peers, it is probed at full rate in two
+# cases, so that it can be compared with the current path. The first case is during its first `_WARMUP_PROBES` probes.
+# The second case is while the current path loses packets or is much slower. Much slower means by the factor
 # `_SLOWER_FACTOR` and also by `_SLOWER_S` seconds, because on a LAN even noise exceeds the factor.
 _WARMUP_PROBES: Final = 32
 _SLOWER_FACTOR, _SLOWER_S = 1.5, 0.01
@@ -52,9 +53,9 @@ QUIET_STANDBY_FACTOR: Final = 3
 _MAX_INTERVAL_S: Final = 60.0
 # A pair counts as in use for this many seconds after its last traffic.
 _IN_USE_S: Final = 60.0
-# A stable link sends `BEATS` beats (probes that ask for no echo) after each ordinary probe. A link is stable once it
-# has been up for `_BEATS_AFTER_S` without a missed probe. The ordinary probes are still needed to measure the round
-# trip time and the loss.
+# To save packets, a stable link sends `BEATS` probes that ask for no echo after each ordinary probe. A link is stable
+# once it has been up for `_BEATS_AFTER_S` without a missed probe. The ordinary probes are still needed to measure the
+# round trip time and the loss.
 BEATS: Final = 7
 _BEATS_AFTER_S: Final = 10.0
 
@@ -104,12 +105,15 @@ def needs_comparison(standby: LinkMonitor, carrier: LinkMonitor) -> bool:
 
 
 class PeerRanking:
-    """Ranks the peers in use: the top ones are `watched` (probed at full rate) and the rest are `busy`."""
+    """Ranks the peers by their traffic. The top peers are `watched` (probed at full rate).
+
+    The other peers with traffic are `busy`, and are probed less often.
+    """
 
     def __init__(self) -> None:
         self.watched: frozenset[str] = frozenset()
         self.busy: frozenset[str] = frozenset()
-        # Maps each peer to the time until which it counts as in use.
+        # Maps each peer to the time until which it stays in the ranking. New traffic extends that time.
         self._in_use_until: dict[str, float] = {}
 
     def update(

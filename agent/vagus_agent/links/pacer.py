@@ -84,6 +84,9 @@ class ProbePacer:
             self._on_tailscale_surge()
 
     def apply(self) -> None:
-        """Set the probe intervals from the latest ranking. Call this when a peer has moved to another path."""
+        """Update the probe intervals without reading the traffic again.
+
+        Call this when a peer has moved to another path.
+        """
         watched = self._ranking.watched if self._is_allowed() else None
         self._sockets.set_pace(watched, self._links.carriers(), self._ranking.busy)

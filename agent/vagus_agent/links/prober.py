@@ -60,15 +60,15 @@ _COALESCE_S: Final = 0.002
 _LAG_HALF_LIFE_S: Final = 2.0
 # Lag extends a timeout by at most this many seconds. Otherwise a peer could hide a dead path by reporting a large lag.
 _LAG_CAP_S: Final = 0.5
-# The lag in seconds to assume on a machine that is starved of CPU. The agent's own lag is too low an estimate, because
-# tunnel daemons wait for the CPU too. In a test on two overloaded cores, a daemon was silent for 0.46 s while the agent
-# was only 0.03 s late (docs/decisions/0003).
+# On a machine that is starved of CPU, wait at least this many seconds longer for replies. The delay of the agent's own
+# event loop is too low an estimate, because tunnel daemons wait for the CPU too. In a test on two overloaded cores, a
+# daemon was silent for 0.46 s while the agent was only 0.03 s late (docs/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
-# The CPU may be starved if there are `_STARVED_PER_CORE` runnable tasks per core. CPU pressure (PSI) must confirm this.
-# PSI is a 10 s average and reacts slowly, so the lower threshold `_QUEUED_PSI` then applies instead of `_STARVED_PSI`.
-# On a kernel without PSI, the mean number of tasks since the last report must also reach `_STARVED_PER_CORE`. This
-# keeps a brief peak from counting.
+# Thresholds for deciding that the machine is starved of CPU. It is starved if its CPU pressure (PSI) reaches
+# `_STARVED_PSI`. PSI is a 10 s average and reacts slowly. So the lower threshold `_QUEUED_PSI` applies while there are
+# at least `_STARVED_PER_CORE` runnable tasks per core. On a kernel without PSI, both the current and the mean number of
+# tasks per core must reach `_STARVED_PER_CORE`. The mean keeps a brief peak from counting.
 _STARVED_PER_CORE: Final = 6
 _QUEUED_PSI: Final = 0.3
 # After a link has lost this many full-size probes, related links get a full-size probe too. The other peers on the same
@@ -160,7 +160,8 @@ class _RunningVerification(Struct):
     next_send: float
     interval: float
     until: float
-    # `until` is postponed when this node's event loop is late, but never beyond this time.
+    # The verification fails at `until`. That deadline is extended when the event loop is late, but never beyond
+    # `latest`.
     latest: float
     remaining: int = _VERIFY_PROBES
     # Maps each probe's sequence number to its send time, in seconds and in microseconds.
@@ -228,7 +229,7 @@ class _ProbedPeer(Struct):
     last_seq: int | None = None
     views: Views = ()
     answers_wide: bool = False
-    # The start and the end of the last period in which no path to the peer answered.
+    # The start and the end of the last period in which the peer answered on none of its paths.
     silence: tuple[float, float] = (-inf, -inf)
 
 
@@ -282,7 +283,8 @@ class Prober:
         self._due = now
         self._loss_check = now + _LOSS_CHECK_S
         self._watched: Collection[str] | None = None
-        # The state of the `_BURST_PROBES` rate limit: the time at which its allowance is full again.
+        # For the rate limit on the probes that confirm a failure: the time at which the node may again send
+        # `_BURST_PROBES` probes at once.
         self._bursts_until = now
         # Maps each path to its configured `idle_interval_s`.
         self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
@@ -297,8 +299,8 @@ class Prober:
         """Add a peer and its links. `previous` is the peer's previous entry, whose state is carried over."""
         entry = _ProbedPeer(peer.name, name_hash(peer.name), {})
         if previous is not None:
-            # Keep only these fields, and forget the link states that the peer has reported. The states in the peer's
-            # next packet then count as changed, so they are also applied to newly added links.
+            # Keep only these fields, and forget which link states the peer has reported. The peer's next report is then
+            # processed in full, even if it is unchanged, so newly added links get their state too.
             entry.boot, entry.last_seq, entry.answers_wide = previous.boot, previous.last_seq, previous.answers_wide
         for path in paths:
             link = previous.links.get(path.name) if previous is not None else None
@@ -396,7 +398,10 @@ class Prober:
 
     @property
     def awaits_echoes(self) -> bool:
-        """Return whether echoes are expected. If so, read the sockets before `poll`, or they could count as lost."""
+        """Return whether any probe is waiting for its reply.
+
+        If so, read the sockets before calling `poll`. Otherwise a reply that has already arrived could count as lost.
+        """
         return bool(self._outstanding or self._verifications or self._measurements)
 
     @property
@@ -430,8 +435,9 @@ class Prober:
 
         Pass all waiting datagrams to `on_datagram` first, because any echo that is still missing counts as late.
         """
-        # Measure the event loop's lag only if this call is late, or if an earlier lag has not decayed to zero yet. The
-        # cached deadline `_due` is good enough for this test, because a datagram never moves a deadline into the past.
+        # Skip the measurement of the event loop's lag in the usual case: this call is on time, and there was no recent
+        # lag. The cached deadline `_due` is good enough for this test, because a datagram never moves a deadline into
+        # the past.
         if self._lag or now - self._due > _ORDINARY_LAG_S:
             self._track_lag(now)
         sends: list[ProbeDatagram] = []
@@ -621,7 +627,10 @@ class Prober:
         return [self._unpinned_probe(measurement.peer, measurement.path, measurement.sent, now)]
 
     def check_routes(self, carriers: Mapping[str, LinkMonitor], now: float) -> list[ProbeDatagram]:
-        """Return the probes that `RouteChecks.poll` requests. They do not affect the links' statistics."""
+        """Return the probes that test whether the kernel's routes reach the peers; see route_check.py.
+
+        These probes do not affect the links' statistics.
+        """
         sends, sent_us = [], int(now * 1e6)
         for check in self.routes.poll(carriers, now):
             self._seq = (self._seq + 1) & 0xFFFFFFFF
@@ -703,8 +712,8 @@ class Prober:
                         alarmed.expect_burst(peer.links[path], arrived)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
-        # Recomputing the next deadline is unnecessary after an ordinary echo if more echoes are expected. The remaining
-        # probes were sent at the same time as this one, so `due` is still correct.
+        # Avoid recomputing the next deadline for every echo. If this echo changed nothing and more echoes are expected,
+        # `due` is still correct, because the remaining probes were sent at the same time as this one.
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
@@ -787,28 +796,28 @@ class Prober:
         self._apply_peer_views(peer, packet, now)
 
     def _record_stall(self, peer: _ProbedPeer, link: LinkMonitor, rtt: float, peer_lag: float, now: float) -> None:
-        """Record a stall if this reply was delayed while all paths to the peer were silent.
+        """Record a stall: a moment when the network delayed the packets on all paths to the peer at once.
 
-        A stall is a delay in the network. Nothing is recorded if this node or the peer was running late.
+        Nothing is recorded if this node or the peer was running late, because the network is then not to blame.
         """
         delay = rtt - (link.rtt or rtt)
         only_path = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
         if link.all_silent:
             peer.silence = link.since, now
-        # When the silence ends, several delayed replies arrive together. Check all of them. The first reply may belong
-        # to a recent probe and show hardly any delay.
+        # When the network stops holding packets back, several delayed replies arrive together. Check all of them,
+        # because the first one may answer a recent probe and show hardly any delay.
         started, ended = peer.silence
         if delay < DELAYED_S or now - ended > DELAYED_S or only_path or link.own_lag or peer_lag:
             return
-        # A probe that was sent in the middle of the silence shows only part of the stall. Use the length of the silence
-        # if that is longer than the probe's delay.
+        # A probe that was sent in the middle of the outage was delayed for only part of it. Use the time for which the
+        # peer was silent, if that is longer than the probe's delay.
         delay = max(delay, now - started)
         # Record each stall only once, however many replies it delayed.
         if not any(name == peer.name and ended_at > now - delay for ended_at, name, _ in self._stalls):
             self._stalls.append((now, peer.name, delay))
 
     def stalls(self, now: float) -> tuple[Stalls, ...]:
-        """Return the stalls of the last minute, summarized for each peer."""
+        """Return how often in the last minute all paths to each peer were delayed at once, and the longest delay."""
         while self._stalls and self._stalls[0][0] < now - _STALL_WINDOW_S:
             self._stalls.popleft()
         delays_by_peer: dict[str, list[float]] = {}

@@ -49,8 +49,8 @@ class _RouteCheckState:
     sent_at: float = -inf
     path: str = ""
     # `attempts` counts the normally routed probes that went unanswered in a row. Each retry is sent together with a
-    # comparison probe that is forced through the path's interface. `twins` counts the comparison probes that were
-    # answered. An answer to a normally routed probe resets both counts.
+    # comparison probe that is forced through the path's interface. `twins` counts the answered comparison probes, which
+    # show that the link works and the route does not. An answer to a normally routed probe resets both counts.
     attempts: int = 0
     twins: int = 0
     # Maps the (seq, sent_us) of each unanswered probe to whether it was forced through the path's interface.
@@ -77,7 +77,7 @@ class RouteChecks:
         return {peer: route.path for peer, route in self._routes.items() if route.lost}
 
     def request(self, peer: str, family: int) -> None:
-        """Check the route to `peer` at the next poll, and use the address `family` from now on."""
+        """Check the route to `peer` at the next poll. This and all later checks use the IP version `family`."""
         route = self._routes.setdefault(peer, _RouteCheckState())
         route.family, route.sent_at = family, -inf
 

@@ -29,8 +29,8 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# One probe or echo adds `_PROBE_BYTES` to the tunnel's counter for the peer. It adds at least `_INNER_PROBE_BYTES` to
-# the counter of the interface.
+# The size of one probe or echo, used to subtract vagus's own packets from the byte counters. The tunnel's counter for a
+# peer grows by `_PROBE_BYTES`. The interface's counter grows by at least `_INNER_PROBE_BYTES`.
 _PROBE_BYTES, _INNER_PROBE_BYTES = 160, 100
 # A peer has traffic if it exchanges this many bytes within about `_WINDOW_S` seconds. That is more than port probes,
 # keepalives and handshakes produce.
@@ -55,8 +55,8 @@ _PEAK_DECAY: Final = 0.95
 class _PeerSample(NamedTuple):
     """A sample of a tunnel's byte counters for one peer.
 
-    `carried` is the total number of bytes. `probes` is the part of that total that both ends' probes and echoes account
-    for. `other_bytes` is the sum of the remaining bytes, in which older bytes count less and less.
+    `carried` is the total number of bytes, and `probes` is the part of it that vagus's probes and echoes caused.
+    `other_bytes` estimates the recent application traffic. It is a sum of the remaining bytes that decays over time.
     """
 
     at: float
@@ -147,7 +147,7 @@ class TrafficWatch:
         return in_use
 
     def update_etcd_members(self, etcd: Etcd | None) -> None:
-        """Update which peers are etcd members. Keep the previous set if the local member returns no list."""
+        """Update which peers belong to this node's etcd cluster. Change nothing if etcd reports no members."""
         if etcd is not None and etcd.members:
             names = {member.name for member in etcd.members}
             names.update(name for member in etcd.members for url in member.peer_urls for name in _host_names(url))

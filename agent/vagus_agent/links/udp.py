@@ -86,7 +86,8 @@ class ProbeSockets:
         self._on_gap = on_gap
         self._on_wake = on_wake
         self._now = now
-        # Called with the peer, the path and the authenticated message that the peer sent with `enclose`.
+        # A peer's agent can send a message inside a probe packet; see `enclose`. This callback receives the peer, the
+        # path and the authenticated message.
         self.on_enclosed: Callable[[str, str, bytes], None] | None = None
         # Called with each JSON datagram (probes are never JSON). Returns True if the datagram was a redirect, in which
         # a controller tells this node which broker to use.
@@ -184,7 +185,7 @@ class ProbeSockets:
         }
 
     def _wide_bytes(self, interface: str, limit: int) -> int:
-        """Return the UDP payload size of the largest IPv6 packet that the interface can send, or 0 if that is unknown.
+        """Return the UDP payload size for a full-size IPv6 probe on the interface, or 0 if the MTU is unknown.
 
         `limit` is the MTU set on the path's routes, or 0 if they have none.
         """
@@ -202,17 +203,17 @@ class ProbeSockets:
             self._poll()
 
     def verify(self, peer: str, path: str) -> None:
-        """Start `Prober.verify` immediately. The result is passed to `on_proof`."""
+        """Start testing that traffic to the peer gets through on its new path. The result is passed to `on_proof`."""
         self._prober.verify(peer, path, self._now())
         self._poll()
 
     def measure(self, peer: str, path: str) -> None:
-        """Start `Prober.measure` immediately. The result is passed to `on_gap`."""
+        """Start measuring how long a move interrupts the peer's traffic. The result is passed to `on_gap`."""
         self._prober.measure(peer, path, self._now())
         self._poll()
 
     def probe_soon(self, peer: str, path: str) -> None:
-        """Call `Prober.probe_soon` and send the resulting probes immediately."""
+        """Probe a link ahead of its schedule."""
         self._prober.probe_soon(peer, path, self._now())
         self._drain_all()
         self._poll()
@@ -222,7 +223,7 @@ class ProbeSockets:
             self._transmit(datagram)
 
     def check_routes(self, carriers: Mapping[str, LinkMonitor]) -> None:
-        """Send the probes that `Prober.check_routes` returns."""
+        """Send the probes that test whether the kernel's routes reach the peers; see route_check.py."""
         for datagram in self._prober.check_routes(carriers, self._now()):
             if datagram.pinned:
                 self._transmit(datagram)

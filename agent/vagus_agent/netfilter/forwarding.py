@@ -73,9 +73,10 @@ def _traces(hooks: tuple[Hook, ...], flow: ForwardedFlow, path: FirewallInterfac
 
 def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
     if backup.verdict.action is Action.DROP:
-        # The backup path drops the packet. Report this if the primary path does not drop the packet. Also report it if
-        # the primary path makes exceptions for some ports and the backup path makes none. If both paths make
-        # exceptions, assume that the ports are the same, because the trace does not evaluate port numbers.
+        # The firewall drops the packet on the backup path. That is a problem if the firewall accepts the packet on the
+        # primary path. It is also a problem if some ports are open on the primary path and none on the backup path. If
+        # both paths have open ports, assume that the ports are the same, because `trace` does not evaluate port
+        # numbers.
         if primary.verdict.action is not Action.DROP or (_drops_everything(backup) and not _drops_everything(primary)):
             return backup.verdict
     elif not any(exception.action is Action.DROP and exception.names_interface for exception in primary.exceptions):
@@ -91,8 +92,9 @@ def _difference(primary: Trace, backup: Trace) -> FirewallVerdict | None:
 
 
 def _drops_everything(result: Trace) -> bool:
-    # An ACCEPT rule protects packets from the DROP rule only if both rules are in the same table. In nftables, a packet
-    # that one table accepts can still be dropped by another table.
+    # A DROP verdict does not cover all packets if an earlier rule accepts some of them, such as those to one port. Such
+    # a rule counts only if it is in the same table. In nftables, a packet that one table accepts can still be dropped
+    # by another table.
     accepted = any(
         exception.action is Action.ACCEPT and exception.table == result.verdict.table for exception in result.exceptions
     )

@@ -18,8 +18,8 @@ from vagus_agent.netfilter.trace import (
     trace,
 )
 
-# The maximum number of packets to evaluate against the rules. This limits the search time on a host whose NAT rules
-# contain very many addresses. Finding one container network takes about 40 packets.
+# The maximum number of imaginary packets that one search evaluates against the rules. This limits the search time on a
+# host whose NAT rules contain very many addresses. Finding one container network takes about 40 packets.
 MAX_TRACES: Final = 4000
 
 

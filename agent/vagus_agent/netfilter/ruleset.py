@@ -32,7 +32,7 @@ _OWN_TABLE_PREFIX: Final = "vagus-"
 _MAX_SET_BYTES: Final = 64 * 1024
 _INTERVAL_END: Final = 1
 
-# Maps each nftables meta key to its field and its size in bytes.
+# Maps the number of each nftables `meta` key to the packet field that it loads, and to the field's size in bytes.
 _META: Final = {
     3: (Field.MARK, 4),
     4: (Field.IN_INDEX, 4),
@@ -50,7 +50,7 @@ _HEADER: Final = {
 _VERDICTS: Final = {0: Action.DROP, 1: Action.ACCEPT, -3: Action.JUMP, -4: Action.GOTO, -5: Action.RETURN}
 _STATEMENTS: Final = {"masq": Action.MASQUERADE, "nat": Action.SNAT, "reject": Action.DROP}
 _IPTABLES_TARGETS: Final = {"MASQUERADE": Action.MASQUERADE, "SNAT": Action.SNAT, "REJECT": Action.DROP}
-# Expressions that match only some packets and that we cannot evaluate.
+# These nftables expressions depend on rates or counts, so we cannot predict whether they match a packet.
 _OTHER_MATCHES: Final = ("limit", "quota", "connlimit")
 _UNKNOWN: Final = Condition(Field.UNKNOWN)
 # The three fields that we need from struct xt_conntrack_mtinfo2 or xt_conntrack_mtinfo3: the match flags, the inverted
@@ -81,7 +81,7 @@ class _Register(NamedTuple):
     xor: int = 0
 
     def value(self, data: bytes) -> int:
-        """Return `data` as an integer, shifted to its position in the field."""
+        """Return `data` as a value of the whole packet field. The rule may have loaded only a part of the field."""
         return int.from_bytes(data) << 8 * max(self.size - self.offset - len(data), 0)
 
     def condition(self, length: int, ranges: tuple[Range, ...], negated: bool) -> Condition:
@@ -195,7 +195,10 @@ class _TableDecoder:
             yield _with_verdict(rule._replace(conditions=(*rule.conditions, condition)), verdict)
 
     def _entries(self, register: _Register, name: str) -> list[tuple[int, Range, bytes]] | None:
-        """Return the key length, range and data of each entry of a set, or None if the set is too large."""
+        """Return the entries of the nftables set or map `name`, or None if it is too large to read.
+
+        Each entry is (the key's length in bytes, the range of keys that it matches, the mapped data).
+        """
         elements = self._elements(name)
         if elements is None:
             return None
@@ -205,7 +208,8 @@ class _TableDecoder:
             if not is_end:
                 first = last = register.value(key)
                 if ends:
-                    # An interval runs up to the next end marker, or to the largest value.
+                    # The kernel stores a range in a set as two elements: its first value, and an end marker just after
+                    # its last value. A range without an end marker extends to the largest possible value.
                     last = next((end - 1 for end in ends if end > first), register.value(b"\xff" * len(key)))
                 entries.append((len(key), (first, last), data))
         return entries

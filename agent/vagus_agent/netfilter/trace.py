@@ -25,7 +25,7 @@ INTERFACE_NAME_BYTES: Final = 16
 TCP, UDP = 6, 17
 # Maps an IP version to NFPROTO_IPV4 or NFPROTO_IPV6.
 _FAMILIES: Final = {4: 2, 6: 10}
-# Bits of the conntrack state.
+# The bits that nftables uses for the conntrack states "established" and "new".
 _ESTABLISHED, _NEW = 2, 8
 
 
@@ -90,7 +90,7 @@ class Hook(NamedTuple):
 
 class FirewallInterface(NamedTuple):
     name: str
-    # The interface index, or 0 while the interface does not exist.
+    # The interface index, or 0 if the interface does not exist.
     number: int = 0
 
 
@@ -98,7 +98,7 @@ class TracedPacket(NamedTuple):
     source: Range
     destination: Range
     version: int
-    # None means any interface.
+    # The interface on which the packet arrives, or None for any interface.
     in_interface: FirewallInterface | None
     out_interface: FirewallInterface
     protocol: int = TCP
@@ -136,7 +136,7 @@ def _name_value(name: str) -> int:
 
 
 def host_order(number: int) -> int:
-    """Return the value of a 32-bit field that the kernel keeps in host byte order."""
+    """Convert a 32-bit number to the form in which rules compare it, for fields that are stored in host byte order."""
     return int.from_bytes(struct.pack("=I", number))
 
 

@@ -16,7 +16,7 @@ class PortBlock(NamedTuple):
     server: str
     path: str
     ports: Sequence[int]
-    # The other node's addresses, which the firewall must allow.
+    # The addresses of the node at the other end of the connection. The firewall must allow these addresses.
     addresses: Sequence[str]
     firewall: Firewall
     # True if the client's own firewall blocks the outgoing connection.
@@ -76,8 +76,9 @@ def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
             restriction = "" if firewall.tunnel else f" -{side} {address}"
             return f"ip{suffix}tables -I {direction.upper()}PUT -{direction[0]} {interface}{restriction} -j ACCEPT"
         case _:
-            # ufw refuses to prepend a rule that already exists, and a rule that allows the whole interface may already
-            # exist. A prepended rule therefore always includes the peer's address, which makes it a different rule.
+            # If a ufw rule blocks the traffic explicitly, our rule must come before it. But ufw refuses to prepend a
+            # rule that already exists, such as one that allows the whole interface. Adding the peer's address makes our
+            # rule a different one.
             restriction = (
                 "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             )

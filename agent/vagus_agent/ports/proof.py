@@ -39,7 +39,8 @@ SLOW_INTERVAL_S: Final = 300.0
 _SSH_PORT: Final = 22
 # A blocked port is probed this many times as often as an open one, so that a firewall fix is noticed quickly.
 _BLOCKED_SPEEDUP: Final = 3
-# Seconds between SYNs to one peer. `ufw limit` refuses the sixth connection in 30 s, counted over all limited ports.
+# The usual pause in seconds between SYNs to one peer, so that the tests do not trigger a firewall's rate limit. `ufw
+# limit` refuses the sixth connection in 30 s, counted over all limited ports.
 SPACING_S: Final = 10.0
 # Seconds to keep probing a port after its last use. This exceeds a day in order to cover nightly jobs.
 REMEMBER_S: Final = 25 * 3600.0
@@ -123,8 +124,8 @@ class _Inquiry:
     syn: Syn
     failures: Counter[SynOutcome] = field(default_factory=Counter)
     others: dict[str, SynOutcome] = field(default_factory=dict)
-    # The inquiry waits until the tested path and the current path have each answered a UDP probe after this time. The
-    # answers show that a SYN did not fail just because a path is dead.
+    # The test of a failing port pauses until both the tested path and the current path have answered a UDP probe after
+    # this time. The answers show that a SYN did not fail just because a path is dead.
     checkpoint: float = -inf
     listening: bool = False
 
@@ -254,8 +255,8 @@ class PortVerifier:
             port.closed_since = min(port.closed_since, now)
             port.blocked = {path: outcome for path, outcome in port.blocked.items() if outcome is not SynOutcome.RESET}
         elif port.blocked:
-            # The port was already found blocked on one path, and now fails on the other paths too. Continue the
-            # inquiry, so that a few lost SYNs cannot erase the earlier result.
+            # The port was already found blocked on one path, and now fails on the other paths too. Keep testing, so
+            # that a few lost SYNs cannot erase the earlier result.
             self._inquiry = inquiry
         else:
             port.unreachable = True
@@ -280,7 +281,8 @@ class PortVerifier:
             if inquiry.failures[outcome] in (1, needed - 2):
                 inquiry.checkpoint = now
             if inquiry.failures[outcome] == needed - 1:
-                # Test the other paths again, because the service may have hung or stopped since the first comparison.
+                # Before the last SYN, test the port on the other paths again. The service may have hung or stopped
+                # since it last answered there, and then this path is not to blame.
                 inquiry.others.clear()
         elif not inquiry.others or SynOutcome.OPEN in inquiry.others.values():
             port.blocked[path] = outcome

@@ -53,7 +53,8 @@ class _PeerPorts:
 
     settings: Peer
     verifier: PortVerifier
-    # The blocked ports that we found, and when we last reported them to the peer.
+    # `blocks` holds the peer's ports that we found blocked. `reported` holds the results that we last sent to the peer,
+    # and when we sent them.
     blocks: dict[str, list[PortBlock]] = field(default_factory=dict)
     reported: dict[str, tuple[dict[PortTarget, SynOutcome], float]] = field(default_factory=dict)
     # The blocked ports that the peer found on this node, and when each finding expires.
@@ -85,7 +86,7 @@ class PortService:
         self._firewalls = _FirewallCache()
         self._scan_lock = asyncio.Lock()
         self.open_connections: set[PortTarget] = set()
-        # Receives the peers' messages that are not about a port.
+        # Not all messages from a peer's agent are about a port. This callback receives the other queries and answers.
         self.on_traffic_message: Callable[[str, TrafficQuery | TrafficAnswer], None] = lambda _peer, _message: None
 
     def reconfigure(self, config: Config) -> None:
@@ -172,9 +173,9 @@ class PortService:
             except OSError as error:
                 log.debug("cannot list TCP connections: %s", error)
             for name, current in self._carriers().items():
-                # A port that never answers our connection attempts is tested only while traffic is on a backup path. On
-                # the primary path, access rules may block the port on purpose. Testing the port there could cause a
-                # failover that bypasses those rules.
+                # `tried` holds the ports to which applications on this node try to connect without success. Test these
+                # ports only while traffic is on a backup path. On the primary path, access rules may block a port on
+                # purpose, and a failed test could cause a failover that bypasses those rules.
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
                 peer.verifier.set_targets(self._steered_targets(peer, wanted + attempts), current, monotonic())

@@ -69,9 +69,9 @@ def connections() -> OutgoingConnections:
     listening = {sock.port for sock in _sockets(_LISTEN)}
     found = OutgoingConnections(set(), set(), set())
     for sock in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):
-        # A connection is incoming if this node listens on the connection's local port. However, the listening socket
-        # may have been closed. A connection therefore also counts as incoming if only its remote port is in the
-        # ephemeral range.
+        # Skip incoming connections. A connection is incoming if this node listens on its local port. The listening
+        # socket may already be closed, so also compare the ports: if the remote port is ephemeral and the local port is
+        # not, the remote end is the client.
         accepted = sock.port in listening or (low <= sock.remote_port <= high and not low <= sock.port <= high)
         if not accepted:
             target = PortTarget(sock.address, sock.remote, sock.remote_port)

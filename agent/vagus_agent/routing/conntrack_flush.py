@@ -30,7 +30,10 @@ class ConntrackFlush:
         self._config = config
 
     def on_paths(self, paths: Mapping[str, str], on_trial: Container[str]) -> None:
-        """Schedule a flush for the peers that have moved. Call this whenever a peer's path may have changed."""
+        """Schedule the deletion of stale NAT entries for moved peers.
+
+        Call this whenever a peer's path may have changed.
+        """
         if moved := self._moves.update(paths, on_trial):
             self._pending |= moved
             self._wakeup.set()

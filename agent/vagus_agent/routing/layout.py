@@ -211,8 +211,8 @@ def rules_ahead_of_vpn(own: Rule, others: Iterable[Rule], internet_table: int) -
     if not vpn:
         return frozenset()
     first = min(rule.priority for rule in early if rule in vpn or rule.suppresses)
-    # Never give a copy priority 0. Every rule that is later added without a priority would also get 0. Those later
-    # rules would then run in the reverse of their intended order.
+    # Never give one of our rules priority 0. Every rule that is later added without a priority would also get 0. Those
+    # later rules would then run in the reverse of their intended order.
     if first <= 1:
         return frozenset()
     keep_out = [r for r in early if r.priority == KEEP_OUT_PRIORITY and r.action == "prohibit" and r.destination]

@@ -48,8 +48,8 @@ class Restorer:
         """`load_config` loads the current settings from the file, and raises ConfigError if they are invalid."""
         self._config, self._load_config = config, load_config
         self._wakeup = asyncio.Event()
-        # `_seen` holds each service address as it was last seen on `lo`. `_by_unit` holds the addresses whose systemd
-        # unit was seen running.
+        # `_seen` holds each service address as it was last seen on `lo`, so that it can be restored in the same form.
+        # `_by_unit` holds the addresses that a running systemd unit was seen to manage.
         self._seen: dict[Address, interfaces.InterfaceAddress] = {}
         self._by_unit: set[Address] = set()
         self._restored_at: dict[Address, float] = {}

@@ -76,7 +76,8 @@ class Steering:
         # `_stray_scan_due` is set.
         self._strays: frozenset[StrayRoute] = frozenset()
         self._stray_scan_due = True
-        # The rules that we placed ahead of a VPN's rules, and the times at which we had to move them further ahead.
+        # `_rules_ahead` holds the extra rules that let vagus route before a full-tunnel VPN does. `_overtakes` holds
+        # the times at which the VPN got ahead of these rules, so that we had to move them.
         self._rules_ahead: frozenset[Rule] = frozenset()
         self._overtakes: list[float] = []
         self._last = SteeringOutcome()
@@ -101,7 +102,7 @@ class Steering:
         await self._kernel.close()
 
     async def installed_overrides(self) -> dict[str, str] | None:
-        """Return the peers that the installed routes send over a path other than the primary path, each with that path.
+        """Read from the kernel which peers are routed over a backup path, and return them as {peer: path}.
 
         The agent's previous run left these routes behind. Return None if our table has none of our routes. Raises
         SteeringError.
@@ -306,9 +307,9 @@ class Steering:
         return rules
 
     async def _vpn_moved(self) -> bool:
-        """Return whether a VPN has changed its routing since our last read.
+        """Return whether a full-tunnel VPN has changed its routing, so that our rules need new priorities.
 
-        A VPN changes its routing several times while it starts.
+        This can happen in the middle of a repair, because a VPN changes its routing several times while it starts.
         """
         return await rules_ahead(self._kernel, self._config, await self._kernel.rules()) != self._rules_ahead
 
@@ -521,7 +522,7 @@ async def _apply_to_rules(call: Callable[[Rule], Awaitable[None]], rules: Iterab
 
 
 def installed_overrides(config: Config, own: Iterable[Route]) -> dict[str, str]:
-    """Return the peers that our routes (`own`) send over a path other than the primary path, each with that path."""
+    """Map each peer that is routed over a backup path to that path. `own` holds vagus's installed routes."""
     overrides: dict[str, str] = {}
     for peer in config.peers:
         prefixes = {str(destination) for destination in layout.destinations(peer)}

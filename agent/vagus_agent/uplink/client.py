@@ -80,7 +80,7 @@ class Session:
 
 
 class _UplinkConnection(MqttConnection):
-    """A connection that the agent's MQTT thread drives with `poll`."""
+    """A connection to one broker. It does I/O only when the agent's MQTT thread calls `poll`."""
 
     def __init__(self, protocol: str, client_id: str) -> None:
         super().__init__(protocol, client_id)
@@ -190,7 +190,7 @@ class Uplink:
         self._plain_only: set[config.BrokerConfig] = set()
         self._announce_at: float | None = None
         self._announced_at = 0.0
-        # When the broker reports that an event has no subscribers, no events are sent until this time.
+        # If the broker reports that nobody subscribes to events, the agent holds its events back until this time.
         self._unheard_until: float | None = None
         self._return_thread: threading.Thread | None = None
         self._return_result: tuple[int, _UplinkConnection | None] | None = None
@@ -307,15 +307,18 @@ class Uplink:
             client = successor
 
     def _apply_brokers(self, current: config.BrokerConfig | None) -> bool:
-        """Apply a changed broker list. Return False if `current`, the session's broker, is not in the new list."""
+        """Switch to the new list of brokers, if it has changed.
+
+        Return False if `current`, the connected broker, is not in the new list. The caller must then end the session.
+        """
         brokers = self._brokers
         if brokers == self._settings.brokers:
             return True
         if self._return_thread is not None:
             if current is not None or self._return_thread.is_alive():
                 return True
-            # The background attempt to reach a preferred broker finished after its session had ended. Discard the
-            # result, because it refers to an index in the old broker list.
+            # A background thread tried to connect to a broker earlier in the list, but the session ended in the
+            # meantime. Discard the thread's result, because it refers to a position in the old list.
             if self._return_result is not None and self._return_result[1] is not None:
                 self._return_result[1].close()
             self._return_result = self._return_thread = None
@@ -366,9 +369,10 @@ class Uplink:
         return client
 
     def _serve(self, index: int, client: _UplinkConnection) -> tuple[int, _UplinkConnection | None]:
-        """Run one session until it ends.
+        """Send and receive messages over one MQTT session until the session ends.
 
-        If a preferred broker takes over, return its index and its connected client. Otherwise return `index` and None.
+        If the agent switches to a broker earlier in the list, return that broker's index and its connected client.
+        Otherwise return `index` and None.
         """
         session = Session(index, self._settings.brokers[index])
         with self._lock:
@@ -412,9 +416,9 @@ class Uplink:
                 self._requeue_events()
                 return handover
         if self._return_thread is not None:
-            # A background thread is trying to connect to a preferred broker. That broker may be the current broker
-            # under another address. In that case the new login is what ended this session. Wait for the thread, and
-            # continue with its connection if it has one.
+            # The session has ended while a background thread is connecting to a broker earlier in the list. That may be
+            # the same broker under another address, and then the thread's login is what ended the session. Wait for the
+            # thread, and continue with its connection if it has one.
             self._return_thread.join(2 * CONNECT_S)
             if handover := self._poll_preferred_broker():
                 self._requeue_events()
@@ -480,7 +484,7 @@ class Uplink:
         return len(self._settings.brokers) > 1 and bool(broker.peer) and (broker.peer, broker.path) in down
 
     def _disconnect(self, client: _UplinkConnection) -> None:
-        """Publish the goodbye message and disconnect, waiting at most `GOODBYE_S` for the acknowledgement."""
+        """Publish that this node is offline, and disconnect. Wait at most `GOODBYE_S` for the acknowledgement."""
         if self._goodbye is None:
             return
         deadline = monotonic() + GOODBYE_S
@@ -496,9 +500,10 @@ class Uplink:
     # --- returning to a preferred broker -----------------------------------------------------------------------------
 
     def _poll_preferred_broker(self) -> tuple[int, _UplinkConnection] | None:
-        """Return the index of a preferred broker and a connection to it, if the background thread has connected.
+        """Try to switch back to a broker that is earlier in the list, without interrupting the current session.
 
-        Otherwise return None. If a new attempt is due, start the background thread.
+        A background thread makes the connection, and is started here when an attempt is due. Once the thread has
+        connected, return the broker's index and the connection. Otherwise return None.
         """
         if self._return_result is not None:
             (index, client), self._return_result, self._return_thread = self._return_result, None, None
@@ -589,7 +594,10 @@ class Uplink:
 
 
 def try_login(settings: config.MqttConfig, broker: config.BrokerConfig, client_id: str, timeout_s: float) -> None:
-    """Log in and out again, without a last will or any message. This call blocks. Raises `BrokerUnreachable`."""
+    """Test the credentials by logging in to the broker and out again. No message or last will is sent.
+
+    This call blocks. Raises `BrokerUnreachable`.
+    """
     client = _UplinkConnection(settings.protocol, client_id)
     client.connect_timeout = timeout_s
     try:

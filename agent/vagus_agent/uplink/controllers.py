@@ -21,9 +21,10 @@ class ControllerTracker:
         self._leaders.clear()
 
     def on_presence(self, name: str, presence: ControllerPresence | None, *, retained: bool) -> None:
-        """Record a controller's presence message.
+        """Record whether a controller is online and leading, and which features it supports.
 
-        A retained message may be stale, so it does not prove that the controller is still the running leader.
+        A `retained` message was stored by the broker and may be stale. It does not prove that the controller still
+        leads.
         """
         leader = presence if presence is not None and presence.leader and presence.online else None
         if leader is not None and not leader.paced:

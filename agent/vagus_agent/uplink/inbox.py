@@ -55,7 +55,11 @@ class UplinkInbox:
         self._redirects: dict[BrokerAddress, None] = {}
 
     def update_brokers(self, *redirects: BrokerAddress) -> None:
-        """Give the MQTT client the brokers from the settings file, from the controller's roster and in `redirects`."""
+        """Update the MQTT client's list of brokers.
+
+        The list combines the brokers from the settings file, those from the controller's list of nodes, and
+        `redirects`. `redirects` are brokers that a controller has named in a UDP datagram.
+        """
         self._set_brokers(fleet.merge_brokers(self._config.mqtt, self._membership.roster, *redirects))
 
     def on_desired(self, payload: bytes) -> None:
@@ -78,9 +82,9 @@ class UplinkInbox:
         if isinstance(redirect, Rejected):
             return False
         if self._controllers.session is None and self._config.roster is not None:
-            # Keep the brokers from earlier redirects too. Otherwise, two controllers that name different brokers would
-            # keep changing the list. After each change the client starts again with the first broker in the list, which
-            # may be gone.
+            # Add the broker to those that controllers have named before, instead of replacing them. Otherwise, two
+            # controllers that name different brokers would keep changing the list. After each change the client starts
+            # again with the first broker in the list, which may be gone.
             self._redirects[redirect.broker] = None
             self.update_brokers(*self._redirects)
         return True

@@ -78,7 +78,7 @@ class Membership:
             log.error("ignoring %s: %s", self._file, refusal)
 
     def receive(self, payload: bytes) -> str | None:
-        """Process a roster received from the broker.
+        """Process a roster (the controller's list of all nodes) that arrived from the broker.
 
         Return "" if the roster is newer and was accepted. Return None if the payload is empty or the roster is
         unchanged. Otherwise, return the reason why the roster was refused.
@@ -95,8 +95,8 @@ class Membership:
         return ""
 
     def add_peers(self, config: Config) -> Config:
-        """Return `config` with the roster's peers added to the peers from the file."""
-        # Use the `[roster]` networks that the agent started with. A change to that table requires a restart.
+        """Return `config` with the nodes from the controller's list added to the peers from the settings file."""
+        # Use the `[roster]` settings that the agent started with, because a change to them requires a restart.
         merged = roster.merge(replace(config, roster=self._config.roster), self.roster)
         for name, reason in merged.refused.items():
             log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, reason)
@@ -142,7 +142,7 @@ class Membership:
             try:
                 state = wireguard.read(path.interface)
             except OSError as error:
-                # Log at debug level only, because the WireGuard reconciler already warns about this.
+                # Log at debug level only, because wireguard/service.py already warns about this.
                 log.debug("%s: its WireGuard key cannot be read: %s", path.interface, error)
                 continue
             if state is not None and state.key:

@@ -43,8 +43,8 @@ FEW_LINKS: Final = 8
 # `_FULL_RATE_S`. The controller then has enough samples to detect a spike.
 _SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE, _SIGNIFICANT_SHARE = 3.0, 0.75, 0.5
 _FULL_RATE_S: Final = 30.0
-# Extra reports about load changes are paid from a byte budget. These values are the size of the budget, and the bytes
-# per second at which the budget refills.
+# After a change in load, the agent reports more often. A byte budget limits this extra traffic. These values are the
+# size of the budget, and the bytes per second at which the budget refills.
 _EXTRA_BYTES, _EXTRA_BYTES_PER_S = 100_000.0, 500.0
 
 
@@ -162,7 +162,7 @@ def encode_report(report: Report) -> bytes:
 
 
 def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
-    """Return a report's `payload` with the Kubernetes Nodes added, or unchanged if they do not fit."""
+    """Return an encoded report with the list of Kubernetes Nodes added, unless the report would become too large."""
     longer = b'%b,"kubernetes":%b}' % (payload[:-1], msgspec.json.encode(nodes))
     return longer if len(longer) <= MAX_PAYLOAD else payload
 
@@ -243,8 +243,8 @@ class ReportSchedule:
             self._load_full_rate_until = now + _FULL_RATE_S
         if _quorum_fields(etcd) != _quorum_fields(self._etcd):
             self._etcd_full_rate_until = now + _FULL_RATE_S
-        # A report that is sent at full rate announces that the next report follows after `base_s`. The byte budget must
-        # therefore be large enough for two reports.
+        # Report at the shortest interval after a change in etcd or in the load. For a load change, the byte budget must
+        # cover two reports, because this report commits the agent to sending the next one after `base_s`.
         full_rate = now < self._etcd_full_rate_until or (
             now < self._load_full_rate_until and self._budget_bytes >= 2 * self._bytes
         )
@@ -271,7 +271,8 @@ def _quorum_fields(etcd: Etcd | None) -> tuple[object, ...] | None:
 class LinkEventFilter:
     """Decides which changes of a link's state are published as events.
 
-    A link that becomes suspect and recovers causes no event, unless another message has shown the link as suspect.
+    A link that becomes suspect and recovers normally causes no event. But if a report or another event has shown the
+    link as suspect in between, the recovery is published.
     """
 
     def __init__(self) -> None:

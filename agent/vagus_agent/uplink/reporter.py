@@ -132,7 +132,10 @@ class Reporter:
             await asyncio.sleep(due - monotonic())
 
     def _update_etcd(self, now: float) -> Etcd | None:
-        """Return the latest state of the local etcd member. Also update the probe's list of reachable etcd members."""
+        """Return the latest state of the local etcd member.
+
+        Also pass to the etcd probe how many other members this node can reach.
+        """
         probe, traffic = self._sources.etcd, self._sources.traffic
         if probe is None:
             return None
@@ -175,7 +178,8 @@ class Reporter:
         """Publish a report, and return its size in bytes. The size determines the interval until the next report."""
         sources = self._sources
         payload = report.encode_report(message)
-        # The list of Kubernetes Nodes is sent only rarely, so the returned size does not include the list.
+        # The list of Kubernetes Nodes is added to a report only rarely. Leave it out of the returned size, so that it
+        # does not delay the next report.
         nodes = sources.kubernetes.pop_update(now)
         compress = len(sources.links.all) > report.FEW_LINKS and sources.controllers.allows_compression()
         self._uplink.publish_report(payload if nodes is None else report.with_nodes(payload, nodes), compress=compress)

@@ -25,7 +25,10 @@ from vagus_protocol.probe import name_hash
 
 
 class RosterMerge(NamedTuple):
-    """The configuration with the roster's peers added. `refused` maps each rejected member to the reason."""
+    """The configuration with the controller's list of nodes added as peers.
+
+    `refused` maps each node that was not added to the reason.
+    """
 
     config: Config
     refused: dict[str, str]
@@ -36,7 +39,10 @@ def is_newer(roster: Roster, last: Roster | None) -> bool:
 
 
 def merge(config: Config, roster: Roster | None) -> RosterMerge:
-    """Add the roster's acceptable members to `config`, which must contain only the peers from the file."""
+    """Add the acceptable nodes from the controller's list to `config` as peers.
+
+    `config` must contain only the peers from the settings file.
+    """
     if roster is None or config.roster is None:
         return RosterMerge(config, {})
     configured = {config.node, *(peer.name for peer in config.peers)}
@@ -110,7 +116,7 @@ def with_known_tunnels(member: Member, previous: Member | None) -> Member:
 
 
 def _to_peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:
-    """Convert a roster member to a `Peer`, or return the reason for rejecting it."""
+    """Convert a node from the controller's list to a `Peer`, or return the reason for rejecting the node."""
     assert config.roster is not None
     try:
         addresses = tuple(map(_parse_address, member.addresses))
@@ -173,7 +179,7 @@ def _is_inside(address: Address, networks: Iterable[Network]) -> bool:
 
 
 def _find_owner(addresses: Iterable[Address], config: Config, peers: Sequence[Peer]) -> str:
-    """If one of `addresses` is already taken, return the text "NETWORK of NODE" for its owner. Otherwise return ""."""
+    """Check whether a node already uses one of `addresses`. Return a text such as "10.0.0.2/32 of pi1", or ""."""
     for address in addresses:
         if address in config.addresses or any(
             path.tunnel and address in path.tunnel.addresses for path in config.paths

@@ -117,7 +117,8 @@ def is_usable(address: Address, forbidden: Iterable[Network]) -> bool:
 def overlay_sources(path: PathConfig, interfaces: Iterable[tuple[str, LocalAddress]]) -> frozenset[Address]:
     """Return this node's addresses on overlay interfaces, on pod interfaces and on the tunnel itself.
 
-    If the kernel chooses one of these addresses as a packet's source, the packet would leave through such an interface.
+    If the kernel chooses one of these source addresses for a ping, the ping would not travel directly over the LAN or
+    the internet.
     """
     return frozenset(
         own.ip for device, own in interfaces if device == path.interface or device.startswith(_OVERLAY_PREFIXES)

@@ -61,27 +61,28 @@ _IDLE_S, _BUSY_S = 20.0, 1.0
 _BACKOFF_FACTOR: Final = 1.15
 # The number of unanswered pings after which an endpoint has failed, and the minimum seconds between those pings.
 _MAX_MISSES, _RETRY_S = 3, 0.3
-# Two thresholds for unanswered pings in a row. After `_MISSES_WITHOUT_RELAY` pings, we assume that no relay can reach
-# the peer. We then ping the peer's public addresses at once, and do not wait for the next search for a better endpoint.
-# After `_MISSES_OFF` pings, an idle peer is probably powered off, so we ping it only every `_OFF_S` seconds.
+# Two thresholds for unanswered pings in a row. Normally, a peer's public addresses are pinged only when both nodes
+# search for a better endpoint together. After `_MISSES_WITHOUT_RELAY` pings, we assume that no relay reaches the peer,
+# and ping these addresses at once. After `_MISSES_OFF` pings, a peer without traffic is probably powered off, so we
+# ping it only every `_OFF_S` seconds.
 _MISSES_WITHOUT_RELAY, _MISSES_OFF, _OFF_S = 8, 30, 10.0
 _PONG_WITHIN_S: Final = 5.0
 # Seconds between attempts to find a better endpoint. The last value repeats. A failed attempt can leave a NAT entry in
 # the peer's router, and that entry blocks the port that the peer needs. The entry expires after 30 s without packets,
 # so most pauses are longer than 30 s.
 _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
-# Each attempt starts with a packet that opens a hole in our own router's NAT. These are the TTLs of that packet, one
-# for each attempt in turn. The packet must expire before it reaches the peer's router, where it could block the port
-# that the peer needs. TTLs 3 and 4 are for homes with two NAT routers in a row.
+# To connect directly through two routers, each node first sends a packet that opens a hole in its own router's NAT.
+# Successive attempts use these TTLs for that packet. The packet must expire before it reaches the peer's router, where
+# it could block the port that the peer needs. TTLs 3 and 4 are for homes with two NAT routers in a row.
 _TTLS: Final = (2, 2, 2, 2, 3, 4)
 _PUNCHES: Final = 2
 # A direct endpoint is unstable if it fails within this many seconds after we switched to it. Normally, after each
 # switch, the attempts to find a better endpoint start again with the short pauses of `_ROUNDS_S`. After an unstable
 # endpoint the pauses stay long, because each failure interrupts traffic.
 _STABLE_S: Final = 60.0
-# A peer is stalled when two conditions hold. WireGuard has received nothing from the peer for `_STALLED_S` seconds. In
-# that time, at least `_MIN_STALLS` readings of the byte counters showed that data was sent. The delay lets WireGuard
-# try its own recovery first: WireGuard expects a reply within 10 s, starts a new handshake after 15 s, and repeats the
+# We look for another endpoint when WireGuard keeps sending to a peer but has received nothing for `_STALLED_S` seconds.
+# At least `_MIN_STALLS` readings of the byte counters must show sent data in that time. The delay lets WireGuard try
+# its own recovery first: WireGuard expects a reply within 10 s, starts a new handshake after 15 s, and repeats the
 # handshake 5 s later.
 _STALLED_S, _MIN_STALLS = 25.0, 3
 _KEEPALIVE_BYTES: Final = 32
@@ -166,8 +167,9 @@ class _MeshPeer:
     answered_at: float = -inf
     rtt: float = 0.0
     next_ping: float = -inf
-    # Three kinds of candidate endpoints. `offered` holds the endpoints that the peer sent to us. `ping_sources` maps
-    # the source of each recent ping to the arrival time. `last_direct` is the last direct endpoint that answered.
+    # The endpoints at which the peer may be reachable. `offered` holds the endpoints that the peer sent to us.
+    # `ping_sources` maps the source of each recent ping to its arrival time. `last_direct` is the last endpoint that
+    # answered without a relay.
     offered: tuple[Endpoint, ...] = ()
     ping_sources: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
@@ -178,7 +180,8 @@ class _MeshPeer:
     # True if the peer runs an old release, such as 0.3. Its pongs lack the counter that we need to detect replayed
     # pings.
     lacks_counter: bool = False
-    # When a ping may be a replay, we check by pinging its source. This is the time of the last such check.
+    # An attacker could resend an old ping from the peer. When in doubt, we ping the sender to check that the peer is
+    # really there. This is the time of the last such check.
     challenged_at: float = -inf
     # Our own endpoint, as the peer sees it.
     observed: Endpoint | None = None
@@ -223,7 +226,7 @@ class _MeshPeer:
         return min(self.next_ping, inf if self.unanswered else self.next_round, self.next_pin, *self.punches)
 
     def ping_soon(self, now: float) -> None:
-        """Schedule the next ping as soon as possible, unless the peer is already being pinged frequently."""
+        """Ping the peer ahead of schedule, unless it is already being pinged frequently."""
         if not self.unanswered:
             self.next_ping = min(self.next_ping, max(now, self.answered_at + _BUSY_S))
         elif self.unanswered > _MISSES_OFF:
@@ -235,7 +238,10 @@ class _MeshPeer:
 
 class Mesh:
     def __init__(self, node: str, path: str, key: bytes, nonce: int, cached: Mapping[str, Endpoint]) -> None:
-        """`nonce` must be 63 random bits. `cached` holds each peer's last direct endpoint from before a restart."""
+        """`nonce` must be 63 random bits. It is the starting point for numbering our pings; see `replay.py`.
+
+        `cached` holds the endpoint at which each peer was last reached without a relay, before the agent restarted.
+        """
         self.sends: list[MeshDatagram] = []
         # The new endpoint to set on the device for each peer.
         self.moves: dict[str, Endpoint] = {}
@@ -422,8 +428,8 @@ class Mesh:
 
     def _on_ping(self, peer: _MeshPeer, ping: Ping, source: Endpoint, local: Address | None, now: float) -> None:
         if ping.candidates is not None:
-            # Wait one round trip before pinging the peer's endpoints. Our pong must arrive first, because the peer
-            # opens a hole in its router's NAT when it receives the pong.
+            # The peer has sent the endpoints at which it may be reachable. Wait one round trip before pinging them. Our
+            # reply must arrive first, because the peer then opens a hole in its router's NAT.
             self._on_candidates(peer, ping.candidates, now, punch_at=now + peer.rtt + _RETRY_S)
         wants_candidates = ping.candidates is not None and source == peer.current
         self._pong(peer, ping, source, local, self._own_candidates() if wants_candidates else None)
@@ -436,8 +442,8 @@ class Mesh:
         elif peer.unanswered:
             peer.ping_soon(now)
         elif ping.keepalive and not peer.member.configured:
-            # The peer is sending keepalive pings, so postpone our own ping. We never postpone pings to a peer with a
-            # configured endpoint, because we learn our public address from that peer's pongs.
+            # The peer's pings already keep the connection open, so postpone our own ping. We never postpone pings to a
+            # peer with a configured endpoint, because we learn our public address from that peer's replies.
             peer.next_ping = now + _BACKOFF_FACTOR * peer.interval
 
     def _on_pong(self, peer: _MeshPeer, pong: Ping, counter: int | None, source: Endpoint, now: float) -> None:
@@ -555,8 +561,8 @@ class Mesh:
         """
         if peer.current is not None and peer.member.port and not peer.failed:
             if peer.relayed:
-                # WireGuard gets no replies through the relay either, so the blocked direct endpoints were not the
-                # cause. Unblock these endpoints.
+                # We stopped using the direct endpoints because they seemed to filter WireGuard traffic. But WireGuard
+                # gets no replies through the relay either, so those endpoints were not the cause. Allow them again.
                 peer.blocked_until.clear()
             elif peer.stalls >= _BLOCKING_STALLS and self._relayed_candidates(peer):
                 peer.blocked_until = {
@@ -636,7 +642,7 @@ class Mesh:
         return tuple(dict.fromkeys([*public, *(Endpoint(address, self._host.port) for address in addresses)]))
 
     def _direct_candidates(self, peer: _MeshPeer) -> list[Endpoint]:
-        """Return the peer's direct candidate endpoints.
+        """Return the endpoints at which the peer may be reachable without a relay.
 
         A private address is included only if the peer may be on our LAN, because a VPS must not send to private
         addresses.
@@ -681,10 +687,11 @@ class Mesh:
         return next((r for r in self._relays() if r.member.aliases and alias.address in r.member.aliases.network), None)
 
     def _nearest_relays(self, peer: _MeshPeer) -> list[_MeshPeer]:
-        """Return the nearest relays that we reach directly.
+        """Return the relays to try for `peer`: those with the shortest round trip among the relays that we reach
+        directly.
 
-        The result always includes the working relay whose name sorts first. Both nodes of a pair then have one relay in
-        common, and both open their firewalls for that relay.
+        The result always includes the working relay whose name sorts first. This node and the peer then have at least
+        one relay in common, and both open their firewalls for that relay.
         """
         usable = [
             relay for relay in self._relays() if relay is not peer and relay.current is not None and not relay.relayed

@@ -35,8 +35,8 @@ from vagus_agent.wireguard.endpoints import Aliases
 _META_PROTOCOL: Final = 1
 # Offsets in the IPv4 header.
 _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
-# The number of rules that do not belong to a node. The base chain has one rule, and each of the two other chains ends
-# with a drop rule.
+# The relay's table has two nftables rules for each node, plus this many other rules: one in the base chain, and a final
+# drop rule in each of the two other chains.
 _FIXED_RULES: Final = 3
 
 

@@ -17,7 +17,8 @@ from typing import Final
 # No agent sends this many pings between two restarts. If a nonce differs from the peer's last known nonce by more than
 # this number, the nonce comes from a different run of the peer's agent.
 _RUN_LENGTH: Final = 2**40
-# Pings that take different routes can overtake each other by this many seconds.
+# Pings that take different routes can arrive out of order. A ping that is at most this many seconds behind a newer one
+# does not count as a replay.
 _REORDER_S: Final = 5.0
 # After a peer has been silent for this many seconds, we no longer trust that its next ping is fresh. An attacker could
 # have intercepted the ping and delivered it much later. Directly connected peers hear from each other at least every 23
@@ -34,7 +35,7 @@ class Freshness(Enum):
 
 
 class PingWindow:
-    """Tracks the nonces that one peer has used since its agent started."""
+    """Detects replayed pings from one peer. It tracks the nonces (ping numbers) that the peer has already used."""
 
     def __init__(self) -> None:
         # All nonces up to `_floor` count as used. `_recent` maps each used nonce above `_floor` to its arrival time.
@@ -51,7 +52,10 @@ class PingWindow:
         return Freshness.FRESH if now - self._heard_at <= _EXPIRY_S else Freshness.UNKNOWN
 
     def record(self, nonce: int, now: float) -> None:
-        """Record a nonce that the peer is known to have used just now."""
+        """Mark a nonce as used, so that a later ping with this nonce counts as a replay.
+
+        The caller must be sure that the peer has just used the nonce.
+        """
         if self._floor is None or self.classify(nonce, now) is Freshness.UNKNOWN:
             self._floor, self._recent = nonce, {}
         else:

@@ -105,7 +105,7 @@ class WireGuardService:
 
     @property
     def faults(self) -> dict[str, dict[str, str]]:
-        """The current faults of each path, as a mapping from a key of `_FAULTS` to the system's error message."""
+        """The current problems of each WireGuard path, as {path: {key of `_FAULTS`: the system's error message}}."""
         return {path: reconciler.faults for path, reconciler in self._paths.items()}
 
     async def run(self) -> None:
@@ -231,7 +231,7 @@ class _EndpointResolver:
         except OSError as error:
             if self._resolved.get(endpoint) != ():
                 log.warning("cannot resolve the WireGuard endpoint %s: %s", endpoint, error.strerror)
-            # Mark the name as due for another lookup, because at boot DNS may start working within seconds.
+            # The lookup failed. Allow another lookup at once, because at boot DNS may start working within seconds.
             self._resolved[endpoint], self._resolved_at[endpoint] = (), -inf
             return
         # Keep the resolver's first address of each IP version. IPv4 comes first, because firewalls are more often open
@@ -524,9 +524,10 @@ class _Reconciler:
 
 
 def _apply_changes(interface: str, changes: Sequence[PeerChange]) -> None:
-    """Apply every change, even if the device rejects some, and then raise the last error.
+    """Apply the peer changes to the WireGuard device.
 
-    A timeout is raised at once.
+    If the device rejects a change, apply the remaining changes anyway, and then raise the last error. A timeout is
+    raised at once.
     """
     failed = None
     for change in changes:
@@ -543,7 +544,10 @@ def _apply_changes(interface: str, changes: Sequence[PeerChange]) -> None:
 def _sync_relay_routes(
     interface: str, source: IPv4Address, wanted: Collection[Network], stale: Collection[Network], mtu: int
 ) -> list[Network]:
-    """Add the `wanted` relay routes and remove the `stale` ones. Return the networks whose route was missing."""
+    """Add routes into the tunnel for the `wanted` networks of relays, and remove the routes for the `stale` networks.
+
+    Return the wanted networks that had no route before.
+    """
     added = [network for network in wanted if relay.add_route(interface, network, source, mtu)]
     for network in stale:
         relay.remove_route(interface, network)
