@@ -67,7 +67,10 @@ class DetectionResult(NamedTuple):
 
 
 def generate_reports(node: NodeTrace, *, counts: bool) -> Iterable[tuple[float, Report]]:
-    """Yield (time, report) as the node's agent would send them. If `counts` is false, leave out the task counts."""
+    """Yield (time, report) as the node's agent would send them.
+
+    If `counts` is false, the reports omit the numbers of runnable and blocked tasks.
+    """
     edges = sorted(
         (at for period in (*node.spikes, *node.episodes) for at in (period.at, period.at + period.lasts_s)),
         reverse=True,

@@ -682,7 +682,7 @@ def _incidents(lab: Lab) -> list[dict[str, Any]]:
 
 
 def _first_bad_verdict(lab: Lab, at: float) -> tuple[str, float | None]:
-    """Return the first unhealthy state that the controller reported after time `at`, and its delay in seconds."""
+    """Describe the controller's first event about a problem after time `at`, and return its delay in seconds."""
     try:
         events = lab.api("/api/v1/events?limit=1000")
     except OSError:

@@ -61,7 +61,7 @@ for _ in range(720):
 
 
 class UplinkBytes(NamedTuple):
-    """Bytes on a node's uplink in both directions: the total, and the part that is Tailscale's heartbeats."""
+    """Bytes on a node's uplink in both directions: the total, and the part that Tailscale's own pings use."""
 
     all: float
     heartbeats: float
@@ -221,7 +221,7 @@ def measure_outage(lab: Lab) -> dict[str, Any]:
 
 
 def is_settled(lab: Lab) -> bool:
-    """Return whether every pair is on the overlay with all paths proven.
+    """Return whether every pair is on the overlay and all paths have passed their tests.
 
     The function sleeps first, so that callers cannot poll often. The query covers 153 pairs. With frequent polling, the
     controller would spend more CPU on the answers than an agent uses in total.

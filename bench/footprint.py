@@ -119,7 +119,8 @@ Counts = Mapping[tuple[str, ...], tuple[int, int]]
 class Counters:
     """Counts packets and bytes on one host with nftables.
 
-    Keys are ("mqtt", way), or (kind, peer, path, way) with kind "probe", "idle" or "tunnel". `way` is "in" or "out".
+    Keys are ("mqtt", way), or (kind, peer, path, way). `way` is "in" or "out". `kind` is "probe" for all packets to the
+    probe port, "idle" for probes without their echoes, or "tunnel" for encrypted WireGuard packets.
     """
 
     def __init__(self, host: LabHost, peers: Sequence[LabHost]) -> None:

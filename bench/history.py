@@ -111,7 +111,7 @@ def generate_rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chu
 
 
 def _last_row_end(level: Level, now: int) -> int:
-    """Return the end time of the newest complete row at the resolution `level`."""
+    """Return the time at which the newest complete database row ends. Each row covers `level.row_s` seconds."""
     return now // level.row_s * level.row_s
 
 
@@ -128,7 +128,7 @@ def _roll_up(finer: Sequence[Chunk], level: Level, end: int) -> list[Chunk]:
 
 
 def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
-    """Write a month of history for `nodes` nodes into `folder`, and return size statistics by level."""
+    """Write a month of history for `nodes` nodes into `folder`, and return the size of the data at each resolution."""
     store = archive.Archive(f"sqlite:///{folder}/vagus.db", HistoryConfig())
     store._open()
     engine = store._engine

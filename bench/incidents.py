@@ -1,7 +1,7 @@
-"""Measure the CPU time of one tick of the detectors and the incident tracker.
+"""Measure the CPU time that the controller's detectors and incident tracker use per tick (one round of its loop).
 
-The fleet is a ring of nodes, each with four peers over two paths, running in virtual time. Ticks are measured while it
-is healthy, while the overlay fails everywhere, and while the overlay stays down.
+The fleet is a ring of nodes, each with four peers over two paths, running in virtual time. Ticks are measured while the
+fleet is healthy, while the overlay fails everywhere, and while the overlay stays down.
 """
 
 from __future__ import annotations

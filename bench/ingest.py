@@ -505,7 +505,7 @@ class DesiredListener:
         return len(self._arrived_at)
 
     def wait_for_pair(self, nodes: tuple[str, str], since: float) -> float:
-        """Wait until both nodes get a `Desired` message after `since`, and return the later arrival time."""
+        """Wait until both nodes get new path assignments after `since`, and return the later arrival time."""
 
         def has_arrived() -> bool:
             return all(self._arrived_at.get(node, 0.0) > since for node in nodes)

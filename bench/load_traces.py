@@ -347,9 +347,10 @@ def _load_averages(active: Array, restarts: set[int]) -> list[Array]:
 
 
 def other_metrics(spike: Spike | None, episode: Episode | None, cores: int) -> dict[str, Any]:
-    """Return a report's CPU, disk, memory and process metrics, with values that fit `spike` or `episode`.
+    """Return a report's CPU, disk, memory and process metrics.
 
-    The kernel's pressure (PSI) figures are left out.
+    The values reflect the cause of the current load: a real `spike`, or an `episode` of harmless load. The kernel's
+    pressure (PSI) figures are left out.
     """
     metrics: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,

@@ -41,7 +41,7 @@ REPORT_EVERY_S: Final = 5.0
 # Seconds between requests. The controller reuses a snapshot of the fleet for a short time. This pause is longer than
 # that time, so each request gets a new snapshot.
 _REQUEST_GAP_S: Final = 2.3
-# Seconds of idleness after which the controller has dropped its cached snapshot.
+# Seconds without requests after which the controller has dropped its cached snapshot of the fleet.
 _CACHE_EXPIRY_S: Final = LINGER_S + 1.0
 _AT_PATTERN: Final = re.compile(rb'"at":([0-9.]+),"nodes"')
 # Milliseconds within which the page has rendered a stream message. The page defers rendering by at most 250 ms.

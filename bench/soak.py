@@ -230,7 +230,7 @@ def _find_gaps(
 ) -> Iterator[tuple[str, float, float]]:
     """Yield (kind, seconds, start) for each interruption of a pair's stream that lasted at least 0.25 s.
 
-    Only the time during which the pair had a proven path counts.
+    Time counts only if a failover could have helped, so one path must have worked for at least `_PROVEN_AFTER_S`.
     """
     bad = {
         path: [(fault.start, fault.end + _PROVEN_AFTER_S) for fault in faults if (pair, path) in fault.broken_paths]
@@ -246,7 +246,8 @@ def _find_gaps(
     for earlier, later in itertools.pairwise(arrivals):
         if later - earlier < 0.25:
             continue
-        # Subtract the periods in which neither path was proven, because no failover could have helped then.
+        # Subtract the periods in which both paths were broken or only just repaired. No failover could have helped
+        # then.
         for start, end in _subtract((earlier, later), _intersect(bad["overlay"], bad["backup"])):
             if end - start < 0.25:
                 continue

@@ -23,7 +23,8 @@ def agent_toml(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int)
     numbers = {name: number for number, name in enumerate(nodes, 1)}
     brokers = [(f"{prefix}{HUB_HOST}", mqtt_port) for prefix in reversed(PREFIXES.values())]
     text = _agent_base_toml(directory, node, [f"{SERVICE_PREFIX}{numbers.pop(node)}"], brokers)
-    # The demo's nodes have no traffic, so probe their idle links as often as busy ones.
+    # Agents probe a link less often while it carries no traffic. The demo's nodes never have traffic, so turn that
+    # slowdown off.
     text += "\n[probe]\nquiet_interval_s = 0.25\n"
     for network, prefix in PREFIXES.items():
         text += f'\n[[paths]]\nname = "{network}"\ninterface = "{network}0"\nnetworks = ["{prefix}0/24"]\n'

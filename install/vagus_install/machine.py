@@ -37,7 +37,7 @@ class InstallError(Exception):
     """The installer cannot continue. The message gives the cause and the fix."""
 
 
-# --- desired state (an empty string means: do not change that file) --------------------------------------------------
+# --- desired state (a file whose content is given as "" is left unchanged) -------------------------------------------
 
 
 class NodeSpec(NamedTuple):

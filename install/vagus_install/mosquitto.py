@@ -9,8 +9,8 @@ import re
 from importlib.resources import files
 from typing import Final
 
-# PBKDF2-SHA512 rounds for mosquitto's `$7$` password format. Few rounds are enough, because these passwords have at
-# least 144 random bits.
+# PBKDF2-SHA512 rounds for mosquitto's `$7$` password format. Few rounds are enough, because the passwords are generated
+# with at least 144 random bits and cannot be guessed.
 _ROUNDS: Final = 101
 # File descriptors that mosquitto needs in addition to those of its client connections.
 _SPARE_FILES: Final = 256

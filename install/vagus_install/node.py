@@ -65,7 +65,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
 
 
 def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[str]:
-    """Run `apply`, then configure Tailscale and the firewall. Return any manual steps for the user."""
+    """Install the node's files and units, and configure Tailscale and the firewall. Return the user's manual steps."""
     system, config = run.system, tomllib.loads(node.settings)
     if not run.check and cluster.find_etcd(system) is None and cluster.has_plain_etcd():
         with record.edit(system) as installed:
@@ -106,7 +106,7 @@ def _record_kubeadm_drop_in(run: InstallRun, facts: HostFacts) -> None:
 
 
 def current_spec(system: LocalSystem) -> NodeSpec:
-    """Return the node description for the existing agent.toml. Raises InstallError if there is none."""
+    """Return a `NodeSpec` with the settings from the existing agent.toml. Raises InstallError if there is none."""
     text = system.read(AGENT_TOML)
     if text is None:
         raise InstallError(f"nothing was changed: {AGENT_TOML} does not exist; see docs/install.md#install-by-hand")

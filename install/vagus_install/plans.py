@@ -78,9 +78,9 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         _secret_file(AGENT, "keys.toml", node.keys)._replace(restart=AGENT),
         # A new password needs no restart, because the agent reads it on each connection.
         _secret_file(AGENT, "mqtt-password", node.password),
-        # The installer recognizes an unedited file by its recorded hash, and overwrites such a file on the next run.
-        # Settings that include the user's edits must not be overwritten, so write them with "replace", which records no
-        # hash.
+        # Protect the user's edits from later installer runs. The installer overwrites a file that still matches its
+        # recorded hash, because it takes that file for unedited. The mode "replace" records no hash, so use it for
+        # settings that include the user's edits.
         settings_file._replace(existing="replace") if node.edited else settings_file,
         *_service_files(AGENT, shipped, facts),
     ]
@@ -104,7 +104,7 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
 
 
 def managed_addresses(node: NodeSpec, facts: HostFacts) -> list[str]:
-    """Return the service addresses that vagus adds to `lo`."""
+    """Return the service addresses that vagus adds to `lo`. Applications use these addresses on every path."""
     configured = tomllib.loads(node.settings)["addresses"] if node.manages_addresses else ()
     return [address for address in configured if address not in facts.unmanaged]
 

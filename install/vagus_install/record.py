@@ -29,7 +29,7 @@ class InstallRecord:
     # Units that still need a "restart" or "reload" to pick up a changed file.
     pending: dict[str, str] = field(default_factory=dict)
     addresses: list[str] = field(default_factory=list)
-    # Commands that undo changes outside vagus' own files.
+    # Commands that undo the installer's changes to Tailscale and the firewall. Uninstalling runs them.
     undo: list[list[str]] = field(default_factory=list)
     # The services that Ansible manages on this machine.
     ansible: list[str] = field(default_factory=list)

@@ -95,7 +95,7 @@ def tunnel_change(old: str, new: str) -> Literal["none", "reload", "recreate", "
 
 
 def _live_settings(settings: Table) -> dict[tuple[str, str], object]:
-    """Map each tunnel's (interface, address) to the tunnel settings that can be changed by a reload."""
+    """Map each tunnel's (interface, address) to the settings that a reload can change without recreating the tunnel."""
     return {
         (path["interface"], address): (path["tunnel"], settings.get("steering", {}).get("mark"))
         for path in tunnels(settings)

@@ -52,7 +52,7 @@ def _load_service(system: LocalSystem, name: str, file: str) -> SystemdService:
     settings: dict[str, list[str]] = {}
     for path in (file, *_find_files(system, f"{name}.d/*.conf").values()):
         for key, value in _parse_assignments(system.read(path) or ""):
-            # An empty value resets a setting.
+            # In systemd, an empty value such as `ExecStart=` discards all earlier values of that setting.
             settings[key] = [*settings.get(key, ()), _expand_specifiers(value, name)] if value else []
     pairs = (token.partition("=") for line in settings.get("Environment", ()) for token in split(line))
     environment = {key: value for key, _, value in pairs}

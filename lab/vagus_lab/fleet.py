@@ -32,8 +32,8 @@ THREE_HOSTS = (VPS, HostSpec("pi1", "tokyo"), HostSpec("pi2", "austin"))
 FOUR_HOSTS = (*THREE_HOSTS, HostSpec("pi3", "berlin"))
 FOUR_WITH_ETCD = (VPS, *(HostSpec(spec.name, spec.site, {"etcd"}) for spec in FOUR_HOSTS[1:]))
 
-# Copies of two agent defaults, in seconds: the interval between reports, and the time without a controller after which
-# an agent counts as orphaned. Lab agents run with the default settings, and tests depend on these values.
+# Copies of two agent defaults, in seconds: the interval between reports, and the time after which an agent considers
+# its controller lost. Lab agents run with the default settings, and tests depend on these values.
 REPORT_S = 2.0
 ORPHANED_AFTER_S = 5.0
 # Disable load alerts, because all hosts share one kernel and each sees the whole machine's load.
@@ -253,7 +253,7 @@ def both_ends_use(lab: Lab, path: PathName, selected: Iterable[tuple[str, str]])
 
 
 def settled_on(lab: Lab, path: PathName, selected: Iterable[tuple[str, str]] | None = None) -> bool:
-    """Return whether the controller and the kernels agree that the pairs (default: all) have settled on `path`."""
+    """Return whether the pairs (default: all) have finished moving to `path`, according to controller and kernels."""
     wanted = list(selected if selected is not None else pairs(lab))
     by_name = {entry["name"]: entry for entry in fleet(lab)["pairs"]}
     for a, b in wanted:
@@ -272,7 +272,7 @@ def until_settled(lab: Lab, path: PathName, selected: Iterable[tuple[str, str]] 
 
 
 def until_healthy(lab: Lab) -> None:
-    """Wait until every node reports, every path is proven, and all traffic is on the overlay."""
+    """Wait until every node reports, every path has passed its tests, and all traffic is on the overlay."""
 
     def is_healthy() -> bool:
         view = fleet(lab)
@@ -409,7 +409,7 @@ class LabMqttClient:
 
 
 def retained(lab: Lab, leaf: topics.NodeLeaf) -> dict[str, bytes]:
-    """Return each node's retained message on the topic `leaf`, keyed by node name."""
+    """Return each node's retained MQTT message, by node name. `leaf` is the last part of the topic."""
     wanted, echo = f"{topics.ROOT}/{FLEET}/nodes/+/{leaf}", f"{topics.ROOT}/{FLEET}/echo/{secrets.token_hex(4)}"
     with LabMqttClient(lab, "controller", wanted, echo) as client:
         # Send a marker message to ourselves. The broker delivers retained messages first, so when the marker arrives,

@@ -378,7 +378,10 @@ class Tree:
         wheels: dict[str, str],
         newer: dict[str, Any] | None = None,
     ) -> None:
-        """Mark a release as complete. `newer` has the hashes of the wheels installed for each newer Python."""
+        """Write the RECORD file, which marks a release as completely installed.
+
+        `newer` has the hashes of the extra wheels that keep the release working after an upgrade to a newer Python.
+        """
         serials = [other["serial"] for other in map(self.record, self.present()) if other is not None]
         before = self.record(version)
         record = {
@@ -435,8 +438,9 @@ class Tree:
 
 
 def versions_to_keep(serials: dict[str, int], needed: Sequence[str | None], keep: int) -> list[str]:
-    """Return the versions to keep: all `needed` ones, plus the most recently installed until there are `keep`.
+    """Return the installed versions that must not be deleted.
 
+    All versions in `needed` are kept. The most recently installed versions are then added, up to a total of `keep`.
     `serials` maps each complete release to its installation sequence number.
     """
     versions = list(dict.fromkeys(version for version in needed if version is not None))
@@ -529,7 +533,7 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
 
 
 def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
-    """Create the site-packages directory for the Python version `newer`.
+    """Create the site-packages directory that keeps a release working after an OS upgrade to the Python `newer`.
 
     `wheels` are the packages that need a different build for `newer`, and they are unpacked into the directory. A .pth
     file points to all other packages, which are already installed for the version `python`.
@@ -791,7 +795,7 @@ class OfferedRelease:
         return True
 
     def switch_to(self, version: str) -> bool:
-        """Offer `version` again if it is the previously offered release. Return whether that changed anything."""
+        """Let nodes download `version` again, if it was kept for a rollback. Return whether anything changed."""
         offered, previous = _try_load_release(self.folder), _try_load_release(self.previous_folder)
         if previous is None or previous.version != version or (offered is not None and offered.version == version):
             return False

@@ -155,7 +155,11 @@ def _resolve(project: Path, *options: object) -> str:
 
 
 def _merge_pins(parts: dict[Pin, tuple[str, ...]], target: BuildTarget) -> dict[Pin, tuple[str, ...]]:
-    """Merge the pins of a package that several parts require with different markers."""
+    """Merge duplicate entries for the same package version.
+
+    Duplicates arise when several parts of vagus, such as agent and controller, require a package with different
+    environment markers.
+    """
     merged: dict[tuple[str, str], tuple[Pin, tuple[str, ...]]] = {}
     for pin, names in parts.items():
         entry = merged.get((pin.name, pin.version), (pin, ()))

@@ -75,7 +75,7 @@ _BOOT = 'for cgroup in $1; do echo 0 > "$cgroup/cgroup.procs"; done; shift; exec
 
 @dataclass(frozen=True)
 class HostPlacement:
-    """A host's addresses and location, to match an inventory. A host without one gets the lab's defaults."""
+    """A host's addresses and home, for tests whose inventory prescribes them. Other hosts get the lab's defaults."""
 
     service: str
     service6: str
@@ -252,7 +252,7 @@ class BootedHost(LabHost):
         """Write the host's identity, ssh key and Tailscale setup to its disk."""
         self._write_to_disk("etc/hostname", self.name + "\n")
         self._write_to_disk("etc/hosts", f"127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {self.name}\n")
-        # With an empty file, systemd generates a machine ID at the first boot.
+        # Leave /etc/machine-id empty, so that systemd generates a unique ID at the first boot.
         self._write_to_disk("etc/machine-id", "")
         self._write_to_disk("root/.ssh/authorized_keys", (self._fleet.dir / "id.pub").read_text())
         (self.directory / "up/root").chmod(0o700)

@@ -48,7 +48,7 @@ def differences(before: HostSnapshot, after: HostSnapshot) -> list[str]:
     return lines
 
 
-# Differences that apt and adduser always cause in their own files, regardless of what was installed.
+# Files that apt and adduser change whenever anything is installed. Changes to them do not count as leftovers of vagus.
 _DEBIAN_BOOKKEEPING = (
     *("files: /var/lib/dpkg/status-old ", "run: adduser ", "files: /etc/passwd ", "files: /etc/shadow "),
     *("files: /etc/group ", "files: /etc/gshadow "),

@@ -61,7 +61,7 @@ SECTIONS_NOT_RUN = {
 EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
     "/etc/vagus/controller.toml": (('\nmode = "auto"', '\nmode = "recommend"'),),
 }
-# The changes that the documentation prescribes for austin's agent.toml.
+# Extra edits that the documentation prescribes for austin's agent.toml: give it a public endpoint on port 51820.
 ON_AUSTIN = {"# endpoint =": "endpoint =", "port = 52002": "port = 51820"}
 
 

@@ -30,7 +30,7 @@ def offer_release(fleet, folder, version, *changes):
 
 
 def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
-    """The hosts cannot reach a package index, so austin gets the download cache of a build on this machine."""
+    """The hosts have no internet access, so the build on austin uses a copy of this machine's package cache."""
     clone = other_version.copy_source(tmp_path / "clone", NOW)
     fleet.send_release(clone, tmp_path / "dist")
     cache = default_cache()
@@ -102,7 +102,8 @@ def test_node_can_be_rolled_back_and_upgraded_again_through_the_api(fleet):
 
 
 def test_release_that_fails_health_check_is_rolled_back(fleet, tmp_path):
-    # austin offers the broken release but stays healthy itself, because its agent is not restarted.
+    # Make the controller on austin distribute the broken release. austin itself stays healthy, because its agent is not
+    # restarted.
     source = other_version.copy_source(tmp_path / "source", BAD, BREAK_PROBES)
     fleet.send_release(source, tmp_path / "dist", fleet.run_on("austin", "python3 -V")[7:11])
     fleet.run_on("austin", f"cd vagus-{BAD} && ./install-release --release . --parts agent --activate")

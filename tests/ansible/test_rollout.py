@@ -25,7 +25,7 @@ OLD, NEW = __version__, "9.3.0"
 # shorter, because an incident about a crashed agent stays open for 30 s after the agent recovers.
 ROLLOUT_TIMEOUTS = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
 DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
-# A source change that adds a setting which only the newer release knows.
+# `COLOUR` is a patch for the newer release's source. It adds a setting `colour`, which the older release does not know.
 SITE = '    site: str = ""\n'
 COLOUR = ("agent/vagus_agent/config.py", SITE, f'{SITE}    colour: str = ""\n')
 

@@ -33,7 +33,7 @@ def until_connected(fleet: KernelFleet, a: str, b: str, transport: str) -> None:
 
 
 def findings(fleet: KernelFleet, name: str) -> dict[str, str]:
-    """Return the remedy for each of the doctor's findings on a node, keyed by code."""
+    """Run `vagus-agent doctor` on a node, and map the code of each finding to the suggested fix."""
     return {finding["code"]: finding["remedy"] for finding in fleet.doctor(name)["findings"]}
 
 
@@ -84,7 +84,7 @@ def test_agent_reads_an_interface_with_many_peers_just_as_wg_show_does(fleet: Ke
 def test_doctor_learns_from_the_sandboxed_agent_how_each_peer_is_reached(fleet: KernelFleet) -> None:
     def reports_transports() -> bool:
         report = fleet.doctor("a1")
-        # This fleet has no broker, so that is the only expected problem.
+        # This fleet has no broker, so the doctor must report the unreachable broker and no other problem.
         only_broker_problem = {finding["code"] for finding in report["findings"] if finding["state"] == "problem"} == {
             "broker-unreachable"
         }
@@ -121,7 +121,8 @@ def test_relayed_packets_are_fragmented_on_a_line_with_small_mtu(fleet: KernelFl
     # Restart the agent, because it tests full-size packets right after it starts.
     fleet.systemctl("restart", "vagus-agent", "b")
     until(fleet, lambda: "mtu 1200" in fleet.run("b", "ip route show dev wg-vagus"))
-    # The unfragmented reply passes, because only the direction towards c has the small MTU.
+    # A full-size ping with "don't fragment" must work. The reply needs no fragmenting, because only the direction
+    # towards c has the small MTU.
     until(fleet, lambda: fleet.can_ping("b", "c", "-M do -s 1252"))
     fleet.run("router-c", "nft delete table netdev line")
 

@@ -40,7 +40,8 @@ class WgQuickNode(Namespace):
         self.number = number
         for name in ("wireguard", "bin"):
             (self.directory / name).mkdir()
-        # Replace `sleep`, because wg-endpoints waits half a minute between lookups.
+        # Shorten `sleep`. The script wg-endpoints, which resolves the peers' host names, otherwise waits half a minute
+        # between lookups.
         sleep = self.directory / "bin/sleep"
         sleep.write_text("#!/bin/sh\nexec /usr/bin/sleep 0.3\n")
         sleep.chmod(0o755)
@@ -145,7 +146,7 @@ def test_tailscales_packets_stay_out_of_the_tunnel(nodes: tuple[WgQuickNode, WgQ
     one, _ = nodes
     one.configure(one="", two="198.51.100.2:51820")
     one.run(["wg-quick", "up", "wg-vagus"])
-    # wg-quick sets an endpoint that is an IP address by itself, without wg-endpoints.
+    # This endpoint is an IP address, so wg-quick sets it directly. The script wg-endpoints handles only host names.
     assert one.endpoints() == {KEYS[2].public: "198.51.100.2:51820"}
     for address in ("10.88.0.2", "fd88::2"):
         assert "Permission denied" in one.send_marked(address, 0x80000)

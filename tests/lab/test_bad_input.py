@@ -204,7 +204,7 @@ def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
             for leaf in KINDS:
                 message = json.loads(valid[leaf])
                 _corrupt(rng, message)
-                # Publish it as a live message, as a malfunctioning agent would.
+                # Publish the corrupted message without the retain flag, as a malfunctioning agent would.
                 client.publish(topics.node(FLEET, "pi1", leaf), json.dumps(message).encode())
     for process in (lab.process("vps", "controller"), *(lab.process(name, "agent") for name in lab.hosts)):
         assert process.alive, process.tail()

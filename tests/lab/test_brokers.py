@@ -157,7 +157,8 @@ def test_nodes_find_a_controller_that_was_restored_at_another_address(
     until_rosters_name(lab, new)
     assert all(len(roster(lab, node)["members"]) == 2 for node in NODES)
     assert roster(lab, "pi1")["former_brokers"] == [vps.address]
-    # Simulate a node that missed a key change and so has no valid list of peers. It knows only the old broker address.
+    # Simulate a node that missed a key change and so has no valid copy of the controller's node list (the roster). The
+    # node knows only the old broker address.
     lab.process("pi1", "agent").stop()
     (lab["pi1"].directory / "agent-state/roster.json").unlink()
     lab.start_agents("pi1", settings={"mqtt": {"brokers": [{"host": vps.address, "port": MQTT_TLS_PORT, "tls": True}]}})

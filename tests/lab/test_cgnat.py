@@ -36,7 +36,8 @@ SPECS = [
     HostSpec("pi2"),
 ]
 PAIR = ("pi1", "pi2")
-# Patterns that match the remedies for the CGNAT drop rule and for missing allowed IPs.
+# Patterns for two fixes that the controller suggests: turning off Tailscale's rule that drops 100.64.0.0/10, and adding
+# an address to WireGuard's allowed IPs.
 LIFT_REMEDY, ALLOW_REMEDY = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips \S+"
 PI1_PAIRS = [("pi1", "pi2"), ("pi1", "vps")]
 
@@ -49,18 +50,18 @@ def shared() -> Iterator[Lab]:
 
 
 def unproven(lab: Lab, a: str, b: str) -> str:
-    """Return why the pair's backup is not proven, or "" if it is proven."""
+    """Return why the pair's backup does not count as usable, or "" if it does."""
     return str(next(entry["unproven"] for entry in pair(lab, a, b)["paths"] if entry["path"] == "backup"))
 
 
 def obstacles(lab: Lab) -> dict[str, list[str]]:
-    """Return the obstacle codes on the pair's backup, for each end that reports any."""
+    """Map each end of the pair to the codes of the host settings that block its backup. Omit ends that have none."""
     ends = next(entry["ends"] for entry in pair(lab, *PAIR)["paths"] if entry["path"] == "backup")
     return {end["node"]: codes for end in ends if (codes := (end["link"] or {}).get("obstacles"))}
 
 
 def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
-    """Wait until only pi1 reports the obstacle `code`, and return the text that matches the regex `remedy`."""
+    """Wait until pi1 alone reports the problem `code`. Return the suggested fix that matches the regex `remedy`."""
     until(lambda: obstacles(lab) == {"pi1": [code]}, lambda: obstacles(lab))
     return until(lambda: re.search(remedy, unproven(lab, *PAIR)), lambda: unproven(lab, *PAIR)).group()
 

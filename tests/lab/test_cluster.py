@@ -21,7 +21,7 @@ from vagus_lab.tailscale.cluster import ClusterLab, TcpFlows
 # first entry, client and server share a LAN. In the second they are connected directly, and in the third through a
 # relay.
 FLOW_ENDS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
-# The nodes on which Tailscale fails: one node for each of Tailscale's firewall modes.
+# The nodes on which the test makes Tailscale fail. Tailscale's firewall uses iptables on a1 and nftables on c1.
 FAILING = ("a1", "c1")
 
 

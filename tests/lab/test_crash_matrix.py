@@ -129,7 +129,10 @@ def test_failover_completes_when_any_component_is_killed_midway(lab: Lab, step: 
 
 
 def _act_on_step(lab: Lab, step: StepMatcher, act: Callable[[], object], start: Callable[[], object]) -> bool:
-    """Call `start`, then call `act` on the first message that matches `step`. Return whether one came in time."""
+    """Call `start`, then call `act` as soon as an MQTT message shows that the failover has reached `step`.
+
+    Return whether such a message arrived in time.
+    """
     fired = threading.Event()
 
     def on_message(message: ReceivedMessage) -> None:

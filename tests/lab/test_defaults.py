@@ -33,7 +33,7 @@ def ten() -> Iterator[Lab]:
 
 
 def watched(lab: Lab) -> set[str]:
-    """Return the pairs that are probed at the full rate."""
+    """Return the pairs that are probed more than once a second, as agents do for pairs with traffic."""
     return {pair["name"] for pair in fleet(lab)["pairs"] if pair["paths"][0]["idle_interval_s"] < 1}
 
 

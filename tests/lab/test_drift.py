@@ -57,7 +57,7 @@ def test_agent_repairs_and_reports_changes_to_its_routes_and_rules(lab: Lab, dam
     assert not since.moves()
 
 
-def test_agent_removes_a_stray_route_with_its_protocol_number_from_another_table(lab: Lab) -> None:
+def test_agent_removes_a_route_marked_as_its_own_from_another_routing_table(lab: Lab) -> None:
     since = HistorySince(lab)
     ip(lab, "pi1", "route add 10.99.99.99/32 dev lo table 300 proto 118", "route add 10.99.99.98/32 dev lo table 300")
     try:

@@ -93,7 +93,8 @@ def visit(page: Page, address: str) -> None:
 def confirm(dialog: Locator, label: str) -> None:
     """Click the dialog's button labelled `label` until the dialog closes.
 
-    The controller may refuse a click, because on a busy machine a standby path is briefly unproven now and then.
+    The controller may refuse a click, because on a busy machine a standby path now and then fails its tests for a
+    moment.
     """
 
     def done() -> bool:
@@ -353,7 +354,7 @@ def test_cross_origin_page_cannot_act_with_the_session_cookie(
     assert forger.evaluate(FETCH, [url + "/api/v1/switchover", order]) == "TypeError"
     assert not since.moves(PAIR)
     assert both_ends_use(lab, "overlay", [PAIR])
-    visit(page, url + "/events")  # The forged logout had no effect.
+    visit(page, url + "/events")  # The user is still signed in, so the forged logout had no effect.
 
 
 def test_user_whose_session_expired_returns_to_the_same_page_after_signing_in(lab: Lab, page: Page, url: str) -> None:

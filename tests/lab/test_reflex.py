@@ -101,8 +101,9 @@ def test_agents_fail_over_while_the_broker_is_down(lab: Lab) -> None:
     assert {action for action, _ in since.moves()} <= {"adopt", "failover"}
 
     def reporters() -> set[str]:
-        # A busy pair moves with the controller's advance permission. An idle pair may detect the cut only after its
-        # agents have noticed that the controller is unreachable. Accept both reasons.
+        # An agent reports one of two reasons for its move. A pair with traffic detects the cut at once, and moves with
+        # the controller's advance permission. An idle pair may detect the cut later, and then moves because the
+        # controller is unreachable. Accept both reasons.
         return {
             item["source"]
             for reason in (wording.PERMITTED, wording.ORPHANED)

@@ -36,7 +36,7 @@ def lab() -> Iterator[Lab]:
 
 
 def pairs(lab: Lab) -> set[str]:
-    """Return the names of the pairs whose paths are all proven."""
+    """Return the names of the pairs whose paths have all passed their tests."""
     return {pair["name"] for pair in fleet(lab)["pairs"] if all(path["proven"] for path in pair["paths"])}
 
 

@@ -107,7 +107,7 @@ def hosts(tmp_path: Path) -> Iterator[tuple[SteeringHost, SteeringHost]]:
     hosts = (SteeringHost(1, host1, make_config(1, keys)), SteeringHost(2, host2, make_config(2, keys)))
     try:
         for end in (host1, host2):
-            end.sysctl("net.ipv6.conf.default.accept_dad", 0)  # DAD would delay IPv6 by seconds.
+            end.sysctl("net.ipv6.conf.default.accept_dad", 0)  # Skip duplicate address detection, which takes seconds.
         for device in ("overlay0", "backup0"):
             host1.ip(f"link add {device} type veth peer name {device} netns {host2.path}")
         for host in hosts:
@@ -244,7 +244,7 @@ def test_kernel_falls_back_without_agent_when_overlay_interface_vanishes(
 
 
 @FAMILIES
-def test_with_every_path_gone_nothing_leaks_to_the_default_route(
+def test_no_packet_leaks_to_the_default_route_when_all_paths_are_gone(
     hosts: tuple[SteeringHost, SteeringHost], family: int
 ) -> None:
     host1, host2 = hosts
@@ -501,7 +501,7 @@ def problems(host: SteeringHost) -> dict[str, tuple[str, str]]:
     return by_subject
 
 
-def test_doctor_fails_on_healthy_node_whose_agent_is_not_running(
+def test_doctor_exits_with_an_error_if_the_agent_is_not_running(
     hosts: tuple[SteeringHost, SteeringHost], capsys: pytest.CaptureFixture[str]
 ) -> None:
     host1, _ = hosts

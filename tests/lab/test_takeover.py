@@ -70,9 +70,9 @@ def on_trial(lab: Lab, desireds: dict[str, bytes], path: str) -> set[str]:
 
 
 def kill_on_trial(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
-    """Call `start`, then kill the controller as soon as it tells a pair to try the backup.
+    """Call `start`, then kill the controller as soon as it orders a pair to move to the backup provisionally.
 
-    If `many` is true, wait until it has told two pairs. Return whether the controller was killed in time.
+    If `many` is true, wait until two pairs have such an order. Return whether the controller was killed in time.
     """
     fired = threading.Event()
     desireds: dict[str, bytes] = {}

@@ -78,14 +78,14 @@ class FakeLeader:
         return self.term
 
     def observed(self, name: str) -> Observed:
-        """Wait for the node's retained `Observed` message, which says what paths it uses, and return it."""
+        """Wait for the node's retained `Observed` message, which lists the paths that the node uses, and return it."""
         payload = until(lambda: retained(self._lab, "observed").get(name), f"an Observed message from {name}")
         message = decode(payload, Observed)
         assert isinstance(message, Observed)
         return message
 
     def verifications(self) -> list[Verification | None]:
-        """Return the verification that each end reports, or None for an end that reports none."""
+        """Return each end's result of testing the new path after a move, or None for an end that reports no result."""
         messages = {name: decode(payload, Observed) for name, payload in retained(self._lab, "observed").items()}
         results = []
         for name, peer in (PAIR, PAIR[::-1]):

@@ -94,7 +94,7 @@ class JoiningUser:
         return result.returncode, result.stdout + result.stderr
 
     def pairs(self) -> dict[str, bool]:
-        """Map each pair's name to whether both of its paths are proven."""
+        """Map each pair's name to whether both of its paths have passed their tests."""
         result = self.hosts["austin"].ssh("vagusctl links --json", check=False)
         links = json.loads(result.stdout) if result.returncode == 0 else []
         return {

@@ -84,7 +84,7 @@ def test_quick_start_shows_password_and_opens_the_web_page(user: QuickStartUser)
 
 def test_quick_start_drill_moves_a_pair_to_backup_and_back(user: QuickStartUser) -> None:
     def is_ready() -> bool:
-        """Return whether all paths are proven, the homes' backup is relayed, and all traffic uses the overlay."""
+        """Return whether all paths work, the backup between the homes is relayed, and all traffic uses the overlay."""
         pairs = json.loads(user.hosts["vps"].ssh("/opt/vagus/current/bin/vagusctl links --json").stdout)
         relayed = transports(pairs).get("austin--berlin") == "relayed"
         return all_proven(pairs) and relayed and all(pair["observed"] == ["overlay", "overlay"] for pair in pairs)

@@ -85,7 +85,7 @@ class SimAgent:
         self.able_since = 0.0
         # The (peer, path) combinations over which the peer's service does not answer.
         self.deaf_services: set[tuple[str, str]] = set()
-        # Maps (peer, path) to whether the overlay reaches the peer directly or through a relay.
+        # Maps (peer, path) to Tailscale's type of connection to that peer: direct or through a relay.
         self.relays: dict[tuple[str, str], TailscaleConnection] = {}
         self._etcd = etcd
         self._scheduler, self._broker, self._rng, self._observer, self._trace = scheduler, broker, rng, observer, trace
@@ -265,7 +265,7 @@ class SimAgent:
     # --- events ------------------------------------------------------------------------------------------------------
 
     def on_changes(self, changes: Sequence[LinkChange]) -> None:
-        """Handle changes to the links. The list is empty if only the link state reported by a peer has changed."""
+        """Handle changes of this node's link states. `changes` is empty if only a peer's view of a link has changed."""
         assert self.selector is not None
         now = self.process.now
         self._link_model.refresh(self.name)
@@ -403,7 +403,7 @@ class SimAgent:
         self._run_actions()
 
     def _check(self, peer: str, tried: str) -> None:
-        """Run the peer's service check over the path that the kernel currently uses."""
+        """Test whether the peer's service answers over the kernel's current path, as an agent does after a move."""
         assert self.selector is not None
         failed = (f"{peer}-api",) if (peer, self.paths()[peer]) in self.deaf_services else ()
         self.selector.on_checks(peer, tried, failed)

@@ -134,7 +134,8 @@ class SimBroker:
         self.retained: dict[str, bytes] = {}
         # An earlier copy of the retained messages. A fault can restart the broker with it, as if from a backup.
         self.image: dict[str, bytes] = {}
-        # Every `Desired`, `Observed` and controller presence message published so far, so that a fault can replay one.
+        # Every message published so far that assigns paths, reports the paths in use, or announces a controller. A
+        # fault can replay any of them.
         self.history: list[tuple[str, bytes]] = []
         self.cut: set[str] = set()
         self.delay: dict[str, float] = {}
@@ -201,7 +202,7 @@ class SimBroker:
             self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._expire_if_frozen, session)
 
     def disconnect(self, client: SimClient, topic: str, payload: bytes) -> None:
-        """Disconnect cleanly: publish the goodbye message instead of the last will."""
+        """Disconnect a client cleanly. The broker publishes `payload` on `topic`, and not the client's last will."""
         session = self._sessions.get(client.id)
         client.leave()
         if session is not None and session.client is client and self.reachable(client.process.name) and self.up:

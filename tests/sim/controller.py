@@ -52,8 +52,8 @@ class ControllerObserver(Protocol):
 class SimDisk(NamedTuple):
     """A controller's saved state.
 
-    `incident_id` is the highest incident ID in use, but it lags one save behind. This imitates the real database, which
-    writes incidents later than the rest of the state.
+    `incident_id` is the highest incident ID that was in use at the previous save, not at the latest one. This imitates
+    the real database, which writes incidents later than the rest of the state.
     """
 
     engine: bytes = b""
@@ -94,10 +94,10 @@ class SimController:
         self._notify_rng = random.Random(name)
         # A countdown that a fault can set to crash the controller after a number of published messages or disk writes.
         self.output_fuse = Fuse(self)
-        # The pauses of automatic failover that the operator has set on this controller. Each is ("fleet" or a node's
-        # name, the virtual time at which the pause ends).
+        # The pauses of automatic failover that the operator has set on this controller, as (scope, virtual end time).
+        # The scope is "fleet" or a node's name.
         self._pauses: list[tuple[str, float]] = []
-        # The requester of the latest drill: the operator or the drill schedule.
+        # Who requested the latest drill (a rehearsed failover): the operator or the drill schedule.
         self.drilled_by = ""
         # Seconds by which the wall clock is ahead of virtual time. `_wall_ahead` is the current offset, and
         # `_wall_read` is the offset when the controller last read the clock.
@@ -288,7 +288,8 @@ class SimController:
                 commands.pause(scope, target, now, who="operator", reason="work", for_s=settings.PAUSE_S)
                 self._pauses.append((args[0], self._scheduler.now + settings.PAUSE_S))
             elif action == "resume":
-                # Clear the pauses first, because the controller may crash right after it publishes the resume.
+                # Clear the simulation's list of pauses first. The controller may crash right after it publishes that
+                # the pauses have ended, and the list would then be wrong.
                 pauses, self._pauses = self._pauses, []
                 try:
                     for pause in list(self.engine.pauses.active):

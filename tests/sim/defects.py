@@ -23,9 +23,9 @@ _DECIDED_S, _MOVED_S = 5.0, 18.0
 
 
 def detect(world: World) -> None:
-    """Let each agent notice, after a random delay, that a path's defect has appeared or disappeared.
+    """Let each agent notice, after a random delay, that a path has become defective or has been repaired.
 
-    A defective path drops large packets or blocks a port. This function runs twice a second.
+    A defective path answers probes, but drops large packets or blocks a port. This function runs twice a second.
     """
     for (node, peer, path), wire in world.network.wires.items():
         agent = world.agents[node]

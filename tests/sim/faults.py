@@ -159,8 +159,8 @@ class Faults:
             parsed = topics.parse(topic)
             sender = self.controllers.get(parsed.controller) if isinstance(parsed, topics.ControllerTopic) else None
             if sender is not None and not sender.is_synced:
-                # Receivers believe a replayed controller message until its author publishes a correction. Here the
-                # author is down or disconnected and cannot publish one, so skip the replay.
+                # A replayed controller message misleads its receivers until that controller publishes a newer message.
+                # This controller is down or disconnected, so it could not correct the replay. Skip the replay.
                 return
             self.trace("fault", f"replays on {topic}")
             self.broker.inject(topic, payload)

@@ -40,7 +40,7 @@ class IncidentChecks:
 
     def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
         self._world, self._fail = world, fail
-        # Maps each part of the simulation to the time when it last broke or was repaired.
+        # Maps each simulated component, such as a link or an agent, to the time when it last broke or was repaired.
         self._disturbed: dict[tuple[str, ...], float] = {}
         # The agents that have started at least once.
         self._agents: set[str] = set()
@@ -69,7 +69,7 @@ class IncidentChecks:
         self._agents.add(node)
 
     def drill_requested(self) -> None:
-        """Record that a drill was requested, which justifies later incidents about failed drills."""
+        """Record that a drill (a rehearsed failover) was requested. An incident about a failed drill is now allowed."""
         self._mark_disturbed("drill")
 
     def fault(self, kind: str, args: tuple[object, ...]) -> None:

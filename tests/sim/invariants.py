@@ -103,7 +103,7 @@ class _AgentRecord:
     """The simulation's record of one agent, built from the messages it accepted since its disk was last replaced."""
 
     term: tuple[int, int] = (0, 0)
-    # The name and session ID of the controller whose decisions the agent currently accepts.
+    # The name and session ID of the controller that the agent currently obeys.
     leader: str = ""
     confirmed: dict[str, str] = field(default_factory=dict)
     trials: dict[str, _AcceptedTrial] = field(default_factory=dict)
@@ -152,10 +152,10 @@ class Invariants:
         self._move_checks.manual_until = max(self._move_checks.manual_until, self._world.scheduler.now + lasts_s)
 
     def drill_requested(self) -> None:
-        """Record a requested drill.
+        """Record that a drill (a rehearsed failover) was requested.
 
-        The limit on a pair's moves grows by one with each fault. A drill moves a pair to the backup and back, so it
-        counts as two faults.
+        An invariant limits how often a pair may move, and each fault allows one more move. A drill moves a pair to the
+        backup and back, so it allows two more.
         """
         self._faults += 2
         self._incident_checks.drill_requested()
@@ -372,7 +372,7 @@ class Invariants:
         return led and bool(world.etcd.members) and not world.etcd.has_quorum
 
     def _agents_off_leader(self) -> list[str]:
-        """Return the agents whose last accepted decision is not from the current leader's current term of office."""
+        """Return the agents that have not yet accepted a decision made since the current leader took over."""
         leading = [
             controller.engine
             for controller in self._world.controllers.values()

@@ -34,7 +34,7 @@ class LinkOwner(Protocol):
     def config(self) -> Config: ...
 
     def on_changes(self, changes: Sequence[LinkChange]) -> None:
-        """Handle changes to the links. The list is empty if only the link state reported by a peer has changed."""
+        """Handle changes of this node's link states. `changes` is empty if only a peer's view of a link has changed."""
 
     def on_proof(self, proof: VerificationResult) -> None: ...
 
@@ -71,7 +71,7 @@ class LinkModel(Protocol):
         """Let the node's peers notice that its agent froze, thawed, started or stopped."""
 
     def refresh(self, node: str) -> None:
-        """Update `last_reply` of the node's links. Call this before the agent reads them."""
+        """Update the time of the last probe reply on the node's links. Call this before the agent reads them."""
 
     def verify(self, node: str, peer: str, path: str) -> None:
         """Verify that the node's packets to `peer` use `path` and are answered. Report one `VerificationResult`."""
@@ -243,7 +243,7 @@ class CoarseLinks:
         self._owners[node].on_changes([change])
 
     def _learn(self, node: str, peer: str) -> None:
-        """Tell `node` which state the peer reports for their links, if any path carries the peer's packets."""
+        """Pass the peer's view of their links to `node`, as probes do, if any path carries the peer's packets."""
         peer_process, process = self._processes.get(peer), self._processes.get(node)
         if peer_process is None or process is None or not peer_process.awake or not process.awake:
             return

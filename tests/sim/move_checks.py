@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 Pair = tuple[str, str]
 
-# Seconds after a fault during which it still justifies a move.
+# A fault justifies a move for this many seconds after the fault has ended.
 _CAUSE_S: Final = 12.0
 # Seconds within which a controller that receives the etcd members' reports must know that quorum is lost.
 _QUORUM_KNOWN_S: Final = 8.0
@@ -76,7 +76,7 @@ class MoveChecks:
         world, path = self._world, assignment.path
         confirmed = self._confirmed(node).get(peer, settings.PATHS[0])
         if old.trial and (not assignment.trial or path == confirmed):
-            return  # This rolls back an unconfirmed move; it is not a new move.
+            return  # The controller only undoes an unconfirmed move here.
         description = f"{controller.name} moves {node} → {peer} from {old.path} to {path} ({assignment.reason})"
         pair = _pair(node, peer)
         if assignment.drill:

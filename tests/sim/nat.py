@@ -66,7 +66,7 @@ class Sealed(NamedTuple):
 
 
 class OlderMesh(Mesh):
-    """Behaves like release 0.3, which does not detect replayed pings and sends pongs without a counter."""
+    """Imitates the address discovery of release 0.3, which accepts replayed pings and does not number its replies."""
 
     def configure(self, host, members, now):
         super().configure(host, members, now)

@@ -23,7 +23,7 @@ class WireCondition:
     # The fractions of packets that are reordered and that are duplicated.
     reorder: float = 0.0
     duplicate: float = 0.0
-    # True if the overlay carries this wire through a relay.
+    # True if the packets travel through a relay, as with Tailscale's DERP.
     relayed: bool = False
     # A fault that small probes do not reveal: "black-hole" (large packets are lost) or "blocked" (a port is closed). ""
     # means that it was repaired, and None that there never was one.

@@ -61,7 +61,10 @@ class FaultSchedule:
 
     @property
     def distance_s(self) -> float:
-        """Extra one-way delay in seconds. Half of the fleets with real probers span continents."""
+        """Extra one-way delay between all nodes, in seconds.
+
+        Half of the schedules that use the real probing code get such a delay, to imitate a fleet that spans continents.
+        """
         return (0.0, 0.07, 0.0, 0.13)[self.seed % 4] if self.probed and self.drawn else 0.0
 
     @property
@@ -100,7 +103,8 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     etcd = rng.random() < (0.6 if len(nodes) == 3 else 0.25)
     mode = "recommend" if rng.random() < 0.1 else "auto"
     opted_out = rng.choice(nodes) if rng.random() < 0.07 else ""
-    # Draw the fleet's size and options from a separate random generator, so that they do not affect the other draws.
+    # Choose the fleet's size and options with a separate random generator, so that these choices do not change the
+    # random faults.
     shape = random.Random(f"shape {seed}")
     if shape.random() < 0.08 and not with_probers:
         nodes = settings.NODES[: shape.choice((4, 5))]
@@ -151,7 +155,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     )
 
 
-# The fraction of schedules that use real probers for their links.
+# The fraction of schedules that run the agent's real probing code instead of a fast model of the links.
 PROBED_SHARE = 0.1
 
 
@@ -163,7 +167,7 @@ def _draw_one(
     kinds: tuple[str, ...],
     at: float,
 ) -> list[ScheduledFault]:
-    """Draw one problem: the fault that starts it and, in most cases, the fault that ends it."""
+    """Choose a random problem. Return the fault that starts it and, in most cases, a later repair."""
     duration = rng.choice((0.3, 1.0, 3.0, 6.0, 12.0)) * rng.uniform(0.5, 1.5)
     end = at + duration
     node, path = rng.choice(nodes), rng.choice(paths)

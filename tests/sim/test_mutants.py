@@ -165,7 +165,7 @@ def _blames_the_path_for_quorum(patch: pytest.MonkeyPatch) -> None:
 
 
 def _ignores_impaired_paths(patch: pytest.MonkeyPatch) -> None:
-    """Leave etcd members on an impaired path, even when they have lost quorum."""
+    """Leave etcd members on a slow or lossy path, even when they have lost quorum."""
     patch.setattr(policy.FailoverPolicy, "_quorum_loss", lambda *_: None)
     patch.setattr(policy.FailoverPolicy, "_propose_better_path", lambda *_: None)
 

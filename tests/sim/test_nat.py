@@ -1,4 +1,4 @@
-"""Tests in virtual time that the mesh gives every pair a working backup behind any kind of router."""
+"""Tests in virtual time that every pair of nodes finds a working backup connection behind any kind of router."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def run_random_schedule(seed, older=()):
 
 
 @pytest.mark.parametrize("seed", [*range(36), 41, 451, 465, 469])
-def test_mesh_recovers_from_random_faults_behind_random_routers(seed):
+def test_backup_network_recovers_from_random_faults_behind_random_routers(seed):
     run_random_schedule(seed)
 
 
@@ -154,7 +154,7 @@ def test_pair_relayed_for_a_long_time_still_finds_a_direct_route():
     assert fleet.transport("a1", "b1") == "direct"
 
 
-def test_pair_leaves_a_route_that_passes_pings_but_drops_wireguard():
+def test_pair_stops_using_a_route_that_carries_discovery_pings_but_no_wireguard_packets():
     fleet = settled_fleet()
     fleet.stream("a1", "b1")
     fleet.filtered, cut = {("a", "b"), ("b", "a")}, fleet.now

@@ -28,7 +28,7 @@ _REPLAYED: Final = 5
 def test_no_random_sequence_of_faults_breaks_an_invariant(
     request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    # Pass defaults, because pytest does not register this directory's options when it runs all of tests/.
+    # Give each option a default here. When pytest runs all of tests/, it does not register this directory's options.
     option = request.config.getoption
     seed, count, jobs = option("--seed", None), option("--schedules", None), option("--jobs", 2)
     probed, only = option("--probed", None), option("--only", "")

@@ -238,7 +238,7 @@ class World(Faults):
 
     def _is_finished(self) -> bool:
         stable = self._healthy_since is not None and self.scheduler.now - self._healthy_since >= _STABLE_S
-        # A failback may have begun since the last periodic check.
+        # Check again that the fleet has settled, because a failback may have begun since the last periodic check.
         return stable and not self.invariants.lingering() and self.invariants.is_settled()
 
     def trial_published(self) -> None:

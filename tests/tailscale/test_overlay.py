@@ -71,7 +71,7 @@ def test_tailscale_sends_its_packets_through_the_backup_unless_a_routing_rule_fo
 
 
 def assert_reason_reported(lab: TailscaleLab, text: str) -> None:
-    """Wait until the controller explains the state of pi1's overlay links with `text`. The doctor must say so too."""
+    """Wait until both the controller and `vagus-agent doctor` give `text` as the reason for pi1's overlay problem."""
 
     def reasons() -> list[str]:
         return [verdict(lab, *pair, "overlay")["reason"] for pair in pairs(lab) if "pi1" in pair]
@@ -87,7 +87,7 @@ def assert_reason_reported(lab: TailscaleLab, text: str) -> None:
         ("set --accept-routes=false", "Tailscale ignores the routes to other nodes", "set --accept-routes"),
     ],
 )
-def test_controller_and_doctor_explain_why_tailscale_drops_a_node(
+def test_controller_and_doctor_explain_why_a_node_is_unreachable_over_tailscale(
     lab: TailscaleLab, off: str, text: str, on: str
 ) -> None:
     until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
@@ -98,7 +98,7 @@ def test_controller_and_doctor_explain_why_tailscale_drops_a_node(
     lab.tailscale(lab["pi1"], *on.split())
 
 
-def test_pair_on_derp_is_reported_as_relayed(lab: TailscaleLab) -> None:
+def test_pair_that_uses_tailscales_derp_relay_is_reported_as_relayed(lab: TailscaleLab) -> None:
     until(lambda: proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
     lab.cut("overlay", "pi1", "pi2")
     until(

@@ -230,7 +230,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         return problems
 
     def _load_secrets(self, file: Path) -> tuple[dict[str, Any], Any]:
-        """Return the secrets in `file`, and the vault that it was encrypted with, if any."""
+        """Return the secrets in `file`, and Ansible's vault object if the file is encrypted (otherwise None)."""
         text = secret_file.read_text(file)
         vault = None
         if is_encrypted(text):

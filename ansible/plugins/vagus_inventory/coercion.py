@@ -69,9 +69,9 @@ def _coerce_text(value: Any, key: str, source_index: SourceIndex, report_error: 
 
 
 def _coerce_choice(value: Any, choices: tuple[Any, ...]) -> Any:
-    """Return the one choice that `value` stands for, or `value` unchanged if there is none.
+    """Return the item of `choices` that matches `value`. If none or several match, return `value` unchanged.
 
-    YAML parses `off` as false and 5 as a number, while an INI file gives strings for everything.
+    A match may have another type: YAML parses `off` as false and 5 as a number, while an INI file has only strings.
     """
     if value in choices and not isinstance(value, bool):
         return value

@@ -90,7 +90,10 @@ class InventoryFleet:
 
     @property
     def join(self) -> Mapping[str, Any] | None:
-        """Return the `[join]` table of the controller on the broker's host, or None if joining is not configured."""
+        """Return the controller's `[join]` settings, which let users add nodes with a one-line command, or None.
+
+        Only the controller on the broker's host counts.
+        """
         tables = [host["controller_settings"].get("join") for host in self.brokers if host.name in self.controllers]
         return next((table for table in tables if isinstance(table, Mapping)), None)
 

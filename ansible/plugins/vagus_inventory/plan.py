@@ -81,8 +81,8 @@ def host_plan(
             plan["controller"]["join"] = {
                 "release": files["release"],
                 "certificate_file": files["certificate_file"],
-                # This certificate differs on every playbook run. That is harmless, because the installer never replaces
-                # an existing one.
+                # Joining nodes use this certificate to verify the controller. Every playbook run generates a different
+                # certificate. That is harmless, because the installer never replaces an existing one.
                 "certificate": authority.pinned_pem(fleet_secrets["ca"], controller_settings["join"]["address"]),
             }
             enrolled = {entry.name for entry in joined if entry.joined_at is not None}

@@ -133,7 +133,10 @@ def joined_password(secrets: Mapping[str, Any], node: str) -> str:
 
 
 def node_keys(secrets: Mapping[str, Any], node: str) -> dict[str, str]:
-    """Return the keys that `vagus-controller node-keys` prints for `node`."""
+    """Derive the keys with which `node` verifies the controller's decisions and authenticates probes.
+
+    `vagus-controller node-keys` prints the same keys.
+    """
     fleet = bytes.fromhex(secrets["fleet_key"])
     return {"node": signing.node_key(fleet, node).hex(), "probe": signing.probe_key(fleet).hex()}
 

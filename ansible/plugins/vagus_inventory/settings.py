@@ -115,9 +115,9 @@ def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str,
     if fleet.join is not None and host in fleet.brokers:
         settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
     elif fleet.join is not None:
-        # This is a second controller, and new nodes join through the controller on the broker's host. This controller
-        # may have to take over before the next playbook run adds those nodes. An empty `nodes` list makes it accept any
-        # node.
+        # This is a standby controller, and new nodes join through the main controller on the broker's host. The standby
+        # may have to take over before a playbook run has added those nodes to its settings. So leave `nodes` empty,
+        # which makes the standby accept any node.
         overrides.pop("join", None)
         settings["nodes"] = []
     return deep_merge(settings, overrides)

@@ -71,9 +71,9 @@ class HomesLab(Lab):
         return inject_fault(self, name, *args, available={**FAULTS, **ROUTER_FAULTS})
 
     def renumber(self, site: str) -> None:
-        """Give the home a new public address, and update the overlay's endpoints.
+        """Give the home a new public address, and point the overlay tunnels to that address.
 
-        The overlay stand-in has no coordination server that would distribute the new address.
+        Real Tailscale would distribute the new address by itself, but the lab's imitation cannot.
         """
         self.router(site).reboot(new_address=True)
         pairs = [pair for pair in self._pairs(None, None) if site in (self[name].site for name in pair)]
@@ -209,7 +209,10 @@ END"""
         )
 
     def agent_settings(self, host: LabHost, overrides: services.Settings | None = None) -> dict[str, Any]:
-        """Return the settings that the controller generates for a joining node, with paths in the host's directory."""
+        """Return the agent settings that the controller generates for a joining node.
+
+        File names are changed to point into the host's directory.
+        """
         broker = self.host_with_role("broker")
         entries = self._entry(host), self._entry(broker)
         text = joining.agent_toml(

@@ -73,7 +73,10 @@ class Internet(Namespace):
         self.run(["sh", "-ec", _SETUP], input=_NFT)
 
     def guard(self, ipv4: str, ipv6: str) -> None:
-        """Add the networks `ipv4` and `ipv6` to the leak check, which counts and drops their unencrypted packets."""
+        """Count and drop packets that reach the internet addressed to the networks `ipv4` and `ipv6`.
+
+        Such packets should travel only inside a tunnel, so each one is a leak of unencrypted traffic.
+        """
         lines = (
             f"add rule bridge lab prerouting ip daddr {ipv4} goto leaked",
             f"add rule bridge lab prerouting ip6 daddr {ipv6} goto leaked",
@@ -99,14 +102,14 @@ class Internet(Namespace):
             raise LabError(f"internet: {result.stderr.strip()}")
 
     def route(self, prefix6: str, via: str) -> None:
-        """Route a home's IPv6 prefix to its router, and enable IP forwarding between all subscribers."""
+        """Route a home's IPv6 prefix to its router, and make the simulated internet forward IP packets."""
         settings = ["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"]
         settings += [f"net.ipv4.conf.{device}.send_redirects=0" for device in ("all", "inet0")]
         settings += [f"net.bridge.bridge-nf-call-{tables}=0" for tables in ("iptables", "ip6tables")]
         self.run(["sh", "-ec", f"sysctl -eqw {' '.join(settings)}\nip route add {prefix6} via {via}"])
 
     def delay(self, subscriber: InternetSubscriber, seconds: float) -> None:
-        """Delay a subscriber's packets by `seconds` in each direction. Call this again after every `connect`."""
+        """Delay a host's or router's packets by `seconds` each way. Call this again after every `connect`."""
         n = subscriber.number
         script = f"ip link set h{n} master br{n}"
         if f"distance{n}" not in self.processes:

@@ -477,7 +477,7 @@ class Lab:
             self._write_localapi(host)
 
     def _write_localapi(self, host: LabHost) -> None:
-        """Write the overlay's current state to the file that the host's Tailscale stand-in serves."""
+        """Write the overlay's current state to the JSON file from which the host's fake Tailscale API answers."""
         families = 2 if self.ipv6 else 1
         own = [host.overlay, host.overlay6][:families]
         routes = [f"{host.service}/32", f"{host.service6}/128"][:families]
@@ -673,8 +673,8 @@ class Lab:
             raise LabError(f"127.0.0.1:{port}: {error.strerror}; choose another port") from None
         with server:
             program = [sys.executable, "-I", "-S", forward.__file__, str(server.fileno()), "127.0.0.1"]
-            # The forwarder enters only the host's network namespace, so it does not count as one of the host's
-            # processes.
+            # The forwarder enters only the host's network namespace. It stays outside the host's PID namespace, so
+            # freezing or killing the host does not affect the forwarder.
             child = subprocess.Popen(
                 ["nsenter", f"--net=/proc/{host.pid}/ns/net", "--", *program, str(inner_port)],
                 pass_fds=[server.fileno()],

@@ -272,7 +272,7 @@ class Namespace:
         return process
 
     def python(self, script: str | Path, *args: object, name: str, env: Mapping[str, str] | None = None) -> LabProcess:
-        """Start a Python script that needs only the standard library. Isolated mode makes it start in 20 ms."""
+        """Start a Python script that needs only the standard library. With `-I -S`, Python starts in 20 ms."""
         return self.spawn([sys.executable, "-I", "-S", str(script), *map(str, args)], name=name, env=env)
 
     # --- freezing and shutdown ---------------------------------------------------------------------------------------

@@ -31,7 +31,10 @@ _link, _system, _member = cache(build.link), cache(build.system), cache(build.me
 
 
 def incident_code(view: IncidentView) -> str:
-    """Summarize an incident's cause and consequences without using its title, so that rewording breaks no test."""
+    """Return a short string with an incident's cause and consequences.
+
+    Tests compare this string instead of the incident's title, so that rewording a title breaks no test.
+    """
     cause = view.cause
     location = "/".join(item for item in (cause.target or ("" if cause.kind == "quorum" else "*"), cause.path) if item)
     ongoing = [item for item in view.troubles if not item.over] or view.troubles

@@ -134,7 +134,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         }
 
     def best_transport(self, a: str, b: str) -> str:
-        """Return the best transport that the routers between two hosts allow: "lan", "direct" or "relayed"."""
+        """Return the most direct connection that the routers between two hosts allow: "lan", "direct" or "relayed"."""
         sites = {self[a].site, self[b].site}
         if len(sites) == 1:
             return "lan"
@@ -145,7 +145,7 @@ class ReferenceLab(HomesLab, TailscaleLab):
         return "direct" if direct else "relayed"
 
     def detours(self) -> dict[tuple[str, str], str]:
-        """Return the entries of `transports` that are less direct than the routers allow, such as a needless relay."""
+        """Return the pairs whose backup is less direct than the routers allow, such as through a needless relay."""
         return {
             ends: transport for ends, transport in self.transports().items() if transport != self.best_transport(*ends)
         }
