@@ -11,7 +11,13 @@ from typing import Any
 import httpx
 
 from accounts_under_test import PASSWORD
-from contract.api_harness import TOKEN
+from contract.api_harness import TOKEN, ApiServer
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
+
+
+def anonymous_client(api_server: ApiServer) -> httpx.Client:
+    """Return a client without credentials. Its timeout is long, because httpx's default expires on a busy machine."""
+    return httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S)
 
 
 def assert_problem(response: httpx.Response, status: int) -> str:

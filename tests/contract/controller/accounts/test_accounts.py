@@ -19,7 +19,7 @@ import pytest
 import wording
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
 from contract.api_harness import TOKEN, ApiServer
-from contract.clients import PAGE_HEADERS, assert_problem, read_events, sign_in, signed_in
+from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, read_events, sign_in, signed_in
 from unit.controller.history.store_harness import fill_disk
 from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as access_module
@@ -52,7 +52,7 @@ def new_browser(api_server: ApiServer) -> Iterator[Callable[[], httpx.Client]]:
     clients = []
 
     def create() -> httpx.Client:
-        clients.append(httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S))
+        clients.append(anonymous_client(api_server))
         return clients[-1]
 
     yield create
@@ -440,7 +440,7 @@ def test_session_survives_restart_and_expires_at_maximum_age(
     assert stat.S_IMODE((tmp_path / "sessions.json").stat().st_mode) == 0o600
     with (
         ApiServer(tmp_path / "vagus.db") as restarted,
-        httpx.Client(base_url=restarted.url, headers=cookie) as returning,
+        httpx.Client(base_url=restarted.url, headers=cookie, timeout=DEFAULT_TIMEOUT_S) as returning,
     ):
         assert returning.get("/api/v1/me").json()["name"] == "operator"
         for day in range(8):
@@ -533,7 +533,7 @@ def test_initial_password_is_logged_only_on_first_start(tmp_path: Path, caplog: 
     caplog.clear()
     start_access(tmp_path)
     assert caplog.text == ""
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client, "operator", password)
 
 
@@ -545,7 +545,7 @@ def test_password_that_comes_from_a_file_cannot_be_changed_through_the_api(
     for password in ("the first one", "the second one"):
         file.write_text(password + "\n")
         with ApiServer(tmp_path / "vagus.db", password_file=str(file)) as api_server:
-            client = signed_in(httpx.Client(base_url=api_server.url), "operator", password)
+            client = signed_in(anonymous_client(api_server), "operator", password)
             change = {"old": password, "new": "a third one"}
             detail = assert_problem(client.post("/api/v1/me/password", json=change, headers=PAGE_HEADERS), 409)
             assert "http.password_file" in detail
@@ -568,7 +568,7 @@ def test_api_token_still_works_when_the_accounts_file_is_corrupt(tmp_path: Path,
     file = tmp_path / "accounts.json"
     file.touch(0o600)
     file.write_text(damage)
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         assert sign_in(client).status_code == 403
         assert client.get("/api/v1/fleet", headers=BEARER).status_code == 200
         new_user = {"name": "bob", "role": "viewer", "password": "a long password"}
@@ -584,7 +584,7 @@ def test_accounts_written_by_a_newer_release_survive_a_downgrade(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Simulate a rollback to an older release, a restart, and then another upgrade to the newer release."""
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client)
     files = [tmp_path / name for name in ("accounts.json", "sessions.json")]
     for file in files:
@@ -596,7 +596,7 @@ def test_accounts_written_by_a_newer_release_survive_a_downgrade(
     [note] = access.notes
     assert f"{files[0]}: {wording.NEWER_FORMAT}" in note
     for _ in range(2):
-        with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+        with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
             response = sign_in(client, VIEWER, VIEWER_PASSWORD)
             assert (response.status_code, "users can sign in" in response.text) == (403, True)
             assert sign_in(client, "operator", password[1]).status_code == 303
@@ -604,7 +604,7 @@ def test_accounts_written_by_a_newer_release_survive_a_downgrade(
     assert [file.read_bytes() for file in files] == untouched
     for file in files:
         file.write_text(json.dumps(json.loads(file.read_text()) | {"v": 1}))
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         assert sign_in(client, VIEWER, VIEWER_PASSWORD).status_code == 303
         assert api_server.access.notes == []
 
@@ -622,7 +622,7 @@ def test_corrupt_sessions_file_is_replaced(tmp_path: Path) -> None:
     file = tmp_path / "sessions.json"
     file.touch(0o600)
     file.write_text("{")
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client)
     assert json.loads(file.read_text())["sessions"]
 
@@ -714,7 +714,7 @@ def test_users_command_refuses_to_add_a_viewer_before_the_controllers_first_star
     assert "start the controller once" in console("add", "bob", "--role", "viewer", stdin="a long password")[1]
     code, output = console("add", "ines", "--role", "operator", stdin="a long password")
     assert (code, "ines created" in output) == (0, True)
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client, "ines", "a long password")
 
 
@@ -723,7 +723,7 @@ def test_users_command_refuses_to_add_a_viewer_before_the_controllers_first_star
 
 def test_session_cookie_is_marked_secure_behind_a_reverse_proxy(tmp_path: Path) -> None:
     http = {"url": "https://vagus.example.org", "proxies": ("127.0.0.1",)}
-    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, anonymous_client(api_server) as client:
         proxy_headers = {"X-Forwarded-Proto": "https", "X-Forwarded-For": "203.0.113.7"}
         response = sign_in(client, headers=proxy_headers | {"Origin": "https://vagus.example.org"})
         assert response.status_code == 303

@@ -906,7 +906,7 @@ def test_http_server_installs_no_signal_handlers(api_server: ApiServer) -> None:
     async def run() -> None:
         serving = asyncio.ensure_future(serve(app, HttpConfig(host="127.0.0.2", port=api_server.port)))
         handlers["before"] = [signal.getsignal(signum) for signum in signals]
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.2:{api_server.port}") as http:
+        async with httpx.AsyncClient(base_url=f"http://127.0.0.2:{api_server.port}", timeout=DEFAULT_TIMEOUT_S) as http:
             # The server starts listening as soon as its task first runs, so the request waits until it is served.
             await asyncio.sleep(0)
             assert (await http.get("/healthz")).status_code == 200

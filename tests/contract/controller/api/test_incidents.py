@@ -85,8 +85,10 @@ def test_incident_can_be_acknowledged_annotated_and_resolved(api_server: ApiServ
 
 def test_incident_endpoints_require_authentication(api_server: ApiServer) -> None:
     for path in ("", f"/{OPEN_ID}"):
-        assert_problem(httpx.get(f"{api_server.url}/api/v1/incidents{path}", timeout=10), 401)
-    assert_problem(httpx.post(f"{api_server.url}/api/v1/incidents/{OPEN_ID}/acknowledge", timeout=10), 401)
+        assert_problem(httpx.get(f"{api_server.url}/api/v1/incidents{path}", timeout=DEFAULT_TIMEOUT_S), 401)
+    assert_problem(
+        httpx.post(f"{api_server.url}/api/v1/incidents/{OPEN_ID}/acknowledge", timeout=DEFAULT_TIMEOUT_S), 401
+    )
 
 
 def test_event_stream_delivers_incident_updates(api_server: ApiServer, client: httpx.Client) -> None:

@@ -15,7 +15,7 @@ from joserfc import jwt
 from joserfc.jwk import OctKey
 
 from contract.api_harness import ApiServer
-from contract.clients import PAGE_HEADERS, assert_problem, signed_in
+from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, signed_in
 from contract.fake_oidc import CLIENT_ID, CLIENT_SECRET, PUBLIC_URL, FakeOidcProvider, new_key, oidc_settings
 from vagus_controller.api.auth import SESSION_COOKIE
 from vagus_controller.api.oidc import COOKIE as STATE_COOKIE
@@ -42,7 +42,7 @@ def follow_sign_in(api_server: ApiServer, client: httpx.Client, next_url: str = 
     redirect = client.get("/login/oidc", params={"next": next_url} if next_url else None)
     if redirect.status_code != 303:
         return redirect
-    authorized = httpx.get(redirect.headers["location"])
+    authorized = httpx.get(redirect.headers["location"], timeout=DEFAULT_TIMEOUT_S)
     callback = authorized.headers["location"]
     assert callback.startswith(f"{PUBLIC_URL}/login/oidc/callback?")
     return client.get(callback.removeprefix(PUBLIC_URL))
@@ -50,7 +50,7 @@ def follow_sign_in(api_server: ApiServer, client: httpx.Client, next_url: str = 
 
 @pytest.fixture
 def client(api_server: ApiServer) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as client:
+    with anonymous_client(api_server) as client:
         yield client
 
 
@@ -198,8 +198,10 @@ def test_callback_without_matching_sign_in_attempt_is_rejected(
 ) -> None:
     """Covers a callback from another browser, a replayed callback and an expired one."""
     redirect = client.get("/login/oidc")
-    callback = httpx.get(redirect.headers["location"]).headers["location"].removeprefix(PUBLIC_URL)
-    with httpx.Client(base_url=api_server.url) as victim:
+    callback = (
+        httpx.get(redirect.headers["location"], timeout=DEFAULT_TIMEOUT_S).headers["location"].removeprefix(PUBLIC_URL)
+    )
+    with anonymous_client(api_server) as victim:
         assert "did not start in this browser" in victim.get(callback).text
         victim.get("/login/oidc")
         assert "another sign-in attempt" in victim.get(callback).text
@@ -230,7 +232,7 @@ def test_provider_keys_are_refetched_after_rotation(
 def test_role_can_come_from_groups_in_userinfo(provider: FakeOidcProvider, tmp_path: Path) -> None:
     http = oidc_settings(provider, tmp_path, claim="groups", operators=("admins",), viewers=("*",))
     provider.userinfo = {"groups": ["users", "admins"]}
-    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, anonymous_client(api_server) as client:
         assert follow_sign_in(api_server, client).status_code == 303
         assert client.get("/api/v1/me").json()["role"] == "operator"
         provider.userinfo = {"groups": "users"}
@@ -242,7 +244,7 @@ def test_changing_the_oidc_settings_revokes_the_sessions_and_tokens_of_oidc_user
     provider: FakeOidcProvider, tmp_path: Path
 ) -> None:
     http = oidc_settings(provider, tmp_path)
-    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, anonymous_client(api_server) as client:
         follow_sign_in(api_server, client)
         session = {"Cookie": f"{SESSION_COOKIE}={client.cookies[SESSION_COOKIE]}"}
         secret = client.post("/api/v1/tokens", json={"name": "ci"}, headers=PAGE_HEADERS).json()["secret"]
@@ -252,7 +254,7 @@ def test_changing_the_oidc_settings_revokes_the_sessions_and_tokens_of_oidc_user
         (oidc_settings(provider, tmp_path, operators=("bob@example.org",)), 401),
         ({}, 401),
     ):
-        with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        with ApiServer(tmp_path / "vagus.db", **http) as api_server, anonymous_client(api_server) as client:
             assert client.get("/api/v1/me", headers=session).status_code == status
             assert client.get("/api/v1/me", headers=token).status_code == status
 
@@ -260,14 +262,14 @@ def test_changing_the_oidc_settings_revokes_the_sessions_and_tokens_of_oidc_user
 def test_unreachable_provider_or_issuer_mismatch_returns_502(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with FakeOidcProvider() as provider:
         http = oidc_settings(provider, tmp_path)
-    with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db", **http) as api_server, anonymous_client(api_server) as client:
         response = client.get("/login/oidc")
         assert response.status_code == 502
         assert "You can still sign in with a password" in response.text
         signed_in(client)
     with FakeOidcProvider() as provider:
         http = oidc_settings(provider, tmp_path, issuer=provider.issuer + "/")
-        with ApiServer(tmp_path / "vagus.db", **http) as api_server, httpx.Client(base_url=api_server.url) as client:
+        with ApiServer(tmp_path / "vagus.db", **http) as api_server, anonymous_client(api_server) as client:
             assert client.get("/login/oidc").status_code == 502
     assert "set http.oidc.issuer to that" in caplog.text
 

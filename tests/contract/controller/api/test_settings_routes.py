@@ -17,6 +17,7 @@ from msgspec.structs import replace
 import wording
 from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from contract.api_harness import TOKEN, ApiServer
+from contract.clients import anonymous_client
 from contract.controller_process import CtlController
 from contract.vagusctl import vagusctl
 from contract.webhook_receiver import SECRET, WebhookReceiver
@@ -87,7 +88,7 @@ def test_invalid_maintenance_window_is_rejected_with_a_specific_error(
 
 
 def test_viewer_can_read_settings_but_not_change_them(api_server: ApiServer) -> None:
-    with httpx.Client(base_url=api_server.url) as client:
+    with anonymous_client(api_server) as client:
         assert client.post("/login", data={"user": VIEWER, "password": VIEWER_PASSWORD}).status_code == 303
         page = {"X-Vagus-Request": "page", "Sec-Fetch-Site": "same-origin"}
         assert client.get("/api/v1/windows").json() == []
@@ -182,6 +183,7 @@ def test_api_token_cannot_add_a_notification_channel(api_server: ApiServer, api:
         f"{api_server.url}/api/v1/notifications",
         json=CHANNEL | {"url": "json://127.0.0.1:9/x"},
         headers={"Authorization": f"Bearer {secret}"},
+        timeout=DEFAULT_TIMEOUT_S,
     )
     assert response.status_code == 403
 

@@ -79,7 +79,7 @@ def test_history_tokens_and_sessions_survive_a_wrong_clock(tmp_path: Path, offse
                 {"Authorization": f"Bearer {token['secret']}"},
                 {"Cookie": f"{SESSION_COOKIE}={session}"},
             ):
-                response = httpx.get(f"{client.base_url}/api/v1/me", headers=credentials)
+                response = httpx.get(f"{client.base_url}/api/v1/me", headers=credentials, timeout=DEFAULT_TIMEOUT_S)
                 assert response.status_code == 200, response.text
         finally:
             controller.stop()

@@ -25,6 +25,7 @@ from contract.vagusctl import PROGRAM
 from unit.controller.core.incidents.relay_harness import RelayHarness
 from vagus_controller.models.records import DrillRequest, PlanRequest, Severity
 from vagus_controller.models.views import FleetView, MoveWarning, WindowView
+from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 SESSION_WARNING = MoveWarning(code="tailscale-session", text="A move resets the open session.")
 
@@ -529,7 +530,12 @@ def test_completion_script_is_printed_for_each_shell(ctl: CtlRunner, shell: str)
 
 def test_viewer_token_can_read_but_not_send_commands(api_server: ApiServer, ctl: CtlRunner) -> None:
     body = {"name": "board", "role": "viewer"}
-    created = httpx.post(f"{api_server.url}/api/v1/tokens", json=body, headers={"Authorization": f"Bearer {TOKEN}"})
+    created = httpx.post(
+        f"{api_server.url}/api/v1/tokens",
+        json=body,
+        headers={"Authorization": f"Bearer {TOKEN}"},
+        timeout=DEFAULT_TIMEOUT_S,
+    )
     viewer = {"VAGUS_TOKEN": created.json()["secret"]}
     assert ctl("status", **viewer).returncode == 0
     assert wording.NEEDS_OPERATOR in assert_ctl_error(
