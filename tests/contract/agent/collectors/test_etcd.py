@@ -516,11 +516,11 @@ def test_missing_or_inconsistent_tls_files_are_named_in_errors(
     single_member: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
 ) -> None:
     def reason(**settings: str) -> str:
-        return (
-            start_probe(single_member.settings(**settings))
-            .until(lambda e: e.reason != "nothing yet", "an observation")
-            .reason
-        )
+        probe = start_probe(single_member.settings(**settings))
+        etcd = probe.until(lambda e: e.reason != "nothing yet", "an observation")
+        # "unasked" means that the agent cannot query the member, which may well be running.
+        assert (etcd.answering, etcd.absence) == (False, "unasked")
+        return etcd.reason
 
     missing = str(tmp_path / "missing.pem")
     assert reason(ca_file=missing) == f"etcd.ca_file: {missing} does not exist"

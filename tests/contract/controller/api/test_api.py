@@ -649,7 +649,7 @@ def test_stopping_the_server_closes_open_streams(api_server: ApiServer, client: 
         assert [line for line in lines if line.startswith("event: fleet")] == []
 
 
-# --- ChangeFeed without a network ------------------------------------------------------------------------------------
+# --- The event stream's source (ChangeFeed), without a network -------------------------------------------------------
 
 
 def sample_event(number: int) -> EventEntry:

@@ -34,7 +34,8 @@ def incident_ids(response: httpx.Response) -> list[int]:
 def test_incident_list_supports_filters_and_pagination(api_server: ApiServer, client: httpx.Client) -> None:
     for number in range(1, 8):
         api_server.store.record_incident(incident_samples.past_spike_incident(number))
-    stale = msgspec.structs.replace(incident_samples.osaka_overlay_incident(), title="as it was")
+    current = incident_samples.osaka_overlay_incident()
+    stale = msgspec.structs.replace(current, title="an outdated title")
     api_server.store.record_incident(stale)
     assert incident_ids(client.get("/api/v1/incidents")) == [OPEN_ID]
     assert incident_ids(client.get("/api/v1/incidents?show=all&limit=3")) == [OPEN_ID, 7, 6]
@@ -42,7 +43,8 @@ def test_incident_list_supports_filters_and_pagination(api_server: ApiServer, cl
     assert incident_ids(client.get("/api/v1/incidents?show=all&subject=pi-berlin&limit=2")) == [OPEN_ID, 7]
     assert incident_ids(client.get("/api/v1/incidents?subject=pi-berlin")) == [OPEN_ID]
     assert incident_ids(client.get("/api/v1/incidents?subject=pi-berlin--pi-lisbon")) == []
-    assert client.get("/api/v1/incidents?show=all").json()[0]["title"] == "overlay of pi-osaka is dead"
+    # The controller's current version of an open incident takes precedence over the stored one.
+    assert client.get("/api/v1/incidents?show=all").json()[0]["title"] == current.title
     assert "show" in assert_problem(client.get("/api/v1/incidents?show=closed"), 400)
     assert "limit" in assert_problem(client.get("/api/v1/incidents?limit=0"), 400)
 
