@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 
 import pytest
+from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
-from browser import scenes
+from browser import samples, scenes
 from browser.axe import serious_violations
 from browser.scenes import run_scene
 from browser.site_harness import SiteHarness
+from vagus_controller.models.records import Severity
 
 
 def show_scene(page: Page, site: SiteHarness, scene) -> None:
@@ -92,3 +94,17 @@ def test_page_with_several_faults_fits_a_phone_screen(page: Page, site: SiteHarn
     expect(page.locator("#map .map")).to_have_attribute("viewBox", re.compile(r"^0 0 3\d\d "))
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
     assert serious_violations(page) == []
+
+
+@pytest.mark.parametrize("state", ["high-temperature", "thermal-throttling"])
+def test_long_state_label_does_not_clip_the_node_table_at_1280_px(page: Page, site: SiteHarness, state: str) -> None:
+    show_scene(page, site, scenes.healthy)
+    page.set_viewport_size({"width": 1280, "height": 800})
+    first, *others = site.operator.view.nodes
+    machine = samples.verdict("machine", first.name, state, Severity.WARNING, "too hot")
+    site.publish("fleet", replace(site.operator.view, nodes=(replace(first, machine=machine), *others)))
+    expect(page.locator("#nodes")).to_contain_text(state.replace("-", " ").capitalize())
+    assert page.locator("#nodes").evaluate("table => table.scrollWidth - table.clientWidth") == 0
+    label = page.locator('#nodes [data-label="State"] strong')
+    lines = label.evaluate("label => label.offsetHeight / parseFloat(getComputedStyle(label).lineHeight)")
+    assert round(lines) <= 2, "the label must not break inside a word"
