@@ -36,7 +36,7 @@ from vagus_controller.models.views import (
     Steering,
     VerdictView,
 )
-from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
+from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 from vagus_protocol.messages import (
     Disk,
     DiskIo,
@@ -330,7 +330,9 @@ def rated(fleet: FleetView) -> FleetView:
         problems = [problem for problem, is_set in flags.items() if is_set]
         return rate_node(node, faults.get(node.name, ()), problems, silent=node.stale, blind=blind)
 
-    return replace(fleet, nodes=tuple(map(rate, fleet.nodes)), pairs=tuple(map(rate_pair, fleet.pairs)))
+    nodes = tuple(map(rate, fleet.nodes))
+    quorum_view = rate_quorum(fleet.quorum, {node.name: node for node in nodes})
+    return rate_failover(replace(fleet, nodes=nodes, pairs=tuple(map(rate_pair, fleet.pairs)), quorum=quorum_view))
 
 
 def aged(fleet: FleetView, by_s: float) -> FleetView:

@@ -83,3 +83,21 @@ def test_page_hides_the_metrics_of_a_node_that_is_not_reporting(
     expect(page.locator("#machine")).to_contain_text("No current figures")
     expect(page.locator("#machine")).not_to_contain_text("°C")
     expect(page.locator("#standing")).to_contain_text("Last known: 6.3 tasks per core")
+
+
+def test_page_shows_the_ratings_that_the_controller_sent_for_quorum_network_and_failover(
+    page: Page, site: SiteHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The fleet is healthy, so the page could not derive any of these ratings from the other fields.
+    fleet = samples.rated(samples.healthy())
+    first, *others = fleet.quorum.members
+    members = (replace(first, severity=Severity.WARNING, slow_read=True), *others)
+    quorum = replace(fleet.quorum, severity=Severity.CRITICAL, margin_severity=Severity.INFO, members=members)
+    pairs = (replace(fleet.pairs[0], network_severity=Severity.WARNING), *fleet.pairs[1:])
+    monkeypatch.setattr(samples, "rated", lambda view: view)
+    site.publish("fleet", replace(fleet, quorum=quorum, pairs=pairs, failover_severity=Severity.INFO))
+    site.open(page, "/")
+    expect(page.locator("#quorum")).to_contain_text(f"A read through {BERLIN} takes")
+    expect(page.locator("#quorum .note.info")).to_have_text("Survives the loss of 1 member.")
+    assert icon_severities(page.locator("#quorum")) == ["critical", "warning", "ok", "ok"]
+    assert icon_severities(page.locator("#vitals")) == ["ok", "warning", "critical", "info"]

@@ -18,6 +18,7 @@ from vagus_controller.api.routes import find_pair, not_found
 from vagus_controller.history.availability import Availability
 from vagus_controller.models.chart_views import ChartSource, NodeHistory, PairHistory, Sparklines
 from vagus_controller.models.views import AvailabilityView, Operator
+from vagus_controller.views.severity import rate_availability
 
 # Maximum number of time slots in a response.
 MAX_SLOTS: Final = 1500
@@ -142,6 +143,6 @@ def history_routes(
     async def outages(
         range: Annotated[Literal["24h", "30d"], QueryParameter(description="The time up to now.")] = "24h",
     ) -> AvailabilityView:
-        return availability.view(range, clock())
+        return rate_availability(availability.view(range, clock()))
 
     return (node_history, node_table, pair_history, pair_table, sparklines, outages)

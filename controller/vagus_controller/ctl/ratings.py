@@ -1,4 +1,4 @@
-"""Reads the severities and status labels that the controller assigns to nodes and pairs.
+"""Reads the severities and status labels that the controller assigns to nodes, pairs and etcd's quorum.
 
 A controller of release 0.3 or earlier does not send these fields. For such a controller, each function estimates the
 value from the other data in the response. Do not add new severity rules here. They belong in `views/severity.py`.
@@ -7,7 +7,7 @@ value from the other data in the response. Do not add new severity rules here. T
 from __future__ import annotations
 
 from vagus_controller.models.records import Severity, worst
-from vagus_controller.models.views import NodeView, PairView, PathView
+from vagus_controller.models.views import MemberView, NodeView, PairView, PathView, QuorumView
 from vagus_protocol.messages import System
 
 
@@ -35,6 +35,21 @@ def node_label(node: NodeView) -> str:
         return node.label[:1].lower() + node.label[1:]
     severity = node_severity(node)
     return next(verdict.state for verdict in node.verdicts if verdict.severity is severity)
+
+
+def quorum_severity(quorum: QuorumView) -> Severity:
+    return quorum.severity or quorum.verdict.severity
+
+
+def member_severity(member: MemberView) -> Severity:
+    if member.severity is not None:
+        return member.severity
+    etcd = member.etcd
+    if etcd is None or etcd.absence in ("unasked", "never"):
+        return Severity.UNKNOWN
+    if not etcd.answering:
+        return Severity.CRITICAL
+    return Severity.WARNING if etcd.alarms or etcd.read_error else Severity.OK
 
 
 def is_stale(node: NodeView) -> bool:

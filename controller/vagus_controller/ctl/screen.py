@@ -16,21 +16,19 @@ from rich.text import Text
 
 from vagus_controller.ctl.link_lines import render_links
 from vagus_controller.ctl.node_lines import render_nodes
-from vagus_controller.ctl.ratings import current_system
+from vagus_controller.ctl.ratings import member_severity, quorum_severity
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural
-from vagus_controller.ctl.tables import duration, format_time, text
+from vagus_controller.ctl.tables import duration, format_time, percent, text
 from vagus_controller.ctl.watch_state import HistoryEntry, WatchState
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import Severity, rank
-from vagus_controller.models.views import EventEntry, FleetView, QuorumView
+from vagus_controller.models.views import EventEntry, FleetView, MemberView, QuorumView
 
 # The data is marked as stale after this many seconds without a message. The controller sends a message at least every 3
 # s.
 STALE_AFTER_S: Final = 6.0
-# Warn if an etcd read takes this many seconds. The value equals etcd's heartbeat interval (100 ms). A disk that is this
-# slow causes leader elections.
-_SLOW_READ_S: Final = 0.1
-_BUSY_DISK_SHARE: Final = 0.9
+# What to show for an etcd member instead of its outdated report, by the liveness state of its node.
+_GONE_MEMBER: Final = {"node down": "its node is down", "offline": "its agent is stopped"}
 _SUMMARY_LINES: Final = 2
 # A taller terminal shows more incidents and pauses. Each constant is the number of lines of height needed to show one
 # more.
@@ -135,11 +133,9 @@ def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) 
 
 def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -> list[Text]:
     quorum = fleet.quorum
-    severity = quorum.verdict.severity
+    severity = quorum_severity(quorum)
     if not quorum.members and not quorum.voters:
         return [text(f"QUORUM  {quorum.verdict.reason}")]
-    if severity is Severity.OK and quorum.margin == 0 and quorum.voters > 1:
-        severity = Severity.WARNING
     leader = f"{quorum.leader} leads" if quorum.leader else "no leader"
     parts = [
         f"QUORUM {symbols.severity[severity]} {quorum.verdict.state.replace('-', ' ')}",
@@ -150,10 +146,12 @@ def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -
     lines = _wrap_lines("; ".join(parts), width, 2)
     if quorum.verdict.severity is not Severity.OK:
         lines += _wrap_lines(quorum.verdict.reason, width, 2)
-    members = [_describe_member(quorum, position, symbols) for position in range(len(quorum.members))]
-    details = [label for label, has_problem in members if has_problem or height >= _TALL_HEIGHT] + _slow_disk_warnings(
-        fleet
-    )
+    details = [
+        f"{symbols.severity[member_severity(member)]} {member.node}: {_describe_member(fleet, member)}"
+        for member in quorum.members
+        if member_severity(member) is not Severity.OK or height >= _TALL_HEIGHT
+    ]
+    details += _slow_disk_warnings(quorum)
     if details:
         lines += _wrap_lines("  ".join(details), width, 2 if height < _TALL_HEIGHT else 4)
     has_problem = severity is not Severity.OK
@@ -168,31 +166,28 @@ def _describe_margin(quorum: QuorumView) -> str:
     return "one more failure loses quorum" if quorum.margin == 0 else f"{quorum.margin} may fail"
 
 
-def _describe_member(quorum: QuorumView, position: int, symbols: Symbols) -> tuple[str, bool]:
-    """Return a description of one etcd member, and whether it has a problem."""
-    member = quorum.members[position]
+def _describe_member(fleet: FleetView, member: MemberView) -> str:
+    liveness = next((node.liveness.state for node in fleet.nodes if node.name == member.node), "")
+    # An older controller sends no severity. The symbol then rates the last report, so the text must describe it too.
+    if liveness in _GONE_MEMBER and member.severity is not None:
+        return _GONE_MEMBER[liveness]
     etcd = member.etcd
     if etcd is None:
-        return f"{symbols.severity[Severity.UNKNOWN]} {member.node}: no report", True
+        return "no report"
     if not etcd.answering:
-        severity = Severity.UNKNOWN if etcd.absence in ("unasked", "never") else Severity.CRITICAL
-        return f"{symbols.severity[severity]} {member.node}: {etcd.reason or 'no answer'}", True
-    troubles = [*etcd.alarms, *((f"read failed: {etcd.read_error}",) if etcd.read_error else ())]
-    facts = [*(("leader",) if member.node == quorum.leader else ()), f"read {duration(etcd.read_s)}", *troubles]
-    severity = Severity.WARNING if troubles else Severity.OK
-    return f"{symbols.severity[severity]} {member.node}: {', '.join(facts)}", bool(troubles)
+        return etcd.reason or "no answer"
+    role = ("leader",) if member.node == fleet.quorum.leader else ()
+    failure = (f"read failed: {etcd.read_error}",) if etcd.read_error else ()
+    return ", ".join((*role, f"read {duration(etcd.read_s)}", *etcd.alarms, *failure))
 
 
-def _slow_disk_warnings(fleet: FleetView) -> list[str]:
-    """Return warnings for the etcd members that seem to be slowed by their disk."""
-    systems = {node.name: current_system(node) for node in fleet.nodes}
+def _slow_disk_warnings(quorum: QuorumView) -> list[str]:
+    """Return warnings for the etcd members that the controller has marked as slow."""
     warnings = []
-    for member in fleet.quorum.members:
-        system = systems.get(member.node)
-        busy = next((disk for disk in system.disk_io if (disk.busy or 0) >= _BUSY_DISK_SHARE), None) if system else None
-        if busy is not None:
-            warnings.append(f"slow disk? {member.node}: {busy.device} is {(busy.busy or 0) * 100:.0f} % busy")
-        elif member.etcd is not None and (member.etcd.read_s or 0) >= _SLOW_READ_S:
+    for member in quorum.members:
+        if member.busy_disk:
+            warnings.append(f"slow disk? {member.node}: {member.busy_disk} is {percent(member.busy_share)} busy")
+        elif member.slow_read and member.etcd is not None:
             warnings.append(f"slow disk or link? a read through {member.node} takes {duration(member.etcd.read_s)}")
     return warnings
 

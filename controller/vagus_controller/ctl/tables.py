@@ -15,7 +15,7 @@ from rich.text import Text
 
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.ratings import is_stale, path_severity
+from vagus_controller.ctl.ratings import is_stale, path_severity, quorum_severity
 from vagus_controller.models import durations
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import (
@@ -238,7 +238,7 @@ def worst_measurement(path: PathView, field: str) -> float | None:
 
 
 def print_quorum(console: Console, view: QuorumView) -> None:
-    console.print(text(f"{view.verdict.state}: {_reason_with_evidence(view.verdict)}", view.verdict.severity))
+    console.print(text(f"{view.verdict.state}: {_reason_with_evidence(view.verdict)}", quorum_severity(view)))
     margin = "unknown" if view.margin is None else str(view.margin)
     console.print(
         text(

@@ -232,6 +232,9 @@ class PairView(View, frozen=True, kw_only=True):
     # also includes the health of each path. Controllers before release 0.4 leave both None.
     severity: Severity | None = None
     status_severity: Severity | None = None
+    # What this pair contributes to the rating of the whole network. Unlike `severity`, this also counts a standby path
+    # that is missing or not proven to work. Controllers before release 0.4 leave this None.
+    network_severity: Severity | None = None
     drawn_s: float = 0.0
 
 
@@ -239,6 +242,14 @@ class MemberView(View, frozen=True, kw_only=True):
     node: str
     etcd: Etcd | None
     age_s: float | None
+    # The member's health. If its node is down or offline, the last report in `etcd` does not count. Controllers before
+    # release 0.4 do not send `severity` or any later field.
+    severity: Severity | None = None
+    # A disk of the node that is busy enough to delay etcd, and the fraction of the time that the disk is busy.
+    busy_disk: str = ""
+    busy_share: float | None = None
+    # Whether a read through this member takes long enough to risk a leader election.
+    slow_read: bool = False
 
 
 class QuorumView(View, frozen=True, kw_only=True):
@@ -251,6 +262,10 @@ class QuorumView(View, frozen=True, kw_only=True):
     margin: int | None
     members: tuple[MemberView, ...]
     leader_changes_1h: int
+    # `margin_severity` rates only `margin`. `severity` is the verdict's severity, raised to a warning if a healthy
+    # cluster would not survive one more failure. Controllers before release 0.4 leave both None.
+    severity: Severity | None = None
+    margin_severity: Severity | None = None
 
 
 class WindowView(View, frozen=True, kw_only=True):
@@ -388,6 +403,10 @@ class AvailabilitySlot(View, frozen=True, kw_only=True):
     traffic_down_s: float
     nodes_down_s: float
     pairs_moved: int
+    # The severities of `overlay_down_s`, `traffic_down_s` and `nodes_down_s`.
+    overlay_severity: Severity | None = None
+    traffic_severity: Severity | None = None
+    nodes_severity: Severity | None = None
 
 
 class AvailabilityView(View, frozen=True, kw_only=True):
@@ -435,6 +454,9 @@ class FleetView(View, frozen=True, kw_only=True):
     certificates: VerdictView | None = None
     # The current problems, one per cause, most severe first. `summary` is built from the first three.
     faults: tuple[FaultView, ...] = ()
+    # Rates whether this controller is free to move traffic: info on a standby, and a warning during a pause or a
+    # maintenance window. Controllers before release 0.4 leave this None.
+    failover_severity: Severity | None = None
 
 
 class FleetChange(View, frozen=True, kw_only=True):

@@ -44,7 +44,18 @@ _RTT_S: Final = 0.001
 _LOSS: Final = 0.01
 # Fields of the fleet view that change constantly, and are ignored when views are compared.
 _VOLATILE_FIELDS: Final = frozenset(
-    ("since_s", "age_s", "uptime_s", "at", "expires_s", "read_s", "db_bytes", "raft_index", "applied_index")
+    (
+        "since_s",
+        "age_s",
+        "uptime_s",
+        "at",
+        "expires_s",
+        "read_s",
+        "busy_share",
+        "db_bytes",
+        "raft_index",
+        "applied_index",
+    )
 )
 
 
@@ -253,6 +264,7 @@ def _pair_state_changed(sent: PairView, view: PairView, elapsed_s: float) -> boo
     return (
         sent.status != view.status
         or (sent.severity, sent.status_severity, sent.cut_off) != (view.severity, view.status_severity, view.cut_off)
+        or sent.network_severity != view.network_severity
         or sent.assigned != view.assigned
         or sent.observed != view.observed
         or sent.origin != view.origin

@@ -1,4 +1,4 @@
-"""Assigns severities to nodes and pairs.
+"""Assigns severities to nodes, pairs, etcd's quorum, automatic failover and past outages.
 
 The API includes these severities, so that the web page and vagusctl always show the same ones.
 
@@ -9,14 +9,25 @@ path.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.models.records import Severity, rank, worst
-from vagus_controller.models.views import FaultView, LinkEnd, NodeView, PairView, PathView
+from vagus_controller.models.views import (
+    AvailabilitySlot,
+    AvailabilityView,
+    FaultView,
+    FleetView,
+    LinkEnd,
+    MemberView,
+    NodeView,
+    PairView,
+    PathView,
+    QuorumView,
+)
 from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
@@ -35,6 +46,12 @@ _STATUS_SEVERITY: Final = {
     "waiting": Severity.WARNING,
     "recommended": Severity.WARNING,
 }
+# An etcd read is slow if it takes as long as etcd's default heartbeat interval. Such delays cause leader elections.
+_SLOW_READ_S: Final = 0.1
+# A disk that is busy for this fraction of the time makes etcd wait.
+_BUSY_DISK_SHARE: Final = 0.9
+# Traffic that was down for less than this many seconds counts as a failover. A longer gap counts as an outage.
+_OUTAGE_S: Final = 5.0
 
 
 # --- pairs -----------------------------------------------------------------------------------------------------------
@@ -55,16 +72,27 @@ def rate_pair(pair: PairView) -> PairView:
         status = Severity.WARNING if dead else Severity.INFO
     on_primary = pair.observed == (primary, primary)
     severities = [_path_severity(path, cut_off=cut_off) for path in pair.paths]
+    overall = worst((*severities, status, Severity.OK if on_primary else Severity.INFO))
     return replace(
         pair,
         paths=tuple(
             replace(path, severity=severity, ends=tuple(_rate_end(end, cut_off=cut_off) for end in path.ends))
             for path, severity in zip(pair.paths, severities, strict=True)
         ),
-        severity=worst((*severities, status, Severity.OK if on_primary else Severity.INFO)),
+        severity=overall,
         status_severity=status,
+        network_severity=Severity.CRITICAL if cut_off else _network_severity(pair, overall),
         cut_off=cut_off,
     )
+
+
+def _network_severity(pair: PairView, overall: Severity) -> Severity:
+    """Return `PairView.network_severity` for a pair that is not cut off. `overall` is the pair's own severity."""
+    if rank(overall) > rank(Severity.INFO):
+        return Severity.WARNING
+    if len(pair.paths) < 2 or {pair.assigned, *pair.observed} != {pair.paths[0].path}:
+        return Severity.INFO
+    return Severity.OK if any(path.proven for path in pair.paths[1:]) else Severity.WARNING
 
 
 def _path_severity(path: PathView, *, cut_off: bool) -> Severity:
@@ -132,3 +160,82 @@ def _node_problems(node: NodeView, faults: Sequence[FaultView], *, stale: bool) 
             yield verdict.severity, f"Load {state}" if verdict is node.load else state[:1].upper() + state[1:]
     if node.drift and not stale:
         yield Severity.WARNING, "Drift"
+
+
+# --- etcd ------------------------------------------------------------------------------------------------------------
+
+
+def rate_quorum(quorum: QuorumView, nodes: Mapping[str, NodeView]) -> QuorumView:
+    """Return a copy of `quorum` with its severities filled in, and with slow members marked.
+
+    `nodes` maps the members' node names to the results of `rate_node`.
+    """
+    if quorum.margin is None:
+        margin = Severity.UNKNOWN
+    elif quorum.margin < 0 or quorum.verdict.state == "lost":
+        margin = Severity.CRITICAL
+    else:
+        # A cluster of one member never has a margin, so a warning about that would never end.
+        margin = Severity.WARNING if quorum.margin == 0 and quorum.voters > 1 else Severity.OK
+    fragile = quorum.verdict.severity is Severity.OK and margin is Severity.WARNING
+    return replace(
+        quorum,
+        severity=Severity.WARNING if fragile else quorum.verdict.severity,
+        margin_severity=margin,
+        members=tuple(_rate_member(member, nodes.get(member.node)) for member in quorum.members),
+    )
+
+
+def _rate_member(member: MemberView, node: NodeView | None) -> MemberView:
+    report = node.report if node is not None and not node.stale else None
+    disks = report.system.disk_io if report is not None and report.system is not None else ()
+    busy = next((disk for disk in disks if (disk.busy or 0) >= _BUSY_DISK_SHARE), None)
+    return replace(
+        member,
+        severity=_member_severity(member, node),
+        busy_disk=busy.device if busy is not None else "",
+        busy_share=busy.busy if busy is not None else None,
+        slow_read=report is not None and member.etcd is not None and (member.etcd.read_s or 0) >= _SLOW_READ_S,
+    )
+
+
+def _member_severity(member: MemberView, node: NodeView | None) -> Severity:
+    if node is not None and node.liveness.state in _GONE:
+        # An offline node has only stopped its agent, so etcd may still be running there.
+        return Severity.UNKNOWN if node.liveness.state == LivenessState.OFFLINE else Severity.CRITICAL
+    etcd = member.etcd
+    if etcd is None:
+        return Severity.UNKNOWN
+    if not etcd.answering:
+        return Severity.UNKNOWN if etcd.absence in ("unasked", "never") else Severity.CRITICAL
+    return Severity.WARNING if etcd.alarms or etcd.read_error else Severity.OK
+
+
+# --- the whole fleet -------------------------------------------------------------------------------------------------
+
+
+def rate_failover(fleet: FleetView) -> FleetView:
+    """Return a copy of `fleet` with `failover_severity` filled in."""
+    if not fleet.leads:
+        return replace(fleet, failover_severity=Severity.INFO)
+    return replace(fleet, failover_severity=Severity.WARNING if fleet.pauses or fleet.windows else Severity.OK)
+
+
+def rate_availability(view: AvailabilityView) -> AvailabilityView:
+    """Return a copy of `view` with the severities of its time slots and of its total filled in."""
+    return replace(view, total=_rate_slot(view.total), slots=tuple(map(_rate_slot, view.slots)))
+
+
+def _rate_slot(slot: AvailabilitySlot) -> AvailabilitySlot:
+    def rate(down_s: float, if_down: Severity) -> Severity:
+        if not slot.observed_s:
+            return Severity.UNKNOWN
+        return if_down if down_s else Severity.OK
+
+    traffic = Severity.WARNING if slot.traffic_down_s < _OUTAGE_S else Severity.CRITICAL
+    return replace(
+        slot,
+        overlay_severity=rate(slot.overlay_down_s, Severity.WARNING),
+        traffic_severity=rate(slot.traffic_down_s, traffic),
+        nodes_severity=rate(slot.nodes_down_s, Severity.CRITICAL),
+    )

@@ -37,7 +37,7 @@ from vagus_controller.models.views import (
     WindowView,
 )
 from vagus_controller.views.faults import find_faults, headline, is_silent
-from vagus_controller.views.severity import faults_by_node, rate_node, rate_pair
+from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 
 
 class EngineSnapshot:
@@ -76,7 +76,9 @@ class EngineSnapshot:
     def head(self) -> FleetView:
         engine, now = self._engine, self._now
         text, severity = headline(engine, self._faults)
-        return FleetView(
+        quorum = quorum_view(engine.quorum, engine.quorum_verdict, engine.fleet, now)
+        members = {each.node: self.node(each.node) for each in quorum.members if each.node in engine.fleet.nodes}
+        view = FleetView(
             fleet=engine.config.fleet,
             controller=engine.config.name,
             version=engine.version,
@@ -91,7 +93,7 @@ class EngineSnapshot:
             at=self._at,
             nodes=(),
             pairs=(),
-            quorum=quorum_view(engine.quorum, engine.quorum_verdict, engine.fleet, now),
+            quorum=rate_quorum(quorum, members),
             pauses=tuple(pause.view(now) for pause in engine.pauses.active),
             incidents=self._incidents,
             faults=self._faults,
@@ -102,6 +104,7 @@ class EngineSnapshot:
                 for window in engine.failover.windows.open(self._at)
             ),
         )
+        return rate_failover(view)
 
     def node(self, name: str) -> NodeView:
         engine = self._engine

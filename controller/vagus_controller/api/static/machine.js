@@ -2,7 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
-import { ABSENT, bytes, celsius, closed, duration, number, plural, sentence, share, text } from './format.js';
+import { ABSENT, bytes, celsius, closed, duration, known, number, plural, sentence, share, text } from './format.js';
 import { reading, SENSORS } from './metrics.js';
 
 const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
@@ -135,7 +135,8 @@ export function overlayBody(fleet, node) {
 function etcdBody(fleet, node, etcd) {
   if (!etcd) return [none('The agent reports no etcd member.')];
   if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, closed(`Member state unknown: ${etcd.reason}`)))];
-  if (!etcd.answering) return [h('p.note.critical', {}, icon('critical', 'critical', 16), h('span', {}, closed(`The etcd member does not answer${etcd.reason ? `: ${etcd.reason}` : ''}`)))];
+  const severity = known(fleet.quorum.members.find((member) => member.node === node.name)?.severity);
+  if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, closed(`The etcd member does not answer${etcd.reason ? `: ${etcd.reason}` : ''}`)))];
   const learner = etcd.learner ? 'learner' : 'voter';
   const leads = fleet.quorum.leader === node.name;
   return [
@@ -150,7 +151,7 @@ function etcdBody(fleet, node, etcd) {
       fact('Database', bytes(etcd.db_bytes)),
       fact('Apply lag', etcd.raft_index != null && etcd.applied_index != null ? plural(etcd.raft_index - etcd.applied_index, 'entry', 'entries') : ABSENT),
       fact('Asked', since(etcd.age_s ?? 0, node.heard, 'ago')),
-      fact('Alarms', etcd.alarms?.length ? h('span.text-critical', {}, etcd.alarms.join(', ')) : 'none'),
+      fact('Alarms', etcd.alarms?.length ? h(`span.text-${severity}`, {}, etcd.alarms.join(', ')) : 'none'),
     ),
   ];
 }

@@ -3,7 +3,7 @@
 import { since } from './ages.js';
 import { h, icon, redraw } from './dom.js';
 import { isGone } from './faults.js';
-import { closed, known, plural, rank, sentence } from './format.js';
+import { closed, known, plural, rank, sentence, worst } from './format.js';
 import { when } from './history.js';
 import { covered, dead, moved } from './pairs.js';
 import { margin } from './quorum.js';
@@ -41,9 +41,9 @@ function incidentLine(one, fleet) {
 // Four answers, each with a sign, a word and a reason.
 export function drawVitals(target, fleet, ledger) {
   const answers = [observer(fleet), ...[network(fleet), quorum(fleet)].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
-  const moving = fleet.pairs.filter((pair) => pair.status === 'moving').length;
-  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).length;
-  redraw(target, [answers.join('\n'), moving, blocked, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
+  const moving = fleet.pairs.filter((pair) => pair.status === 'moving');
+  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name))));
+  redraw(target, [answers.join('\n'), moving.length, blocked.length, worstStatus(moving), worstStatus(blocked), fleet.failover_severity, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
     ...answers.map((answer) => vital(...answer)),
     vital(...deeds(fleet, ledger, moving, blocked)),
   ]);
@@ -69,9 +69,8 @@ function network({ nodes, pairs: all }) {
   const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
   if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair appears when two agents name each other.'];
-  const [lost, cut, ill, away, bare, single] = [
+  const [lost, ill, away, bare, single] = [
     (pair) => pair.cut_off,
-    (pair) => pair.paths.some(dead),
     (pair) => rank(pair.severity) > rank('info') && !pair.paths.some(dead),
     moved,
     (pair) => pair.paths.length > 1 && !pair.cut_off && !covered(pair) && !moved(pair),
@@ -84,28 +83,29 @@ function network({ nodes, pairs: all }) {
   if (single) parts.push(`${single} without a backup path`);
   if (pairs.length < all.length) parts.push(`${all.length - pairs.length} more with a node down`);
   const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? 'Their traffic is on a dead path.' : 'All on primary, standbys proven.';
-  if (lost) return ['network', 'Network', 'critical', `${plural(lost, 'pair')} cut off`, words];
-  if (cut) return ['network', 'Network', 'warning', `${plural(pairs.length, 'pair')} connected`, words];
-  return ['network', 'Network', ill || bare ? 'warning' : away || single ? 'info' : 'ok', `${plural(pairs.length, 'pair')} connected`, words];
+  const severity = worst(pairs.map((pair) => pair.network_severity));
+  return ['network', 'Network', severity, lost ? `${plural(lost, 'pair')} cut off` : `${plural(pairs.length, 'pair')} connected`, words];
 }
 
 function quorum({ quorum: view }) {
   if (!view.members.length && !view.voters) return ['quorum', 'Quorum', 'unknown', 'No etcd', closed(sentence(view.verdict.reason))];
-  return ['quorum', 'Quorum', known(view.verdict.severity), sentence(view.verdict.state.replaceAll('-', ' ')), margin(view)];
+  return ['quorum', 'Quorum', known(view.severity), sentence(view.verdict.state.replaceAll('-', ' ')), margin(view)];
 }
 
 const DID = { __proto__: null, failover: 'Last failover', adopt: 'Last failover', failback: 'Last failback', switchover: 'Last switchover', revert: 'Last rollback' };
+
+const worstStatus = (pairs) => worst(pairs.map((pair) => pair.status_severity));
 
 function deeds(fleet, ledger, moving, blocked) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const off = held.some((one) => one.scope === 'fleet');
   const places = [...new Set(held.map(({ scope, target }) => `${scope} ${target}`))];
   const paused = held.length && !off ? ` Off for ${places.length > 2 ? `${plural(places.length, 'site or node', 'sites and nodes')}` : places.join(' and ')}.` : '';
-  const severity = held.length ? 'warning' : 'ok';
-  if (moving) return ['deeds', 'Failover', 'info', `Moving ${plural(moving, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
-  if (!fleet.leads) return ['deeds', 'Failover', 'info', 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
-  if (off) return ['deeds', 'Failover', blocked ? 'critical' : severity, 'Paused', 'Traffic stays where it is, even on a dead path.'];
-  if (blocked) return ['deeds', 'Failover', 'critical', `${plural(blocked, 'pair')} cannot move`, h('a', { href: '/failover' }, 'Show them'), '.', paused];
+  const severity = known(fleet.failover_severity);
+  if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
+  if (!fleet.leads) return ['deeds', 'Failover', severity, 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
+  if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even on a dead path.'];
+  if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'Show them'), '.', paused];
   const word = fleet.mode === 'auto' ? 'Automatic' : 'Needs approval';
   const last = ledger.find(({ action }) => action in DID);
   if (!last) return ['deeds', 'Failover', severity, word, `No recent move.${paused}`];

@@ -18,8 +18,8 @@ const STATES = {
   ok: ['ok', 'ok'],
   'rolled back': ['warning', 'warning'],
   aborted: ['warning', 'warning'],
-  refused: ['critical', 'critical'],
-  skipped: ['unknown', 'unknown'],
+  refused: ['warning', 'warning'],
+  skipped: ['warning', 'warning'],
   'not begun': ['unknown', 'unknown'],
   'taken out': ['unknown', 'unknown'],
 };

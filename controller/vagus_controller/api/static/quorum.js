@@ -6,10 +6,6 @@ import { isGone } from './faults.js';
 import { closed, duration, known, number, plural, sentence, text } from './format.js';
 import { named } from './store.js';
 
-// etcd's heartbeat is 100 ms; a read that waits that long for a disk costs leaders.
-const SLOW_READ_S = 0.1;
-const BUSY_DISK = 0.9;
-
 // The margin in words: how many more members may fail.
 export function margin(quorum) {
   if (quorum.margin === null) return 'Failure tolerance is unknown.';
@@ -20,10 +16,10 @@ export function margin(quorum) {
 
 export function drawQuorum(target, fleet) {
   const { quorum } = fleet;
-  const members = quorum.members.map(({ node, etcd, age_s: age }) => [node, named(fleet.nodes, node)?.liveness.state, etcd?.answering, duration(etcd?.read_s), etcd?.read_error, etcd?.alarms, etcd?.reason, age === null ? null : Math.round(quorum.heard / 1000 - age)]);
+  const members = quorum.members.map(({ node, etcd, age_s: age, severity }) => [node, severity, named(fleet.nodes, node)?.liveness.state, etcd?.answering, duration(etcd?.read_s), etcd?.read_error, etcd?.alarms, etcd?.reason, age === null ? null : Math.round(quorum.heard / 1000 - age)]);
   const { since_s: _, ...verdict } = quorum.verdict;
   const slow = slowDisks(fleet);
-  redraw(target, [JSON.stringify([verdict, members, slow, quorum.leader, quorum.term, quorum.answering, quorum.voters, quorum.margin, quorum.leader_changes_1h])], () => card(fleet, slow));
+  redraw(target, [JSON.stringify([verdict, members, slow, quorum.severity, quorum.margin_severity, quorum.leader, quorum.term, quorum.answering, quorum.voters, quorum.margin, quorum.leader_changes_1h])], () => card(fleet, slow));
 }
 
 function card(fleet, slow) {
@@ -31,11 +27,11 @@ function card(fleet, slow) {
   if (!quorum.members.length && !quorum.voters) {
     return [h('p.state-line', {}, icon('unknown', 'unknown', 20), 'No etcd'), h('p.muted', {}, closed(sentence(quorum.verdict.reason)))];
   }
-  const severity = known(quorum.verdict.severity);
+  const severity = known(quorum.severity);
   return [
     h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, sentence(quorum.verdict.state.replaceAll('-', ' ')))),
     h('p', {}, closed(sentence(quorum.verdict.reason))),
-    h(`p.note.${marginSeverity(quorum)}`, {}, margin(quorum)),
+    h(`p.note.${known(quorum.margin_severity)}`, {}, margin(quorum)),
     h(
       'dl.facts',
       {},
@@ -50,22 +46,12 @@ function card(fleet, slow) {
   ];
 }
 
-// The margin's own colour: one failure from loss is a warning even while all is healthy.
-function marginSeverity({ margin: left, verdict, voters }) {
-  if (left === null) return 'unknown';
-  if (verdict.state === 'lost' || left < 0) return 'critical';
-  return left === 0 && voters > 1 ? 'warning' : 'ok';
-}
-
 // What says that a member waits for its disk.
 function slowDisks(fleet) {
   const found = [];
-  for (const { node: name, etcd } of fleet.quorum.members) {
-    const node = named(fleet.nodes, name);
-    const disks = node?.stale ? [] : node?.report?.system?.disk_io ?? [];
-    const busy = disks.find((disk) => disk.busy >= BUSY_DISK);
-    if (busy) found.push(`Slow disk? ${name}: ${busy.device} is busy ${Math.round(busy.busy * 100)} % of the time; etcd waits for it.`);
-    else if (etcd?.read_s >= SLOW_READ_S) found.push(`Slow disk or link? A read through ${name} takes ${duration(etcd.read_s)}.`);
+  for (const { node: name, etcd, busy_disk: disk, busy_share: busy, slow_read: slowRead } of fleet.quorum.members) {
+    if (disk) found.push(`Slow disk? ${name}: ${disk} is busy ${Math.round(busy * 100)} % of the time; etcd waits for it.`);
+    else if (slowRead) found.push(`Slow disk or link? A read through ${name} takes ${duration(etcd.read_s)}.`);
   }
   return found;
 }
@@ -78,7 +64,7 @@ function memberLine(member, fleet) {
   const { quorum } = fleet;
   const { etcd } = member;
   const leader = member.node === quorum.leader;
-  const [shape, severity] = memberState(member, fleet);
+  const [shape, severity] = memberState(member);
   const facts = isGone(named(fleet.nodes, member.node))
     ? [shape === 'down' ? 'its node is down' : 'its agent is stopped']
     : etcd?.answering
@@ -98,14 +84,12 @@ function memberLine(member, fleet) {
   );
 }
 
-// [shape, severity]. The last report of a node that is gone says nothing about now.
-export function memberState({ node: name, etcd }, fleet) {
-  const node = named(fleet.nodes, name);
-  if (isGone(node)) return node.liveness.state === 'offline' ? ['unknown', 'unknown'] : ['down', 'critical'];
-  if (!etcd) return ['unknown', 'unknown'];
-  if (!etcd.answering) return ['unasked', 'never'].includes(etcd.absence) ? ['unknown', 'unknown'] : ['down', 'critical'];
-  if (etcd.alarms?.length || etcd.read_error) return ['degraded', 'warning'];
-  return ['up', 'ok'];
+const MEMBER_SHAPES = { __proto__: null, ok: 'up', warning: 'degraded', critical: 'down' };
+
+// [shape, severity].
+function memberState(member) {
+  const severity = known(member.severity);
+  return [MEMBER_SHAPES[severity] ?? severity, severity];
 }
 
 export function evidence(verdict) {

@@ -4,7 +4,6 @@
 import { h, icon, redraw } from './dom.js';
 import { duration, known, plural, rank } from './format.js';
 import { nodeUrl } from './nodes.js';
-import { memberState } from './quorum.js';
 import { labelPlace, linksOf, MOST_LINKED, NARROW, ring, sitesOf } from './sites.js';
 
 /**
@@ -78,17 +77,14 @@ function card(fleet, site, links, linked) {
   }
   if (members.length && !fleet.faults.some(({ kind, nodes }) => kind === 'quorum' && nodes.includes(marked[0]?.name))) {
     const leads = members.some(({ node }) => node === quorum.leader);
-    notes.push({ severity: 'ok', words: leads ? '★ etcd leader' : etcdWords(fleet, members) });
+    notes.push({ severity: 'ok', words: leads ? '★ etcd leader' : etcdWords(members) });
   }
   return { name: site.name, severity: fault ? known(fault.severity) : 'ok', lan: lan?.rtt == null ? '' : duration(lan.rtt), dots, notes: notes.slice(0, MOST_NOTES) };
 }
 
-/**
- * @param {Api.FleetView} fleet
- * @param {Api.MemberView[]} members the etcd members at one site
- */
-function etcdWords(fleet, members) {
-  const down = members.filter((member) => memberState(member, fleet)[0] === 'down').length;
+/** @param {Api.MemberView[]} members the etcd members at one site */
+function etcdWords(members) {
+  const down = members.filter((member) => member.severity === 'critical').length;
   if (members.length > 1) return down ? `etcd: ${down} of ${members.length} down` : `${members.length} etcd members`;
   return down ? 'etcd member down' : 'etcd member';
 }

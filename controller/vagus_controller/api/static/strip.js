@@ -4,13 +4,11 @@ import { call } from './api.js';
 import { h, redraw } from './dom.js';
 import { duration, plural } from './format.js';
 
-/** @typedef {{name: string, field: 'overlay_down_s' | 'traffic_down_s' | 'nodes_down_s', severity: (seconds: number) => string}} Row */
+/** @typedef {{name: string, field: 'overlay_down_s' | 'traffic_down_s' | 'nodes_down_s', severity: 'overlay_severity' | 'traffic_severity' | 'nodes_severity'}} Row */
 
 const EVERY_MS = 15_000;
 // Milliseconds to wait before reloading after the faults change. The controller only counts an outage at its next tick.
 const COUNTED_MS = 1500;
-// Traffic gaps shorter than this many seconds count as a failover, and longer ones as an outage.
-const FAILOVER_S = 5;
 // Bar height for each state, out of FULL. The heights distinguish the states without relying on colour.
 /** @type {Record<string, number>} */
 const HEIGHTS = { unknown: 2, ok: 7, warning: 14, critical: 18 };
@@ -67,9 +65,9 @@ export class Strip {
       if (!data) return [h('p.empty', {}, this.#trouble || 'Loading…')];
       /** @type {Row[]} */
       const rows = [
-        { name: `${this.#overlay} down`, field: 'overlay_down_s', severity: () => 'warning' },
-        { name: 'Traffic down', field: 'traffic_down_s', severity: (seconds) => (seconds < FAILOVER_S ? 'warning' : 'critical') },
-        { name: 'Nodes down', field: 'nodes_down_s', severity: () => 'critical' },
+        { name: `${this.#overlay} down`, field: 'overlay_down_s', severity: 'overlay_severity' },
+        { name: 'Traffic down', field: 'traffic_down_s', severity: 'traffic_severity' },
+        { name: 'Nodes down', field: 'nodes_down_s', severity: 'nodes_severity' },
       ];
       const span = data.step_s * data.slots.length;
       const { observed_s: observed, pairs_moved: moved } = data.total;
@@ -94,7 +92,7 @@ function beats({ slots, step_s: step }, { name, field, severity }) {
     'svg.beats',
     { viewBox: `0 0 ${slots.length * 10} ${FULL}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${name}: ${bad.map(words).join('; ') || 'never'}` },
     slots.map((slot, index) => {
-      const state = !slot.observed_s ? 'unknown' : slot[field] ? severity(slot[field]) : 'ok';
+      const state = slot[severity] ?? 'unknown';
       return h('g', {}, h('title', {}, words(slot)), h('rect.slot', { x: 10 * index, width: 10, height: FULL }), h(`rect.is-${state}`, { x: 10 * index + 1, y: (FULL - HEIGHTS[state]) / 2, width: 7.5, height: HEIGHTS[state], rx: 1.5 }));
     }),
   );

@@ -15,7 +15,7 @@ from browser import samples
 from browser.samples import BERLIN, OSAKA, VPS
 from browser.terminal import nodes_rows, watch_link_rows, watch_node_rows
 from vagus_controller.ctl.client import decode
-from vagus_controller.ctl.ratings import pair_severity
+from vagus_controller.ctl.ratings import member_severity, pair_severity, quorum_severity
 from vagus_controller.ctl.tables import print_links
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FleetView
@@ -24,7 +24,7 @@ RECORDED_0_3 = Path(__file__).parents[3] / "contract" / "surface" / "0.3.json"
 
 
 def from_release_0_3(fleet: FleetView) -> FleetView:
-    """Return the fleet as vagusctl would decode it from a 0.3 controller, whose nodes and pairs have fewer fields."""
+    """Return the fleet as vagusctl would decode it from a 0.3 controller, whose views have fewer fields."""
     schemas = json.loads(RECORDED_0_3.read_text())["schemas"]
 
     def strip(views: list[dict[str, Any]], schema: str) -> list[dict[str, Any]]:
@@ -35,6 +35,9 @@ def from_release_0_3(fleet: FleetView) -> FleetView:
         return views
 
     document = json.loads(msgspec.json.encode(samples.rated(fleet)))
+    strip([document], "FleetView")
+    strip([document["quorum"]], "QuorumView")
+    strip(document["quorum"]["members"], "MemberView")
     strip(document["nodes"], "NodeView")
     for pair in strip(document["pairs"], "PairView"):
         for path in strip(pair["paths"], "PathView"):
@@ -71,3 +74,10 @@ def test_dead_node_is_shown_as_down_even_if_the_controller_sends_no_severity() -
     for rows in (nodes_rows(fleet), watch_node_rows(fleet)):
         assert "%" in rows[BERLIN]
         assert "%" not in rows[VPS]
+
+
+def test_failed_etcd_member_is_critical_even_if_the_controller_sends_no_severity() -> None:
+    quorum = from_release_0_3(samples.quorum_at_risk()).quorum
+    assert (quorum.severity, quorum.members[-1].severity) == (None, None)
+    assert quorum_severity(quorum) is Severity.WARNING
+    assert [member_severity(member) for member in quorum.members] == [Severity.OK, Severity.OK, Severity.CRITICAL]

@@ -180,6 +180,24 @@ def test_warning_about_quorum_names_the_failed_member_and_the_slow_disk() -> Non
     assert "slow disk? pi-lisbon: mmcblk0 is 97 %" in screen
 
 
+def test_quorum_lines_show_the_ratings_that_the_controller_sent() -> None:
+    fleet = samples.rated(samples.healthy())
+    first, *others = fleet.quorum.members
+    members = (replace(first, severity=Severity.WARNING, slow_read=True), *others)
+    quorum = replace(fleet.quorum, severity=Severity.CRITICAL, members=members)
+    screen = render_screen(apply_message(WatchState(), replace(fleet, quorum=quorum), 100.0))
+    assert "QUORUM ✗ healthy" in screen
+    assert f"! {BERLIN}: leader" in screen
+    assert f"a read through {BERLIN}" in screen
+
+
+def test_last_report_of_an_etcd_member_is_hidden_while_its_node_is_down() -> None:
+    fleet = samples.healthy()
+    down = samples.verdict("liveness", BERLIN, "node down", Severity.CRITICAL, "no report")
+    fleet = replace(fleet, nodes=(replace(fleet.nodes[0], liveness=down), *fleet.nodes[1:]))
+    assert f"✗ {BERLIN}: its node is down" in render_screen(watch_state(fleet))
+
+
 def test_displayed_ages_keep_counting_between_updates() -> None:
     state = apply_message(watch_state(bad_hour()), None, 157.0)
     screen = render_screen(state, now=159.0)

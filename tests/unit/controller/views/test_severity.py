@@ -1,4 +1,4 @@
-"""Tests the severities that the controller gives to nodes and pairs, and that changes reach the web page."""
+"""Tests the severities that the controller assigns, and that changes reach the web page."""
 
 from __future__ import annotations
 
@@ -7,18 +7,20 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from browser import reference_fleet, samples
+from browser import reference_fleet, samples, scenes
 from browser.reference_fleet import THREE, SimulatedFleet
 from browser.samples import BERLIN, OSAKA
+from browser.scenes import run_scene
 from static_snapshot import StaticSnapshot
 from vagus_controller.config import Threshold
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import NodeView
+from vagus_controller.models.views import AvailabilitySlot, AvailabilityView, NodeView, WindowView
 from vagus_controller.views.delta import Deltas
-from vagus_controller.views.severity import rate_node, rate_pair
-from vagus_protocol.messages import Throttling
+from vagus_controller.views.severity import rate_availability, rate_failover, rate_node, rate_pair, rate_quorum
+from vagus_protocol.messages import Etcd, Throttling
 
 OK, INFO, WARNING, CRITICAL = Severity.OK, Severity.INFO, Severity.WARNING, Severity.CRITICAL
+UNKNOWN = Severity.UNKNOWN
 HEALTHY = samples.pair(BERLIN, OSAKA, 0.2, 0.2)
 MOVED = samples.moved_pair(BERLIN, OSAKA, 0.2, 0.2)
 
@@ -155,3 +157,87 @@ def test_node_is_sent_to_the_page_as_soon_as_it_has_a_fault_even_in_a_large_flee
     change = deltas.poll(UnchangedSnapshot(samples.rated(replace(fleet, faults=(fault,)))), 0.25)
     assert change is not None
     assert [(node.name, node.severity) for node in change.nodes] == [(fleet.nodes[-1].name, WARNING)]
+
+
+@pytest.mark.parametrize(
+    ("pair", "severity"),
+    [
+        pytest.param(HEALTHY, OK, id="healthy"),
+        pytest.param(replace(HEALTHY, paths=HEALTHY.paths[:1]), INFO, id="no standby"),
+        pytest.param(replace(MOVED, paths=HEALTHY.paths), INFO, id="waiting to fail back"),
+        pytest.param(
+            replace(HEALTHY, paths=(HEALTHY.paths[0], replace(HEALTHY.paths[1], proven=False))),
+            WARNING,
+            id="unproven standby",
+        ),
+        pytest.param(MOVED, WARNING, id="safely on backup"),
+        pytest.param(samples.stuck().pairs[1], CRITICAL, id="all paths dead"),
+    ],
+)
+def test_network_severity_of_a_pair_includes_the_state_of_its_standby_path(pair, severity) -> None:
+    assert rate_pair(pair).network_severity is severity
+
+
+@pytest.mark.parametrize(
+    ("voters", "margin", "severity", "margin_severity"),
+    [(3, 1, OK, OK), (2, 0, WARNING, WARNING), (1, 0, OK, OK), (3, None, OK, UNKNOWN)],
+)
+def test_healthy_quorum_is_a_warning_if_it_has_no_member_to_spare(voters, margin, severity, margin_severity) -> None:
+    rated = rate_quorum(replace(samples.healthy().quorum, voters=voters, margin=margin), {})
+    assert (rated.severity, rated.margin_severity) == (severity, margin_severity)
+
+
+def test_margin_of_a_lost_quorum_is_critical() -> None:
+    lost = samples.verdict("quorum", "fleet", "lost", CRITICAL, "no member can read")
+    rated = rate_quorum(replace(samples.healthy().quorum, verdict=lost), {})
+    assert (rated.severity, rated.margin_severity) == (CRITICAL, CRITICAL)
+
+
+@pytest.mark.parametrize(
+    ("liveness", "etcd", "severity", "slow_read"),
+    [
+        ("fresh", Etcd(answering=True, read_s=0.099), OK, False),
+        ("fresh", Etcd(answering=True, read_s=0.1), OK, True),
+        ("fresh", Etcd(answering=True, alarms=("NOSPACE",)), WARNING, False),
+        ("fresh", Etcd(answering=False), CRITICAL, False),
+        ("fresh", Etcd(answering=False, absence="unasked"), UNKNOWN, False),
+        ("fresh", None, UNKNOWN, False),
+        ("node down", Etcd(answering=True, read_s=0.5), CRITICAL, False),
+        ("offline", Etcd(answering=True, read_s=0.5), UNKNOWN, False),
+    ],
+)
+def test_etcd_member_is_rated_by_its_report_unless_its_node_is_gone(liveness, etcd, severity, slow_read) -> None:
+    fleet = samples.healthy()
+    node = replace(fleet.nodes[0], liveness=replace(fleet.nodes[0].liveness, state=liveness))
+    quorum = replace(fleet.quorum, members=(replace(fleet.quorum.members[0], etcd=etcd),))
+    [member] = samples.rated(replace(fleet, nodes=(node,), quorum=quorum)).quorum.members
+    assert (member.severity, member.slow_read) == (severity, slow_read)
+
+
+def test_snapshot_includes_the_severities_of_quorum_and_failover() -> None:
+    view = run_scene(scenes.quorum_lost).view()
+    assert (view.quorum.severity, view.failover_severity) == (CRITICAL, OK)
+    assert CRITICAL in {member.severity for member in view.quorum.members}
+
+
+def test_failover_is_a_warning_during_maintenance_except_on_a_standby_controller() -> None:
+    fleet = replace(samples.healthy(), windows=(WindowView(scope="fleet", target="", at="Mon", reason="work"),))
+    assert rate_failover(fleet).failover_severity is WARNING
+    assert rate_failover(replace(fleet, leads=False)).failover_severity is INFO
+
+
+@pytest.mark.parametrize(
+    ("observed_s", "down_s", "severities"),
+    [
+        (0, 0, (UNKNOWN, UNKNOWN, UNKNOWN)),
+        (60, 0, (OK, OK, OK)),
+        (60, 4.9, (WARNING, WARNING, CRITICAL)),
+        (60, 5, (WARNING, CRITICAL, CRITICAL)),
+    ],
+)
+def test_gap_in_traffic_is_critical_from_five_seconds(observed_s, down_s, severities) -> None:
+    slot = AvailabilitySlot(
+        at=0, observed_s=observed_s, overlay_down_s=down_s, traffic_down_s=down_s, nodes_down_s=down_s, pairs_moved=0
+    )
+    [rated] = rate_availability(AvailabilityView(step_s=60, total=slot, slots=(slot,))).slots
+    assert (rated.overlay_severity, rated.traffic_severity, rated.nodes_severity) == severities
