@@ -9,7 +9,8 @@ try:
 except ModuleNotFoundError as error:
     extras.exit_missing("vagusctl", "controller", error)
 except KeyboardInterrupt:
-    # The import takes a while on a Raspberry Pi, so the user may press Ctrl-C during the import.
+    # Importing the commands takes a while on a Raspberry Pi. If the user presses Ctrl-C meanwhile, exit without a
+    # traceback.
     sys.exit(130)
 
 __all__ = ["main"]

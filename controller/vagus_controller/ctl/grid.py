@@ -70,7 +70,10 @@ def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Seque
 
 
 def choose_layout(columns: Sequence[TableColumn], max_widths: Sequence[int], width: int) -> TableLayout:
-    """Return the most complete layout that fits `width`. As a last resort, names are split across lines."""
+    """Return the layout that shows the most columns within `width` characters.
+
+    If no layout fits, the names in the first column are split across lines.
+    """
     order = sorted(
         (index for index, column in enumerate(columns) if column.drop_order), key=lambda i: -columns[i].drop_order
     )

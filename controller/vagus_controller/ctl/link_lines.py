@@ -20,7 +20,7 @@ from vagus_controller.models.views import FleetView, PairView, PathView
 _MAX_NAME_WIDTH: Final = 40
 _MIN_CELL_WIDTH, _MAX_CELL_WIDTH = 13, 28
 _STATUS_WIDTH: Final = 17
-# The "why" column is shown only if at least this many characters of width are left over.
+# The "why" column is shown only if the other columns leave at least this many characters free.
 _MIN_REASON_WIDTH: Final = 30
 # The site-by-site matrix is shown only if the section has at least this many lines.
 _MIN_MATRIX_LINES: Final = 8
@@ -179,10 +179,10 @@ class _SiteCell(NamedTuple):
 def _site_summary(
     fleet: FleetView, severities: Mapping[str, Severity], room: int, width: int, symbols: Symbols
 ) -> list[Text]:
-    """Summarise the pairs between every two sites.
+    """Return lines that summarise the pairs of nodes, grouped by the two sites that each pair connects.
 
-    Each summary shows the worst severity, and the number of pairs that are impaired or moved. The result is a matrix if
-    a matrix fits. Otherwise the result lists the combinations of sites that have the worst problems.
+    Each group shows its worst severity, and how many of its pairs are impaired or moved. The groups form a site-by-site
+    matrix if there is room. Otherwise only the groups with the worst problems are listed.
     """
     site_of = {node.name: node.site or "no site" for node in fleet.nodes}
     between: dict[tuple[str, str], list[Severity]] = {}

@@ -43,7 +43,7 @@ class NodeColumn(NamedTuple):
 
 
 def _figure(render: Callable[[NodeView, System], Cell]) -> Callable[[NodeView], Cell]:
-    """Return a function that renders one system metric as a cell, or a dash if the node has no current metrics."""
+    """Return a cell renderer for one system metric. The cell shows a dash if the node has no current metrics."""
     return lambda node: ABSENT if (system := current_system(node)) is None else render(node, system)
 
 

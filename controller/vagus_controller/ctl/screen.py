@@ -24,19 +24,20 @@ from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import EventEntry, FleetView, MemberView, QuorumView
 
-# The data is marked as stale after this many seconds without a message. The controller sends a message at least every 3
-# s.
+# The screen warns that its data is outdated after this many seconds without a message. A working controller sends a
+# message at least every 3 seconds.
 STALE_AFTER_S: Final = 6.0
 # What to show for an etcd member instead of its outdated report, by the liveness state of its node.
 _GONE_MEMBER: Final = {"node down": "its node is down", "offline": "its agent is stopped"}
 _SUMMARY_LINES: Final = 2
-# A taller terminal shows more incidents and pauses. Each constant is the number of lines of height needed to show one
-# more.
+# A taller terminal shows more: one incident for every `_LINES_PER_INCIDENT` lines of height, and one pause for every
+# `_LINES_PER_PAUSE` lines.
 _LINES_PER_INCIDENT: Final = 8
 _LINES_PER_PAUSE: Final = 12
 # A terminal with at least this many lines also shows healthy items, such as etcd members without a problem.
 _TALL_HEIGHT: Final = 32
-# The sections take turns to claim free screen lines. These are the numbers of lines that each section gets per turn.
+# Free screen lines are handed out in rounds. In each round, the sections for links, nodes and events get this many
+# lines.
 _LINKS_STEP, _NODES_STEP, _ENTRIES_STEP = 2, 1, 1
 
 
@@ -168,7 +169,8 @@ def _describe_margin(quorum: QuorumView) -> str:
 
 def _describe_member(fleet: FleetView, member: MemberView) -> str:
     liveness = next((node.liveness.state for node in fleet.nodes if node.name == member.node), "")
-    # An older controller sends no severity. The symbol then rates the last report, so the text must describe it too.
+    # An older controller sends no severity. vagusctl then derives the member's symbol from the last report, so the text
+    # must describe the last report too.
     if liveness in _GONE_MEMBER and member.severity is not None:
         return _GONE_MEMBER[liveness]
     etcd = member.etcd

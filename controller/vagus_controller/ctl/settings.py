@@ -109,7 +109,7 @@ def _client(context: typer.Context) -> ApiClient:
 
 
 def warn_unmatched(context: typer.Context) -> None:
-    # Ignore errors, because older controllers lack this API route.
+    # Print the controller's warnings about its settings. Ignore errors, because older controllers lack this API route.
     with suppress(CtlError):
         for warning in decode(_client(context).request("GET", "/settings/warnings"), list[str]):
             typer.echo(f"warning: {tables.text(warning).plain}", err=True)

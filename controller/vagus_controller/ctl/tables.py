@@ -457,7 +457,10 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
 
 
 def _describe_last_drill(name: str, last: LastDrill, at: float) -> str:
-    """Describe a pair's last drill. `at` is the controller's time, which may differ from this machine's."""
+    """Describe a pair's last drill (a rehearsed failover).
+
+    `at` is the current Unix time on the controller, whose clock may differ from this machine's.
+    """
     when = f" {duration(max((at or time.time()) - last.at, 0))} ago" if last.at else ""
     return f"{name}: last drill{when}: {'ok' if last.ok else 'aborted'}: {last.words}"
 

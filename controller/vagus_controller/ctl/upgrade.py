@@ -18,9 +18,9 @@ from vagus_controller.upgrade import health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _POLL_INTERVAL_S: Final = 2.0
-# An upgrade counts as stalled when the node has been missing for this many seconds from the controller's list of
-# upgradable nodes. A node polls the controller for upgrade commands every 10 s. The controller removes the node from
-# the list one minute after its last poll.
+# A node polls the controller for upgrade commands every 10 s. One minute after the last poll, the controller removes
+# the node from its list of upgradable nodes. If the node then stays off the list for this many seconds, its upgrade
+# counts as stalled.
 _STALL_TIMEOUT_S: Final = 30.0
 _ORDER_TIMEOUT_S: Final = 3600.0
 _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"

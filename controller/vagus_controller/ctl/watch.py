@@ -43,9 +43,9 @@ _POLL_INTERVAL_S: Final = 0.1
 def stream_messages(client: ApiClient, last_id: str, *, has_connected: bool) -> Iterator[ServerSentEvent | CtlError]:
     """Yield the messages of the event stream. When the connection breaks, yield a `CtlError` and reconnect.
 
-    Raise `CtlError` instead if the token is refused, or if the controller has never answered. A controller that has
-    never answered is probably not restarting: the address is more likely wrong. `has_connected` is true if the
-    controller has answered an earlier request.
+    Two errors are raised instead, because retrying is unlikely to help. Either the token is refused, or the controller
+    has never answered, which suggests a wrong address. Set `has_connected` if the controller has answered an earlier
+    request.
     """
     failures = 0
     while True:

@@ -28,8 +28,8 @@ class WatchState(Struct, frozen=True, kw_only=True):
     """
 
     fleet: FleetView | None = None
-    # The times of the last update: `head_at` for the fleet-wide fields, `nodes_at` for each node and `pairs_at` for
-    # each pair. The controller sends the age of its data. The screen adds the time since the last update to that age.
+    # When the last update arrived: `head_at` for the fleet-wide fields, `nodes_at` for each node and `pairs_at` for
+    # each pair. The screen uses these times to keep ages such as "last seen 5 s ago" counting between updates.
     head_at: float = 0.0
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}
@@ -59,7 +59,7 @@ def with_entries(state: WatchState, entries: Iterable[HistoryEntry]) -> WatchSta
 
 
 def apply_change(fleet: FleetView, change: FleetChange) -> FleetView:
-    """Apply an incremental change to the fleet view. The result equals the controller's own full view."""
+    """Merge an update from the event stream into the fleet view, so that the view matches the controller's again."""
     nodes = {node.name: node for node in fleet.nodes} | {node.name: node for node in change.nodes}
     pairs = {pair.name: pair for pair in fleet.pairs} | {pair.name: pair for pair in change.pairs}
     for name in change.gone_nodes:

@@ -17,9 +17,9 @@ class Band(View, frozen=True, kw_only=True):
 
 
 class Column(Band, frozen=True, kw_only=True):
-    """One metric's series. docs/interfaces.md lists the metric names.
+    """The values of one metric over time. docs/interfaces.md lists the metric names.
 
-    `of` names the disk, device or program, or is "" for the whole machine.
+    `of` names the disk, device or program that was measured, or is "" for the whole machine.
     """
 
     metric: str

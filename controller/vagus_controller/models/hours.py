@@ -30,7 +30,7 @@ _GROUPS: Final = {"weekday": "mon-fri", "weekend": "sat-sun"}
 _DAILY: Final = ("*", "daily", "day", "everyday", "night", "nightly")
 _MINUTES_PER_DAY: Final = 24 * 60
 _MINUTES_PER_WEEK: Final = 7 * _MINUTES_PER_DAY
-# 1970-01-01, epoch second 0, was a Thursday.
+# The Unix epoch (1970-01-01) was a Thursday. This is its offset in minutes from Monday 00:00.
 _EPOCH_MIN: Final = _DAYS.index("thu") * _MINUTES_PER_DAY
 _RANGE_SEPARATOR: Final = r" ?- ?| (?:to|until|through) "
 _TIME: Final = r"noon|midnight|\d\d?(?:[:.]\d\d(?::00)?)?(?: ?[ap]\.?m\.?)?"

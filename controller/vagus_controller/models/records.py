@@ -59,9 +59,10 @@ def worst(severities: Iterable[Severity]) -> Severity:
 class LastDrill(View, frozen=True, kw_only=True):
     """The result of a pair's last drill (a rehearsed failover and failback).
 
-    `at` is a Unix timestamp, or 0 if unknown. `gap_s` is the longest traffic interruption that either node measured
-    during failover or failback. `gap_s` is 0 if the interruption was too short to measure. It is None if nothing was
-    measured or the drill failed. `unfit` is true if the drill failed because the standby path did not carry traffic.
+    `at` is a Unix timestamp, or 0 if unknown. `words` describes the result. `gap_s` is the longest traffic interruption
+    that either node measured during failover or failback. `gap_s` is 0 if the interruption was too short to measure,
+    and None if nothing was measured or the drill failed. `unfit` is true if the drill failed because the standby path
+    did not carry traffic.
     """
 
     at: float

@@ -59,7 +59,8 @@ class ScenarioView(View, frozen=True, kw_only=True):
 class SurvivalView(View, frozen=True, kw_only=True):
     """The forecast of which single failures the fleet would survive.
 
-    `answer` is the worst answer of all scenarios. `notes` lists what the forecast leaves out or assumes.
+    Each scenario predicts one failure. `answer` is whether the fleet would survive the worst of these failures. `notes`
+    lists what the forecast leaves out or assumes.
     """
 
     answer: Literal["yes", "partly", "no", "unknown"]

@@ -47,10 +47,10 @@ class VerdictView(View, frozen=True, kw_only=True):
 
 
 class RelayView(View, frozen=True, kw_only=True):
-    """The traffic that a node relays on one path.
+    """The traffic that a node forwards on one path, for pairs that cannot reach each other directly.
 
-    `bytes` restarts at 0 when the relay's members change. `bps` is in bytes per second. Both are None while the node
-    does not report them.
+    `bytes` is a running total, which restarts at 0 when the set of nodes that use the relay changes. `bps` is in bytes
+    per second. Both are None while the node does not report them.
     """
 
     path: str
@@ -85,7 +85,7 @@ class NodeView(View, frozen=True, kw_only=True):
     drift: tuple[str, ...]
     # The node's latest report, unmodified, or None before the first one.
     report: Report | None
-    # The verdict on the node's disk, voltage and temperature, or None if it reports none of these.
+    # The verdict on a problem with the machine, such as a full disk or a high temperature. None if there is no problem.
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
     # `severity` rates the node's worst problem. This includes fleet-wide problems that the node causes. `label` names
@@ -111,7 +111,10 @@ class NodeView(View, frozen=True, kw_only=True):
 
 
 class PathSetting(View, frozen=True, kw_only=True):
-    """A path that a node offers. `idle_interval_s` is the number of seconds between probes of an idle link."""
+    """A path (a network such as the overlay or the backup) that a node can use to reach its peers.
+
+    `idle_interval_s` is the number of seconds between probes of an idle link.
+    """
 
     name: str
     metered: bool
@@ -232,8 +235,8 @@ class PairView(View, frozen=True, kw_only=True):
     # also includes the health of each path. Controllers before release 0.4 leave both None.
     severity: Severity | None = None
     status_severity: Severity | None = None
-    # What this pair contributes to the rating of the whole network. Unlike `severity`, this also counts a standby path
-    # that is missing or not proven to work. Controllers before release 0.4 leave this None.
+    # The web page rates the whole network by the worst `network_severity` of its pairs. Unlike `severity`, this rating
+    # also counts a standby path that is missing or not proven to work. Controllers before release 0.4 leave this None.
     network_severity: Severity | None = None
     drawn_s: float = 0.0
 
@@ -337,7 +340,7 @@ class HeartbeatView(View, frozen=True, kw_only=True):
 
 
 class NotificationTest(View, frozen=True, kw_only=True):
-    """Whether a test notification was delivered; `detail` has the service's response, or the timeout."""
+    """The result of sending a test notification. `detail` holds the service's response, or reports a timeout."""
 
     channel: str
     delivered: bool
@@ -494,7 +497,7 @@ class Snapshot(Protocol):
 
 
 class EventEntry(View, frozen=True, kw_only=True):
-    """A history entry: an agent's event or a change of verdict."""
+    """A history entry: an event that an agent reported, or a change in the state that the controller detected."""
 
     id: int
     at: float
@@ -505,7 +508,8 @@ class EventEntry(View, frozen=True, kw_only=True):
     severity: Severity
 
 
-# Ledger actions that concern accounts rather than the fleet: sign-ins, sign-outs, and user and token changes.
+# The `action` values of ledger (audit log) entries about accounts: sign-ins, sign-outs, and changes to users and
+# tokens.
 ACCOUNT_ACTIONS: Final = ("sign-in", "sign-out", "accounts")
 
 

@@ -38,7 +38,8 @@ _SMALL_FLEET: Final = 60
 # A cursor that is higher than any real change counter. Given this cursor, `Snapshot.changed_since` returns no changes,
 # only the current value of the counter.
 _LATEST_CURSOR: Final = 2**63
-# The smallest changes that a user would notice: in round-trip time (as a fraction and in seconds), and in packet loss.
+# The smallest changes that are worth sending. A round-trip time must change by more than both the fraction `_RTT_SHARE`
+# and `_RTT_S` seconds. Packet loss must change by more than `_LOSS`.
 _RTT_SHARE: Final = 0.1
 _RTT_S: Final = 0.001
 _LOSS: Final = 0.01
@@ -115,8 +116,8 @@ class Deltas:
         names = tuple(islice((name for name in snapshot.names if name not in self._nodes), limit))
         pairs = tuple(islice((pair for pair in snapshot.pairs if pair not in self._pairs), limit))
         if self._head is None:
-            # Nothing has been sent yet, so the calls to `backfill` will build every view. Mark all changes so far as
-            # seen, so that the next poll does not build the same views again.
+            # This is the first call. `backfill` is about to build a fresh view of every node and pair. Skip the changes
+            # recorded so far, so that the next poll does not build the same views again.
             self._polled_at = now
             *_, self._change_cursor = snapshot.changed_since(_LATEST_CURSOR)
         # Computing the fleet-wide fields (`snapshot.head`) is slow, because it needs a loop over all nodes. While there

@@ -27,8 +27,8 @@ from vagus_controller.views import faults_text as text
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 
-# The controller may learn of an etcd election before it detects the fault that caused the election. An election is
-# attributed to a fault if it was seen at most this number of seconds before the fault.
+# The controller may learn of an etcd election before it detects the fault that caused the election. A fault is
+# therefore also blamed for an election that was seen up to this many seconds before the fault began.
 _VERDICT_LAGS_S: Final = 15.0
 _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
@@ -102,7 +102,7 @@ def gone_nodes(engine: Engine) -> set[str]:
 
 
 def is_silent(engine: Engine, name: str, now: float) -> bool:
-    """Return whether the node's last report is so old that the node counts as silent."""
+    """Return whether the node's next report is overdue. A node that has never reported does not count as silent."""
     state = engine.fleet.nodes.get(name)
     return (
         state is not None and state.report_at is not None and now - state.report_at > engine.fleet.silent_after(state)
@@ -290,10 +290,10 @@ class _LinkFaults:
             yield self._fault("single-path", Severity.INFO, text.single_path(group.scope, group.targets), group)
 
     def _failures(self) -> Iterator[_FaultDraft]:
-        """Yield one fault for each group of failing links with a common cause.
+        """Yield one fault for each group of failing links with a common cause, such as one node or one site.
 
-        First, the pairs that have lost every path are grouped with each other. Some of these pairs may fit no group.
-        Such a pair can then join a group of pairs that have lost only their primary path.
+        Pairs that have lost every path are grouped first. If such a pair shares no cause with the others, it may join a
+        group of pairs whose primary path is down. Any pairs that are still left form one last fault.
         """
         groups, lost = self._grouping.groups, set(self._lost)
         for group in groups(lost):

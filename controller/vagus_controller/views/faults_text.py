@@ -205,7 +205,7 @@ def link(
 def link_check(scope: FaultScope, targets: Sequence[str], path: str, obstacle: str, *, tailscale: bool) -> str:
     """Return advice on where to look for the cause of a link fault.
 
-    `obstacle` is the problem that an agent found, with its remedy, or "" if it found none.
+    `obstacle` is an agent's own diagnosis of why the link fails, including the remedy. It is "" if no agent has one.
     """
     place = _place(scope, targets)
     if obstacle:

@@ -14,8 +14,8 @@ from vagus_controller.models.records import FaultScope
 # The kinds of cause that failing pairs can share. If two causes explain the same number of pairs, the kind that comes
 # first in this list wins.
 _NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
-# Each round of grouping finds one common cause. A round is slow because it counts all remaining pairs again, so the
-# number of rounds is limited. The pairs that remain after the last round are listed individually.
+# Each round of grouping finds one common cause, and has to count all remaining pairs again. That is slow, so the number
+# of rounds is limited. The pairs that remain after the last round are listed individually.
 _MAX_ROUNDS: Final = 12
 
 _Place = tuple[FaultScope, str]

@@ -175,7 +175,8 @@ def rate_quorum(quorum: QuorumView, nodes: Mapping[str, NodeView]) -> QuorumView
     elif quorum.margin < 0 or quorum.verdict.state == "lost":
         margin = Severity.CRITICAL
     else:
-        # A cluster of one member never has a margin, so a warning about that would never end.
+        # A cluster with a single member can never survive a failure. Do not warn about it, because the warning would be
+        # permanent.
         margin = Severity.WARNING if quorum.margin == 0 and quorum.voters > 1 else Severity.OK
     fragile = quorum.verdict.severity is Severity.OK and margin is Severity.WARNING
     return replace(

@@ -144,7 +144,7 @@ def verdict_view(verdict: Verdict, now: float) -> VerdictView:
 
 
 def quorum_view(quorum: QuorumDetector, verdict: Verdict, fleet: Fleet, now: float) -> QuorumView:
-    """Return the view of etcd's quorum as of its last evaluation."""
+    """Return the view of etcd's quorum, from the results of the quorum detector's latest run."""
     findings = quorum.findings
     return QuorumView(
         verdict=verdict_view(verdict, now),
