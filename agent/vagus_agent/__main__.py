@@ -18,6 +18,8 @@ lazy.postpone(
     "pyroute2.netlink.rtnl.tcmsg.sched_",  # pyroute2's traffic control modules
     "pyroute2.netlink.rtnl.tcmsg.cls_",
     "ctypes.util",  # pyroute2 imports it; it pulls in shutil
+    "bz2",  # psutil imports shutil, which checks whether bz2 and lzma are available
+    "lzma",
     "difflib",  # pyroute2 imports it through unittest
     "multiprocessing.reduction",  # pyroute2 imports it for child processes
     "pickle",  # pyroute2 and grpc import it
