@@ -11,11 +11,10 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-import httpx
 import pytest
 
 from contract.api_harness import ApiServer
-from contract.clients import signed_in
+from contract.clients import anonymous_client, signed_in
 from vagus_agent.failover.selector import SelectorState
 from vagus_agent.failover.state_file import StateFile
 from vagus_controller.accounts import passwords
@@ -48,7 +47,7 @@ def test_password_from_a_file_still_works_if_an_old_release_stored_its_hash(line
     write_private(tmp_path / "accounts.json", json.dumps({"v": 1, "users": [user]}).encode())
     with ApiServer(tmp_path / "vagus.db", password_file=str(file)) as api_server:
         for typed in ("its correct-horse", "its correct-horse ", "its correct–horse"):
-            with httpx.Client(base_url=api_server.url) as client:
+            with anonymous_client(api_server) as client:
                 signed_in(client, "operator", typed)
 
 
@@ -57,7 +56,7 @@ def test_accounts_and_state_files_saved_in_windows_encodings_are_readable(encodi
     user = {"name": "ines", "role": "operator", "password": passwords.hash_password("a long password"), "serial": "1"}
     accounts = json.dumps({"v": 1, "users": [user | {"made_at": 0}]}, indent=1).encode()
     write_private(tmp_path / "accounts.json", ENCODINGS[encoding](accounts))
-    with ApiServer(tmp_path / "vagus.db") as api_server, httpx.Client(base_url=api_server.url) as client:
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client, "ines", "a long password")
     (tmp_path / "state.json").write_bytes(ENCODINGS[encoding](b'{"epoch": 3,\n "generation": 4}\n'))
     assert StateFile(str(tmp_path)).load() == (SelectorState(epoch=3, generation=4), "")
