@@ -60,7 +60,11 @@ class Ping(NamedTuple):
 
 
 def pack(ping: Ping, key: bytes, receiver: str, path: str, counter: int | None = None) -> bytes:
-    """Encode `ping` as a packet. `counter` is included only if the ping has no candidates."""
+    """Encode and sign `ping`.
+
+    `counter` lets the receiver recognize replayed packets. It shares its place in the packet with the list of the
+    sender's addresses (`ping.candidates`), so it is left out if the ping has that list.
+    """
     observed = () if ping.observed is None else (ping.observed,)
     flags = _PONG * ping.pong | _KEEPALIVE * ping.keepalive | _OBSERVED * len(observed)
     entries: tuple[Endpoint, ...] = ()

@@ -113,7 +113,7 @@ class PeerRanking:
     def __init__(self) -> None:
         self.watched: frozenset[str] = frozenset()
         self.busy: frozenset[str] = frozenset()
-        # Maps each peer to the time until which it stays in the ranking. New traffic extends that time.
+        # Maps each peer to the time until which it counts as having traffic. New traffic extends that time.
         self._in_use_until: dict[str, float] = {}
 
     def update(

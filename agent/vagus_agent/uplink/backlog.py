@@ -22,10 +22,10 @@ class Backlog:
     """
 
     def __init__(self, limit: int, window: int = 16) -> None:
-        # Keep `window` below mosquitto's max_inflight_messages (20), because the agent's other QoS 1 messages count
-        # towards that limit too.
         self.dropped = 0
         self._limit = max(limit, 1)
+        # Keep `window` below mosquitto's max_inflight_messages (20), because the agent's other QoS 1 messages count
+        # towards that limit too.
         self._window = window
         self._waiting: deque[tuple[float, Event]] = deque()
         self._in_flight: dict[int, tuple[float, Event]] = {}

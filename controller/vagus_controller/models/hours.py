@@ -102,7 +102,7 @@ def parse(at: str, *, needs_days: bool = False) -> TimeSpans:
 
 
 def with_zone(at: str) -> str:
-    """Return the canonical text `at` for display. Append "UTC" if the text has no time zone."""
+    """Format a schedule, such as "* 22:00-06:00", for display. Append "UTC" if it names no time zone."""
     return at if "/" in at else f"{at} UTC"
 
 

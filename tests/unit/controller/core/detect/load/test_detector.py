@@ -35,7 +35,7 @@ def test_heavy_load_on_a_pi_is_detected_within_seconds() -> None:
     assert machine.causes == (SpikeCause("process", processes=("tailscaled",), cores=(1.8,)),)
 
 
-def test_spike_reason_gives_the_load_its_usual_level_and_its_duration() -> None:
+def test_spike_reason_compares_the_load_with_the_usual_load() -> None:
     machine = LoadHarness()
     machine.run(60.0, runnable=1)
     machine.run(6.0, runnable=25, processes=(Process(name="tailscaled", count=1, cpu=1.8, rss_bytes=1),))
