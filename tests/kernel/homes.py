@@ -22,6 +22,9 @@ from vagus_controller.joining.settings import TUNNEL_PORT, nat_port
 
 NODES: Final = {"vps": 1, "a1": 2, "a2": 3, "b": 4, "c": 5}
 PUBLIC: Final = {"vps": "198.18.0.1", "router-a": "198.18.1.1", "router-b": "198.18.2.1", "router-c": "198.18.3.1"}
+# Five agents share one emulated CPU that is twenty times slower than a real one. At the default interval of 0.25 s,
+# probing alone would use all of it.
+_PROBE_RATE: Final = {"idle_interval_s": 2.0}
 
 _INTERNET: Final = """
 ip netns add internet
@@ -147,8 +150,8 @@ class KernelFleet:
             "keys_file": f"{folder}/keys.toml",
             "state_dir": f"/var/lib/vagus-agent/{name}",
             "paths": [
-                {"name": "overlay", "interface": "tailscale0", "networks": ["100.64.0.0/10"]},
-                {"name": "backup", "interface": "wg-vagus", **backup},
+                {"name": "overlay", "interface": "tailscale0", "networks": ["100.64.0.0/10"], **_PROBE_RATE},
+                {"name": "backup", "interface": "wg-vagus", **backup, **_PROBE_RATE},
             ],
             "peers": [self._peer(other) for other in NODES if other != name],
             "mqtt": {"brokers": [{"host": "127.0.0.1"}]},
