@@ -97,7 +97,7 @@ class SimController:
         # The pauses of automatic failover that the operator has set on this controller, as (scope, virtual end time).
         # The scope is "fleet" or a node's name.
         self._pauses: list[tuple[str, float]] = []
-        # Who requested the latest drill (a rehearsed failover): the operator or the drill schedule.
+        # The origin of the latest drill (a rehearsed failover): the operator or the drill schedule.
         self.drilled_by = ""
         # Seconds by which the wall clock is ahead of virtual time. `_wall_ahead` is the current offset, and
         # `_wall_read` is the offset when the controller last read the clock.
