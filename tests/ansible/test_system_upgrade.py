@@ -35,10 +35,10 @@ def fleet(tmp_path_factory):
 def assert_fails_over(fleet):
     def wait_for_path(path):
         fleet.until(
-            lambda: [(pair["assigned"], pair["observed"]) for pair in fleet.api_get("links")] == [(path, [path] * 2)]
+            lambda: [(pair["assigned"], pair["observed"]) for pair in fleet.ctl_json("links")] == [(path, [path] * 2)]
         )
 
-    fleet.until(lambda: [path["proven"] for pair in fleet.api_get("links") for path in pair["paths"]] == [True, True])
+    fleet.until(lambda: [path["proven"] for pair in fleet.ctl_json("links") for path in pair["paths"]] == [True, True])
     fleet.hosts.kill_overlay()
     wait_for_path("backup")
     assert fleet.hosts["tokyo"].ping(fleet.hosts["austin"].service).answered
