@@ -13,6 +13,7 @@ from types import FrameType
 import pytest
 
 import seed_share
+from vagus_runtime import names
 
 
 def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
@@ -35,6 +36,12 @@ _reset_ignored_signals()
 os.umask(0o022)
 # With Python's default threshold of 700, garbage collection takes up to a sixth of the test run.
 gc.set_threshold(50_000)
+
+
+@pytest.fixture(autouse=True)
+def _empty_name_cache() -> None:
+    """Give each test its own resolver, so that it cannot see the addresses that an earlier test looked up."""
+    names._resolver = names._CachingResolver()
 
 
 class _TierTimer:
