@@ -19,7 +19,7 @@ import threading
 import tomllib
 import tracemalloc
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from http.client import HTTPResponse, IncompleteRead
 from ipaddress import ip_network
 from pathlib import Path
@@ -177,7 +177,12 @@ def test_slow_downloads_do_not_hold_the_file_in_memory(join_server: JoinServer, 
     wheel.write_bytes(content)
 
     def open_copies() -> int:
-        return sum(os.path.realpath(fd) == str(wheel) for fd in Path("/proc/self/fd").iterdir())
+        count = 0
+        for fd in Path("/proc/self/fd").iterdir():
+            # The server closes descriptors while this loop runs.
+            with suppress(FileNotFoundError):
+                count += fd.readlink() == wheel.resolve()
+        return count
 
     with ExitStack() as stack:
         tracemalloc.start()
