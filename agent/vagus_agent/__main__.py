@@ -18,7 +18,7 @@ lazy.postpone(
     "pyroute2.netlink.rtnl.tcmsg.sched_",  # pyroute2's traffic control modules
     "pyroute2.netlink.rtnl.tcmsg.cls_",
     "ctypes.util",  # pyroute2 imports it; it pulls in shutil
-    "bz2",  # psutil imports shutil, which checks whether bz2 and lzma are available
+    "bz2",  # netfilter/host.py imports shutil, which checks whether bz2 and lzma are available
     "lzma",
     "difflib",  # pyroute2 imports it through unittest
     "multiprocessing.reduction",  # pyroute2 imports it for child processes
