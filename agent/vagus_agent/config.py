@@ -173,6 +173,17 @@ class ClusterConfig(Section, frozen=True, kw_only=True):
     flannel_dir: str = "/run/flannel"
 
 
+class CopiesConfig(Section, frozen=True, kw_only=True):
+    """Sending packets over a standby path as well, so that they arrive even if the current path has just failed."""
+
+    # Copy a peer's packets while the current path does not answer. This adds the nftables table `vagus-copies`.
+    enabled: bool = True
+    # Copy every packet from or to these TCP and UDP ports, even while the current path answers.
+    always_ports: tuple[int, ...] = ()
+    # Copy all traffic between etcd members, as if etcd's peer ports were in `always_ports`.
+    always_etcd: bool = False
+
+
 class EtcdConfig(Section, frozen=True, kw_only=True):
     endpoint: str = "127.0.0.1:2379"
     ca_file: str = ""
@@ -254,6 +265,7 @@ class Config(Section, frozen=True, kw_only=True):
     probe: ProbeConfig = ProbeConfig()
     steering: SteeringConfig = SteeringConfig()
     cluster: ClusterConfig = ClusterConfig()
+    copies: CopiesConfig = CopiesConfig()
     report: ReportConfig = ReportConfig()
     etcd: EtcdConfig | None = None
     tailscale: TailscaleConfig | None = None

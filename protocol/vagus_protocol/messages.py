@@ -566,6 +566,55 @@ class Unprotected(Message, frozen=True, kw_only=True):
     rule: FirewallRule | None = None
 
 
+class CopySupport(StrEnum):
+    """Whether a node can copy packets to a standby path. Sent as text, because later releases may add more values."""
+
+    ON = "on"
+    # The setting `copies.enabled` or `steering.enabled` is false.
+    OFF = "off"
+    # The kernel refused the nftables rules, for example because it lacks the module nft_dup_ipv4.
+    UNAVAILABLE = "unavailable"
+
+
+class CopyState(StrEnum):
+    """Whether a node copies its packets for one peer, or why not. Sent as text, like `CopySupport`."""
+
+    READY = "ready"
+    # The controller has not allowed copies, for example during a pause, or this node has `automatic = false`.
+    NOT_ALLOWED = "not-allowed"
+    # The peer runs a release before 0.4, or its `CopySupport` is not ON.
+    PEER_UNSUPPORTED = "peer-unsupported"
+    # No other path to the peer is known to work.
+    NO_STANDBY = "no-standby"
+    # Every other working path to the peer is metered.
+    METERED = "metered"
+
+
+class PeerCopies(Message, frozen=True, kw_only=True):
+    """The packet copies that a node exchanges with one peer. The counters start at 0 when the agent starts."""
+
+    peer: Name
+    state: Text = CopyState.READY.value
+    # The copies that this node has sent to the peer, and their total size in bytes.
+    sent: Count = 0
+    sent_bytes: Count = 0
+    # The peer's packets that reached this node only as a copy, because the original was lost. This counter lags by up
+    # to two report intervals, because the agent waits for late originals.
+    rescued: Count = 0
+
+
+class Copies(Message, frozen=True, kw_only=True):
+    """How a node copies packets to a standby path while the current path does not answer."""
+
+    support: Text = CopySupport.ON.value
+    # The kernel's error message if `support` is UNAVAILABLE.
+    error: Text = ""
+    # The TCP and UDP ports whose packets are always copied.
+    always_ports: tuple[Count, ...] = ()
+    # One entry for each peer. Empty unless `support` is ON.
+    peers: tuple[PeerCopies, ...] = ()
+
+
 class Report(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -600,6 +649,8 @@ class Report(Payload, frozen=True, kw_only=True):
     kubernetes: Kubernetes | None = None
     # Traffic that would not survive a move. None if the agent has not checked, as in releases before 0.4.
     unprotected: Annotated[tuple[Unprotected, ...], Meta(max_length=MAX_UNPROTECTED)] | None = None
+    # None if the agent's release is older than 0.4.
+    copies: Copies | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):
@@ -657,6 +708,9 @@ class Assignment(Message, frozen=True, kw_only=True):
     If `permit` is True, the agent may leave a dead path without waiting for the controller. The agent may move only to
     a path that is known to work.
 
+    If `copy` is True, the agent may send copies of packets over a standby path. Unlike `permit`, this stays True
+    during a trial.
+
     `origin` records what caused the assignment. A standby controller needs this information when it takes over.
     """
 
@@ -666,6 +720,7 @@ class Assignment(Message, frozen=True, kw_only=True):
     trial: bool = False
     drill: bool = False
     permit: bool = False
+    copy: bool = False
 
 
 class ReportSettings(Message, frozen=True, kw_only=True):

@@ -58,6 +58,8 @@ ANSWERS_WIDE: Final = 1
 # A node that supports beats (probes that get no reply) puts this 24-bit marker at the start of the `boot` field. The
 # other 40 bits are random. Before release 0.3, all 64 bits were random.
 _BEATS_MARKER, _RANDOM_BITS = 0xBEA703, 40
+# A node that checks the copies of packets that it receives uses this marker instead. Its peers may then send copies.
+_COPIES_MARKER: Final = 0xC0B1E5
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
 
@@ -100,12 +102,16 @@ def path_hash(name: str) -> int:
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=4).digest())
 
 
-def make_boot(random: int) -> int:
-    return _BEATS_MARKER << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
+def make_boot(random: int, *, accepts_copies: bool = False) -> int:
+    return (_COPIES_MARKER if accepts_copies else _BEATS_MARKER) << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
+
+
+def accepts_copies(boot: int | None) -> bool:
+    return boot is not None and boot >> _RANDOM_BITS == _COPIES_MARKER
 
 
 def supports_beats(boot: int | None) -> bool:
-    return boot is not None and boot >> _RANDOM_BITS == _BEATS_MARKER
+    return boot is not None and boot >> _RANDOM_BITS in (_BEATS_MARKER, _COPIES_MARKER)
 
 
 def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:

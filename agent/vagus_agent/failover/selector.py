@@ -109,6 +109,7 @@ class PathSelector:
         # The moves that this agent made on its own, as {peer: path}.
         self._reflex_paths: dict[str, str] = {}
         self._permits: set[str] = set()
+        self._copy_permits: frozenset[str] = frozenset()
         self._reasons: dict[str, str] = {}
         self._refusal: tuple[int, int, str] | None = None
         self._connected = False
@@ -151,6 +152,11 @@ class PathSelector:
     def on_trial(self) -> set[str]:
         """Return the peers that are on a new path that the controller has not confirmed yet."""
         return {peer for peer, trial in self._trials.items() if trial.running}
+
+    @property
+    def may_copy(self) -> frozenset[str]:
+        """Return the peers whose packets may be copied to a standby path."""
+        return self._copy_permits if self._config.automatic else frozenset()
 
     @property
     def term(self) -> tuple[int, int]:
@@ -321,6 +327,7 @@ class PathSelector:
         # For these peers, the controller allows the agent to leave a dead path without asking. The set is not saved to
         # disk, because the broker delivers the same message again after the agent restarts.
         self._permits = {peer for peer, assignment in message.assignments.items() if assignment.permit}
+        self._copy_permits = frozenset(peer for peer, assignment in message.assignments.items() if assignment.copy)
         if verdict is self._accepted:
             return
         self._accepted = verdict

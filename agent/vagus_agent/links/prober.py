@@ -39,6 +39,7 @@ from vagus_protocol.probe import (
     Kind,
     Packet,
     Views,
+    accepts_copies,
     enclose,
     make_boot,
     name_hash,
@@ -345,6 +346,13 @@ class Prober:
         """
         for link in links:
             link.mark_new(now, second=self._own_hash > self._peers[link.peer].hash)
+
+    def announce_copies(self, accepted: bool) -> None:
+        """Announce in every packet whether the peers may send copies of their traffic to this node."""
+        self._boot = make_boot(self._boot, accepts_copies=accepted)
+
+    def peer_accepts_copies(self, peer: str) -> bool:
+        return accepts_copies(self._peers[peer].boot)
 
     def set_transports(self, transport_of: Callable[[LinkMonitor], tuple[str, str]], now: float) -> None:
         for link in self.links:

@@ -89,8 +89,8 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
-    AGENT: "config settings kernel collectors overlay links wireguard routing netfilter ports cluster unprotected "
-    "failover uplink diagnostics upgrade daemon __main__",
+    AGENT: "config settings kernel collectors overlay links wireguard routing netfilter ports copies cluster "
+    "unprotected failover uplink diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock fleet detect outbox failover moves leader incidents engine_text engine commands_text "
