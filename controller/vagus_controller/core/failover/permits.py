@@ -4,6 +4,9 @@ The controller gives permits in advance. With a permit, the two agents of a pair
 has a permit whenever no check in `guards.py` would block that move.
 
 Permits stay valid when the controller loses contact with the fleet, because the agents act on their own measurements.
+
+The permission to copy packets to a standby path is wider. Copies move no route, so the limit on moves, trials and
+back-offs do not withdraw it. Only an operator does: with a pause, a maintenance window or a setting.
 """
 
 from __future__ import annotations
@@ -33,7 +36,11 @@ class Permits(NamedTuple):
 
     def would_fail_over(self, pair: Pair) -> bool:
         """Return whether the controller would automatically move the pair if the pair's path failed."""
-        return self.automatic and self.held.isdisjoint(pair) and pair not in self.backing_off
+        return self.allows_copies(pair) and pair not in self.backing_off
+
+    def allows_copies(self, pair: Pair) -> bool:
+        """Return whether the pair's agents may copy packets to a standby path."""
+        return self.automatic and self.held.isdisjoint(pair)
 
 
 def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:

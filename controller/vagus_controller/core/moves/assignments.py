@@ -22,12 +22,13 @@ Term = tuple[int, int]
 class SentDesired(NamedTuple):
     """The latest `Desired` message sent to a node.
 
-    `assignments` maps each peer to four values: the path, who chose the path, whether the move is still being verified,
-    and whether the agent may fail over by itself. `term` is the message's (epoch, generation).
+    `assignments` maps each peer to five values: the path, who chose the path, whether the move is still being verified,
+    whether the agent may fail over by itself, and whether it may copy packets. `term` is the message's (epoch,
+    generation).
     """
 
     payload: bytes
-    assignments: dict[str, tuple[str, Origin, bool, bool]]
+    assignments: dict[str, tuple[str, Origin, bool, bool, bool]]
     term: Term
     report: ReportSettings | None = None
 
@@ -82,13 +83,17 @@ class Assignments:
             intent = failover.intent(fleet, pair)
             path = intent.path if intent.path in peer.paths else peer.paths[0]
             trial = intent.trial_from != "" and path == intent.path
-            drill = trial and intent.drill
-            permit = not trial and failover.permits.covers(pair)
             assignments[peer.name] = Assignment(
-                path=path, reason=intent.reason, origin=intent.origin, trial=trial, drill=drill, permit=permit
+                path=path,
+                reason=intent.reason,
+                origin=intent.origin,
+                trial=trial,
+                drill=trial and intent.drill,
+                permit=not trial and failover.permits.covers(pair),
+                copy=failover.permits.allows_copies(pair),
             )
         summary = {
-            peer: (assignment.path, assignment.origin, assignment.trial, assignment.permit)
+            peer: (assignment.path, assignment.origin, assignment.trial, assignment.permit, assignment.copy)
             for peer, assignment in assignments.items()
         }
         previous = self.sent.get(node)

@@ -304,7 +304,7 @@ def test_controller_without_database_recovers_its_state_from_retained_messages()
     assert other.desired("a").controller == "second"
     assert (other.assignment("a", "c").path, other.assignment("a", "c").origin) == ("backup", "operator")
     assert (other.assignment("c", "b").path, other.assignment("c", "b").trial) == ("backup", True)
-    assert other.assignment("a", "b") == Assignment(path="overlay", permit=True)
+    assert other.assignment("a", "b") == Assignment(path="overlay", permit=True, copy=True)
     other.answer()
     other.run(1)
     assert (other.assignment("c", "b").path, other.assignment("c", "b").trial) == ("backup", False)

@@ -27,6 +27,15 @@ def permits(harness: ControllerHarness) -> set[str]:
     }
 
 
+def copy_permits(harness: ControllerHarness) -> set[str]:
+    return {
+        node + peer
+        for node in NODES
+        for peer, assignment in harness.desired(node).assignments.items()
+        if assignment.copy
+    }
+
+
 def test_agents_may_not_fail_over_by_themselves_during_a_pause() -> None:
     harness = ControllerHarness()
     assert permits(harness) == ALL
@@ -69,6 +78,60 @@ def test_agents_may_not_fail_over_while_a_move_is_being_verified_or_soon_after_i
     assert permits(harness) == ALL - {"ab", "ba"}
     harness.run(10)
     assert permits(harness) == ALL
+
+
+@pytest.mark.parametrize("settings", [{}, {"max_moves": 2}], ids=["with permits", "above the move limit"])
+def test_pause_stops_copies_at_once_and_across_a_restart(settings) -> None:
+    harness = ControllerHarness(**settings)
+    assert copy_permits(harness) == ALL
+    harness.commands.pause("node", "a", harness.now, who="operator", reason="new disk", for_s=60)
+    assert copy_permits(harness) == WITHOUT_A
+    harness.start(harness.engine.dump_state(harness.now), session="s2")
+    assert copy_permits(harness) == WITHOUT_A
+    harness.run(61)
+    assert copy_permits(harness) == ALL
+
+
+def test_maintenance_window_stops_copies() -> None:
+    harness = ControllerHarness(windows=(Window(at="sun 02:00-04:00", scope="node", target="a", reason="new disk"),))
+    harness.engine.tick(harness.now, SUNDAY_3_AM)
+    assert copy_permits(harness) == WITHOUT_A
+    harness.engine.tick(harness.now, SUNDAY_3_AM + 3600)
+    assert copy_permits(harness) == ALL
+
+
+def test_neither_end_may_copy_if_one_has_automatic_moves_off() -> None:
+    harness = ControllerHarness()
+    harness.receive("a", "presence", build.presence("a", "b", "c", automatic=False))
+    assert copy_permits(harness) == WITHOUT_A
+
+
+@pytest.mark.parametrize(("settings", "allowed"), [({"mode": "recommend"}, set()), ({"max_moves": 2}, ALL)])
+def test_recommend_mode_stops_copies_but_the_move_limit_does_not(settings, allowed) -> None:
+    harness = ControllerHarness()
+    harness.engine.reconfigure(replace(harness.config, failover=replace(harness.config.failover, **settings)))
+    assert (permits(harness), copy_permits(harness)) == (set(), allowed)
+
+
+def test_agents_may_copy_during_a_trial_and_the_back_off_after_it() -> None:
+    harness = ControllerHarness()
+    harness.trial_response["a"] = "failed"
+    harness.plan("operator", pairs=("a--b",), path="backup")
+    assert harness.assignment("a", "b").trial
+    assert copy_permits(harness) == ALL
+    harness.run(2)
+    assert not harness.assignment("a", "b").trial
+    assert (permits(harness), copy_permits(harness)) == (ALL - {"ab", "ba"}, ALL)
+
+
+def test_agents_may_copy_while_they_wait_on_the_backup() -> None:
+    harness = ControllerHarness()
+    harness.cut("overlay", "a--b")
+    harness.event("a", "b")
+    harness.event("b", "a")
+    harness.run(2)
+    assert harness.assignment("a", "b").path == "backup"
+    assert copy_permits(harness) == ALL
 
 
 def test_move_made_before_the_controller_decides_is_recorded_as_a_failover() -> None:
