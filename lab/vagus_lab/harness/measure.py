@@ -90,14 +90,19 @@ class _Measurement:
 
 
 class UdpStream(_Measurement):
-    """Sends a datagram every `interval_s` from the service address of host `a` to that of host `b`."""
+    """Sends a datagram every `interval_s` from the service address of host `a` to that of host `b`.
 
-    def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.005, ipv6: bool = False) -> None:
+    By default, each stream gets a new destination port.
+    """
+
+    def __init__(
+        self, lab: Lab, a: str, b: str, *, interval_s: float = 0.005, ipv6: bool = False, port: int = 0
+    ) -> None:
         super().__init__()
         self._a, self._b, self.interval_s = lab[a], lab[b], interval_s
         self._addresses = (self._a.service6, self._b.service6) if ipv6 else (self._a.service, self._b.service)
-        self._port = next(_ports)
-        self._file = self._b.directory / f"udp-{self._port}.arrivals"
+        self._port = port or next(_ports)
+        self._file = self._b.directory / f"udp-{next(_ports)}.arrivals"
 
     def _start(self) -> None:
         src, dst = self._addresses
@@ -161,12 +166,12 @@ def worst_gap(arrivals: Sequence[DatagramArrival], since: float, until: float) -
 class TcpStream(_Measurement):
     """A single TCP connection between service addresses that is never reopened. The server echoes each chunk."""
 
-    def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.1, ipv6: bool = False) -> None:
+    def __init__(self, lab: Lab, a: str, b: str, *, interval_s: float = 0.1, ipv6: bool = False, port: int = 0) -> None:
         super().__init__()
         self._a, self._b, self.interval_s = lab[a], lab[b], interval_s
         self._addresses = (self._a.service6, self._b.service6) if ipv6 else (self._a.service, self._b.service)
-        self._port = next(_ports)
-        self._file = self._a.directory / f"tcp-{self._port}.receipts"
+        self._port = port or next(_ports)
+        self._file = self._a.directory / f"tcp-{next(_ports)}.receipts"
 
     def _start(self) -> None:
         src, dst = self._addresses

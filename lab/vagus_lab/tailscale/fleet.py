@@ -13,6 +13,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -144,6 +145,24 @@ class TailscaleLab(Lab):
     def tailscale(self, host: LabHost, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         argv = [str(self._programs / "tailscale"), "--socket=/run/tailscale/tailscaled.sock", *arguments]
         return host.run(argv, check=check, timeout_s=60)
+
+    def refuse_ports(self, host: LabHost, *ports: int) -> None:
+        """Give the host an ACL that allows everything except `ports`, and wait until its Tailscale applies it.
+
+        The host gets no more news about its peers afterwards, so call this only once the tailnet is complete.
+        """
+        bounds = pairwise((-1, *sorted(ports), 65536))
+        ranges = [{"First": low + 1, "Last": high - 1} for low, high in bounds if high - low > 1]
+        rules = [{"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": allowed} for allowed in ranges]}]
+        staging = self.dir / f"{host.name}.new"
+        staging.write_text(json.dumps(rules))
+        staging.rename(staging.with_suffix(".acl"))
+
+        def applied_ranges() -> list[object]:
+            applied = json.loads(self.tailscale(host, "debug", "localapi", "debug-packet-filter-rules").stdout)
+            return [target["Ports"] for rule in applied for target in rule.get("DstPorts", ())]
+
+        until(lambda: applied_ranges() == ranges, applied_ranges)
 
     def direct_addresses(self) -> dict[tuple[str, str], str]:
         """Map each (host, peer) to the direct address that the host's Tailscale uses, or "" while it is relayed."""

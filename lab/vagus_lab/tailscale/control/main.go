@@ -1,11 +1,13 @@
 // Coordination server, DERP relay and STUN server for the tailscaleds of a test, made of Tailscale's own test parts.
 // Usage: control ADDRESS FOLDER. Coordination answers on port 8080, DERP (and clients that insist on TLS) on 443, STUN on
 // 3478. Every route that a node advertises is approved, unless FOLDER has a file NODE.unapproved. The date in NODE.expiry
-// is when the node's key expires.
+// is when the node's key expires. NODE.acl replaces the node's packet filter with a JSON list of tailcfg.FilterRule. From
+// then on, the node gets no other updates, because the test server cannot combine them with a custom filter.
 package main
 
 import (
 	"context"
+	"encoding/json"
 	"log"
 	"net"
 	"net/http"
@@ -66,6 +68,7 @@ func main() {
 
 	go func() {
 		approved := map[key.NodePublic][]netip.Prefix{}
+		filters := map[key.NodePublic]string{}
 		for range time.Tick(time.Second) {
 			for _, node := range control.AllNodes() {
 				file := filepath.Join(folder, node.Hostinfo.Hostname())
@@ -83,6 +86,13 @@ func main() {
 				if !node.KeyExpiry.Equal(expiry) {
 					node.KeyExpiry = expiry
 					control.UpdateNode(node)
+				}
+				if acl, err := os.ReadFile(file + ".acl"); err == nil && string(acl) != filters[node.Key] {
+					var update tailcfg.MapResponse
+					check(json.Unmarshal(acl, &update.PacketFilter))
+					if control.AddRawMapResponse(node.Key, &update) {
+						filters[node.Key] = string(acl)
+					}
 				}
 			}
 		}
