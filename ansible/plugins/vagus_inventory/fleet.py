@@ -286,6 +286,9 @@ def _check_node(node: InventoryNode) -> Iterator[tuple[str, str]]:
         )
     if not 1 <= host["backup_port"] <= 65535:
         yield "vagus_backup_port", f"{host['backup_port']} is not a valid port"
+    for port in host["copies_always_ports"]:
+        if not 1 <= port <= 65535:
+            yield "vagus_copies_always_ports", f"{port} is not a valid port"
     if not 1280 <= host["backup_mtu"] <= 9000:
         yield "vagus_backup_mtu", f"{host['backup_mtu']} must be between 1280 (the minimum for IPv6) and 9000"
     if not 0 <= host["backup_keepalive"] <= 65535:

@@ -43,6 +43,8 @@ def agent_settings(
         containers=host["snat_containers"],
     )
     settings["mqtt"]["username"] = node.name
+    if copies := _copies(host):
+        settings["copies"] = copies
     settings["peers"] = [_peer_table(node, peer) for peer in fleet.nodes if peer is not node]
     # Apply the user's `vagus_agent_settings` first, and add each peer's tunnel settings afterwards. The order matters:
     # a `peers` list from the user replaces the generated list, including any tunnel settings in it.
@@ -52,6 +54,15 @@ def agent_settings(
         name = str(path.get("name"))
         settings["peers"] = [_with_tunnel(peer, name, fleet, private_keys) for peer in settings["peers"]]
     return settings
+
+
+def _copies(host: InventoryHost) -> dict[str, Any]:
+    """Return the `[copies]` settings that differ from their defaults.
+
+    Release 0.3 rejects the table, so a file without it keeps working after a rollback.
+    """
+    table: dict[str, Any] = {} if host["copies"] else {"enabled": False}
+    return table | {key: value for key in ("always_ports", "always_etcd") if (value := host[f"copies_{key}"])}
 
 
 def _paths(node: InventoryNode) -> Any:

@@ -25,15 +25,16 @@ _PYTHON_TYPES: Final[Mapping[str, Any]] = {
     "list": list,
     "dict": Mapping,
 }
-# Maps each Ansible type name to the Python type that values are converted to. The last two keys are not type names but
-# variable names. These two variables hold settings for the agent and the controller, so their types come from the
-# `Config` classes.
+# Maps each Ansible type name to the Python type that values are converted to. The last three keys are not type names
+# but variable names. These variables hold settings for the agent and the controller, so their types follow the `Config`
+# classes.
 _TARGET_TYPES: Final[Mapping[str, Any]] = {
     "str": str,
     "path": str,
     "int": int,
     "bool": bool,
     "list": tuple[str, ...],
+    "vagus_copies_always_ports": tuple[int, ...],
     "vagus_agent_settings": vagus_agent.config.Config,
     "vagus_controller_settings": vagus_controller.config.Config,
 }
@@ -58,6 +59,8 @@ class Variable:
     name: str
     role: str
     kind: str
+    # The type of a list's items.
+    elements: str
     default: Any
     required: bool
     choices: tuple[Any, ...]
@@ -79,6 +82,7 @@ def _iter_declared(ansible: Path) -> Iterator[Variable]:
                     name=variable,
                     role=role or f"{name}.yml",
                     kind=spec["type"],
+                    elements=spec.get("elements", "str"),
                     default=spec.get("default"),
                     required=spec.get("required", False),
                     choices=tuple(spec.get("choices", ())),
@@ -131,7 +135,9 @@ def _type_errors(value: Any, variable: Variable) -> list[str]:
     kind, python_type = variable.kind, _PYTHON_TYPES[variable.kind]
     if not isinstance(value, python_type) or (kind == "int" and isinstance(value, bool)):
         return [f"must be {_TYPE_LABELS[kind]}, not {format_value(value)}"]
-    if kind == "list" and not all(isinstance(item, str) for item in value):
+    if kind == "list" and variable.elements == "int" and not all(type(item) is int for item in value):
+        return [f"must contain only whole numbers, not {format_value(value)}"]
+    if kind == "list" and variable.elements == "str" and not all(isinstance(item, str) for item in value):
         return [f"must contain only strings, not {format_value(value)}"]
     if variable.choices and value not in variable.choices:
         return [f"must be one of {', '.join(variable.choices)}, not {format_value(value)}"]

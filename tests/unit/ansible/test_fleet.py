@@ -38,6 +38,32 @@ def test_example_inventory_is_valid() -> None:
     assert inventory_settings.validate(fleet) == []
 
 
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({}, None),
+        ({"vagus_copies": True, "vagus_copies_always_ports": [], "vagus_copies_always_etcd": False}, None),
+        ({"vagus_copies": "no"}, {"enabled": False}),
+        ({"vagus_copies_always_ports": "53, 5432"}, {"always_ports": [53, 5432]}),
+        (
+            {"vagus_copies_always_etcd": True, "vagus_agent_settings": {"copies": {"always_ports": [53]}}},
+            {"always_etcd": True, "always_ports": [53]},
+        ),
+    ],
+)
+def test_copies_table_has_only_the_settings_that_the_user_changed(
+    variables: dict[str, Any], expected: dict[str, Any] | None
+) -> None:
+    fleet = valid_fleet({"vps": variables})
+    assert inventory_settings.agent_settings(fleet, fleet.nodes[0]).get("copies") == expected
+    assert inventory_settings.validate(fleet) == []
+
+
+def test_inventory_that_always_copies_the_probe_port_is_rejected() -> None:
+    [error] = inventory_settings.validate(valid_fleet({"tokyo": {"vagus_copies_always_ports": [5180]}}))
+    assert error.startswith("tokyo: agent.toml: copies.always_ports: 5180 is probe.port")
+
+
 # --- Invalid input: errors name the host, the variable and the problem -----------------------------------------------
 
 
@@ -131,6 +157,16 @@ def test_example_inventory_is_valid() -> None:
             {"tokyo": {"vagus_tailscale": "perhaps"}},
             "tokyo: vagus_tailscale: must be true or false, not 'perhaps'",
             id="neither true nor false",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_copies_always_ports": [53, "etcd"]}},
+            "tokyo: vagus_copies_always_ports: must contain only whole numbers, not [53, 'etcd']",
+            id="a name instead of a port",
+        ),
+        pytest.param(
+            {"tokyo": {"vagus_copies_always_ports": [70000]}},
+            "tokyo: vagus_copies_always_ports: 70000 is not a valid port",
+            id="a port out of range",
         ),
         pytest.param(
             {"vps": {"vagus_backup_endpoint": None}},

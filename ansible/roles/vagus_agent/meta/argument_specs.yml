@@ -61,6 +61,19 @@ argument_specs:
         type: bool
         default: false
         description: Turns on `cluster.snat_containers`, so that connections from Docker, Podman and Incus containers to other nodes survive a move.
+      vagus_copies:
+        type: bool
+        default: true
+        description: Set to false to turn off `copies.enabled`, which copies packets to a standby path while the current path does not answer.
+      vagus_copies_always_ports:
+        type: list
+        elements: int
+        default: []
+        description: Sets `copies.always_ports`, the TCP and UDP ports whose packets are always copied. Set it on both nodes of a pair.
+      vagus_copies_always_etcd:
+        type: bool
+        default: false
+        description: Turns on `copies.always_etcd`, which always copies the traffic between etcd members. It can be set for all nodes.
       vagus_discover:
         type: bool
         default: false
