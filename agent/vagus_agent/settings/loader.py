@@ -22,6 +22,7 @@ from vagus_agent.config import (
     CheckConfig,
     ClusterConfig,
     Config,
+    CopiesConfig,
     EtcdConfig,
     KubernetesConfig,
     MqttConfig,
@@ -54,6 +55,7 @@ _RESERVED_TABLES = {0: "unspecified", 52: "Tailscale's", 253: "default", 254: "m
 _TAILSCALE_PRIORITIES = range(5200, 5300)
 # Route protocol numbers that the kernel or routing daemons use; see /etc/iproute2/rt_protos and RTPROT_*.
 _RESERVED_PROTOCOLS = frozenset({*range(5), *range(8, 19), 42, 84, 99, *range(186, 199)})
+_MAX_ALWAYS_PORTS = 32
 
 
 class AgentKeys(NamedTuple):
@@ -310,6 +312,19 @@ def _check_cluster(cluster: ClusterConfig, report_error: ErrorSink) -> None:
     checks.check_absolute(cluster.flannel_dir, "flannel_dir", report_error)
 
 
+def _check_copies(copies: CopiesConfig, report_error: ErrorSink) -> None:
+    # `always_ports` and `always_etcd` stay valid with `enabled = false`, so that turning copies off takes one edit. The
+    # doctor points out that they have no effect.
+    low, high = checks.PORT_RANGE
+    for index, port in enumerate(copies.always_ports):
+        if not low <= port <= high:
+            report_error(element("always_ports", index), f"must be between {low} and {high}, not {format_value(port)}")
+    for port in checks.duplicates(copies.always_ports):
+        report_error("always_ports", f"lists {format_value(port)} twice")
+    if len(copies.always_ports) > _MAX_ALWAYS_PORTS:
+        report_error("always_ports", f"has {len(copies.always_ports)} ports; the limit is {_MAX_ALWAYS_PORTS}")
+
+
 def _check_etcd(etcd: EtcdConfig, report_error: ErrorSink) -> None:
     check_host_port(etcd.endpoint, "endpoint", report_error)
     checks.check_certificate_pair(etcd.cert_file, etcd.key_file, report_error)
@@ -395,6 +410,7 @@ _CHECKS: dict[type, settings.Check] = {
     ProbeConfig: _check_probe,
     SteeringConfig: _check_steering,
     ClusterConfig: _check_cluster,
+    CopiesConfig: _check_copies,
     EtcdConfig: _check_etcd,
     TailscaleConfig: _check_tailscale,
     KubernetesConfig: _check_kubernetes,
@@ -551,6 +567,11 @@ def _check_references(config: Config, errors: ErrorCollector) -> None:
     for index, check in enumerate(config.checks):
         if check.peer and check.peer not in peers and config.roster is None:
             errors.add(f"{element('checks', index, check.name)}.peer", _unknown_name_error("peer", check.peer, peers))
+    if config.probe.port in config.copies.always_ports:
+        errors.add(
+            "copies.always_ports",
+            f"{config.probe.port} is probe.port: remove it, because copied probes would hide a dead path",
+        )
     if config.tailscale is not None:
         if config.tailscale.path not in paths:
             errors.add("tailscale.path", _unknown_name_error("path", config.tailscale.path, paths))

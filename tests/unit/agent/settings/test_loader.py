@@ -19,7 +19,7 @@ from sources import REPOSITORY
 from strategies import toml_values
 from toml_text import INVALID_NUMBERS, numeric_keys, set_key, to_toml, uncommented
 from vagus_agent.__main__ import main
-from vagus_agent.config import Config, ProbeConfig, SteeringConfig
+from vagus_agent.config import Config, CopiesConfig, ProbeConfig, SteeringConfig
 from vagus_agent.settings.loader import ConfigError, load, load_keys
 from vagus_protocol.probe import path_hash
 
@@ -71,10 +71,20 @@ def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path,
 
 def test_example_config_loads_and_shows_the_defaults(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, FULL))
-    assert (config.probe, config.steering) == (ProbeConfig(), SteeringConfig())
+    assert (config.probe, config.steering, config.copies) == (ProbeConfig(), SteeringConfig(), CopiesConfig())
     assert config.addresses == (ip_address("10.99.0.1"), ip_address("fd99::1"))
     assert config.peers[1].prefixes == (ip_network("192.168.30.0/24"),)
     assert config.peers[0].via == {"backup": (ip_address("10.88.0.2"), ip_address("fd88::2"))}
+
+
+def test_example_config_omits_the_copies_table_that_release_0_3_rejects() -> None:
+    assert "copies" not in tomllib.loads(EXAMPLE.read_text())
+
+
+def test_always_settings_are_valid_with_copies_off_and_without_etcd(tmp_path: Path) -> None:
+    ports = (*range(1, 32), 65535)
+    raw = tomllib.loads(MINIMAL) | {"copies": {"enabled": False, "always_ports": [*ports], "always_etcd": True}}
+    assert load(write_config(tmp_path, raw)).copies == CopiesConfig(enabled=False, always_ports=ports, always_etcd=True)
 
 
 def test_omitted_settings_take_their_defaults(tmp_path: Path) -> None:
@@ -201,6 +211,12 @@ INVALID_SETTINGS: list[tuple[str, Any, str]] = [
     ("probe.timeout_floor_s", 2.0, "probe.timeout_floor_s: must not be above timeout_cap_s (1"),
     ("probe.confirm_floor_s", 2.0, "probe.confirm_floor_s: must not be above timeout_cap_s (1"),
     ("probe.degraded_exit_loss", 0.05, "probe.degraded_exit_loss: must be below degraded_enter_loss (0.04"),
+    ("copies.always_ports", [2380, 0], "copies.always_ports[2]: must be between 1 and 65535, not 0"),
+    ("copies.always_ports", [65536], "copies.always_ports[1]: must be between 1 and 65535, not 65536"),
+    ("copies.always_ports", ["2380"], "copies.always_ports[1]: must be "),
+    ("copies.always_ports", [53, 2380, 53], "copies.always_ports: lists 53 twice"),
+    ("copies.always_ports", [*range(1, 34)], "copies.always_ports: has 33 ports; the limit is 32"),
+    ("copies.always_ports", [5180], "copies.always_ports: 5180 is probe.port: remove it"),
     ("steering.table", 254, "steering.table: 254 is the table main"),
     ("steering.table", 0, "steering.table: must be between 1 and "),
     ("steering.table", 2**32, "steering.table: must be between 1 and "),

@@ -17,6 +17,7 @@ from vagus_agent.config import (
     CheckConfig,
     ClusterConfig,
     Config,
+    CopiesConfig,
     EtcdConfig,
     KubernetesConfig,
     MqttConfig,
@@ -48,6 +49,7 @@ C = Peer(name="c", addresses=(ip_address("10.99.0.3"),))
 # Changes to the settings, keyed by the name under which a reload reports them.
 RELOADABLE: dict[str, dict[str, Any]] = {
     "cluster": {"cluster": ClusterConfig(snat_pods=True)},
+    "copies": {"copies": CopiesConfig(always_ports=(2380,))},
     "site": {"site": "Osaka"},
     "peers": {"peers": (*RUNNING.peers, C)},
     "reflex": {"reflex": "always"},
