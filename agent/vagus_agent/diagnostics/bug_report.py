@@ -15,7 +15,8 @@ _NETWORK_COMMANDS = (
     "ip -6 rule",
     "ip route show table all",
     "wg show",
-    "nft list ruleset",
+    # Leave out the elements of sets. The sets of the table vagus-copies list every recent connection of this node.
+    "nft --terse list ruleset",
     "tailscale version",
 )
 

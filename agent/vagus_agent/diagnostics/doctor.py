@@ -16,7 +16,7 @@ import msgspec
 from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
-from vagus_agent.diagnostics import broker_check, discovery_problem, status, volume
+from vagus_agent.diagnostics import broker_check, copy_checks, discovery_problem, status, volume
 from vagus_agent.diagnostics import facts as read_facts
 from vagus_agent.diagnostics.checks.host import (
     check_address_placement,
@@ -37,7 +37,7 @@ from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead
 from vagus_agent.settings import loader
 from vagus_agent.unprotected import findings as unprotected_findings
-from vagus_protocol.messages import EtcdMember, Link, LinkState, Transport, UnprotectedCode
+from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport, UnprotectedCode
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
@@ -132,6 +132,7 @@ async def run_checks(config: Config) -> list[Finding]:
         *_check_managed_peers(config, facts),
         *check_pods(config, agent),
         *check_unprotected(config, agent),
+        *check_copies(config, agent),
     ]
     return [*findings, *check_standbys(config, agent)]
 
@@ -187,6 +188,26 @@ def check_unprotected(config: Config, agent: AgentStatus | None) -> Iterator[Fin
         obstacle = unprotected_findings.describe(config, traffic)
         is_problem = traffic.code in unprotected_findings.PROBLEMS
         yield Finding.of("problem" if is_problem else "note", obstacle)
+
+
+def check_copies(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
+    """Report which peers get packet copies, and why the others get none.
+
+    A node fails over without copies too, so most findings are notes. It is a problem only if the settings ask to always
+    copy some traffic, and the kernel cannot do that.
+    """
+    if agent is None or (copies := agent.copies) is None or not config.steering.enabled:
+        return
+    if copies.support == CopySupport.UNAVAILABLE:
+        obstacle = copy_checks.unavailable(copies.error, host.missing_modules(copy_checks.MODULES))
+        yield Finding.of("problem" if copy_checks.asks_for_always(config) else "note", obstacle)
+        return
+    if ready := [peer.peer for peer in copies.peers if peer.state == CopyState.READY]:
+        text = f"packets to {', '.join(ready)} are copied to a standby path while the current path does not answer"
+        if copies.always_ports:
+            text += f"; ports that are always copied: {', '.join(map(str, copies.always_ports))}"
+        yield Finding("ok", "copies", text)
+    yield from (Finding.of("note", obstacle) for obstacle in copy_checks.find_notes(config, agent, copies))
 
 
 def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:

@@ -76,6 +76,10 @@ class AgentStatus:
     lost: Mapping[str, str] = field(default_factory=dict)
     pods: tuple[messages.PodNetwork, ...] = ()
     unprotected: tuple[messages.Unprotected, ...] = ()
+    copies: messages.Copies | None = None
+    # This node's etcd member, and the peers that run the other members.
+    etcd: messages.Etcd | None = None
+    etcd_peers: frozenset[str] = frozenset()
 
     @property
     def answering(self) -> frozenset[str]:

@@ -17,6 +17,15 @@ _OVERHEAD_FACTOR = 1.15
 # The size of a compressed report as a share of its uncompressed size. The share includes the MQTT pings that are sent
 # between reports.
 _COMPRESSION_RATIO = 0.4
+# The bytes that one heartbeat of etcd puts on the wire: the request, the response, and a TCP acknowledgement for each.
+ETCD_HEARTBEAT_BYTES = 800
+# The daily MB of health checks and reads between two idle etcd members.
+ETCD_IDLE_MB = 300
+
+
+def etcd_mb(heartbeat_s: float) -> float:
+    """Return the daily traffic between etcd's leader and one follower in MB, without any writes."""
+    return ETCD_IDLE_MB + ETCD_HEARTBEAT_BYTES * _DAY_S / heartbeat_s / _MB
 
 
 def reports_mb(config: Config) -> float:

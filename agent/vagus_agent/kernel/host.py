@@ -8,8 +8,9 @@ import socket
 import struct
 import subprocess
 import threading
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from pathlib import Path
 from typing import Final
 
 import psutil
@@ -54,6 +55,19 @@ def is_tunnel(interface: str) -> bool:
     """Return whether the interface is a point-to-point tunnel, such as WireGuard or Nebula."""
     answer = _ioctl(interface, _SIOCGIFFLAGS)
     return answer is not None and bool(struct.unpack_from("H", answer, 16)[0] & _IFF_POINTOPOINT)
+
+
+def missing_modules(names: Sequence[str], root: Path = Path("/")) -> list[str] | None:
+    """Return the modules in `names` that the running kernel neither contains nor can load.
+
+    Return None if the kernel's lists of modules cannot be read, as in a container or after a kernel upgrade.
+    """
+    folder = root / "lib/modules" / os.uname().release
+    try:
+        listed = "".join((folder / name).read_text(errors="replace") for name in ("modules.dep", "modules.builtin"))
+    except OSError:
+        return None
+    return [name for name in names if f"/{name}.ko" not in listed]
 
 
 def _ioctl(interface: str, command: int) -> bytes | None:
