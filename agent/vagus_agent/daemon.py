@@ -36,6 +36,7 @@ from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe
 from vagus_agent.config import Config, Network
+from vagus_agent.copies.service import CopyService
 from vagus_agent.diagnostics import facts, status, systemd
 from vagus_agent.diagnostics.agent_status import collect_status
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
@@ -68,7 +69,7 @@ from vagus_agent.uplink.membership import Membership
 from vagus_agent.uplink.reporter import Reporter, ReportSources
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import EventKind
+from vagus_protocol.messages import Etcd, EventKind
 from vagus_runtime import logs, memory, threads
 from vagus_runtime.certificates import CertificateMonitor
 from vagus_runtime.sdnotify import Notifier
@@ -94,6 +95,7 @@ class Agent:
     _uplink: Uplink
     _system: SystemProbe
     _cluster: ClusterService
+    _copies: CopyService
     _selector: PathSelector
     _failover: FailoverDriver
     _link_reporter: LinkReporter
@@ -144,12 +146,14 @@ class Agent:
         self._create_links(config)
         self._create_tunnels(config)
         self._create_diagnostics(config)
+        self._create_copies(config)
         self._create_failover(config)
         self._create_uplink(config)
         self._create_reporter(config)
         await self._steering.open()
         try:
             await self._failover.start()
+            await self._copies.start()
             self._health.on_restored(restored)
             # This call excludes all existing objects from garbage collection, and blocks for 0.1 s on a small machine.
             # It runs before probing starts, so that it cannot delay a probe.
@@ -159,6 +163,7 @@ class Agent:
             return await self._serve(config)
         finally:
             self._sockets.close()
+            await self._copies.stop()
             await self._steering.close()
 
     async def _wait_for_addresses(self) -> bool:
@@ -218,7 +223,8 @@ class Agent:
             self._kubernetes.run(),
             self._certificates.run(),
             self._obstacles.run(),
-            self._ports.run(lambda: self._etcd.latest(monotonic()) if self._etcd is not None else None),
+            self._ports.run(self._etcd_state),
+            self._copies.run(),
             status.serve(
                 config, partial(collect_status, self._obstacles, self._ports, self._cluster, self._unprotected)
             ),
@@ -259,6 +265,7 @@ class Agent:
         self._conntrack_flush.reconfigure(config)
         self._cluster.reconfigure(config)
         self._unprotected.reconfigure(config)
+        self._copies.reconfigure(config)
         self._reporter.reconfigure(config)
         self._reporter.publish_presence()
         # Reconfigure the sockets last. They send probes at once, and sending a probe can call any component above.
@@ -327,6 +334,17 @@ class Agent:
         )
         self._ports.on_traffic_message = self._unprotected.on_message
 
+    def _create_copies(self, config: Config) -> None:
+        self._copies = CopyService(
+            config,
+            prober=self._prober,
+            links=self._links,
+            may_copy=lambda: self._selector.may_copy,
+            etcd=self._etcd_state,
+            on_doubt=self._sockets.probe_soon,
+            warn=partial(self._events.warn_rate_limited, "copies", EventKind.STEERING),
+        )
+
     def _create_failover(self, config: Config) -> None:
         self._selector = PathSelector(config, self._links.by_peer, self._session, monotonic())
         self._saver = StateSaver(StateFile(config.state_dir), lambda: self._selector.state)
@@ -361,6 +379,7 @@ class Agent:
             publish_event=self._events.publish,
             publish_observed=lambda observed: self._uplink.publish_retained("observed", encode(observed)),
             on_routes=lambda outcome: self._obstacles.schedule_check(urgent=bool(outcome.failed)),
+            on_update=self._copies.wake,
         )
 
     def _create_uplink(self, config: Config) -> None:
@@ -415,6 +434,7 @@ class Agent:
             wireguard=self._wireguard,
             cluster=self._cluster,
             unprotected=self._unprotected,
+            copies=self._copies,
             selector=self._selector,
             saver=self._saver,
             membership=self._membership,
@@ -434,10 +454,14 @@ class Agent:
 
     # --- callbacks that concern several components -------------------------------------------------------------------
 
+    def _etcd_state(self) -> Etcd | None:
+        return self._etcd.latest(monotonic()) if self._etcd is not None else None
+
     def _on_network_event(self) -> None:
         self._sockets.read_mtus()
         self._restorer.wake()
         self._cluster.wake()
+        self._copies.on_network_event()
         self._obstacles.schedule_check()
 
     def _on_restored(self, restored: list[str]) -> None:

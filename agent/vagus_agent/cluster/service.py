@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -21,7 +20,7 @@ from vagus_agent.cluster.ping import Pinger
 from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwner, SubnetOwners
 from vagus_agent.cluster.proof import PingState
 from vagus_agent.config import Address, ClusterConfig, Config, Network
-from vagus_agent.kernel import netlink
+from vagus_agent.netfilter import notices
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol import messages
@@ -42,8 +41,6 @@ _FIREWALL_PAUSE_S: Final = 0.01
 _PING_TICK_S: Final = 1.0
 # How long the agent waits for the saved pod subnets at startup, in seconds. A hung disk must not block the start.
 _LOAD_TIMEOUT_S: Final = 10.0
-# The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
-_NFTABLES_GROUP: Final = 1 << 6
 
 
 class _OwnersFile:
@@ -186,28 +183,13 @@ class ClusterService:
 
         Listening starts only when `admit_backup` or `snat_pods` is enabled.
         """
-        loop = asyncio.get_running_loop()
+        firewall_due = self._firewall_due.set
+        callbacks = {plan.INPUT: firewall_due, plan.FORWARD: firewall_due, snat.TABLE: self._survey_due.set}
         while True:
             enabled = plan.effective_settings(self._config)
-            try:
-                if enabled.admit_backup or enabled.snat_pods:
-                    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as notices:
-                        notices.setblocking(False)
-                        notices.bind((0, _NFTABLES_GROUP))
-                        self._firewall_due.set()
-                        while True:
-                            notice = await loop.sock_recv(notices, 65536)
-                            if plan.INPUT.encode() in notice or plan.FORWARD.encode() in notice:
-                                self._firewall_due.set()
-                            if snat.TABLE.encode() in notice:
-                                self._survey_due.set()
-                            # kube-proxy can change thousands of rules at once. Let other tasks run between the
-                            # notifications, so that link probes are not delayed.
-                            await asyncio.sleep(0)
-            except OSError as error:
-                if error.errno == errno.ENOBUFS:
-                    self._survey_due.set()
-                    continue
+            if enabled.admit_backup or enabled.snat_pods:
+                with suppress(OSError):
+                    await notices.listen(callbacks)
             await asyncio.sleep(_SURVEY_INTERVAL_S)
 
     # --- pod networks ----------------------------------------------------------------------------------------------

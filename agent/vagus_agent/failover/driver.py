@@ -41,7 +41,8 @@ class FailoverDriver:
     """Connects a `PathSelector` to the kernel, the probes and the clock. Create the driver inside the event loop.
 
     `publish_event` receives an event's kind, text, log level and peer. `on_routes` receives the result each time the
-    routes are written or checked. `on_routes` is called before the selector gets the result.
+    routes are written or checked. `on_routes` is called before the selector gets the result. `on_update` is called
+    when a link, a route or the controller's decision has changed.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class FailoverDriver:
         publish_event: Callable[[EventKind, str, int, str], None],
         publish_observed: Callable[[Observed], None],
         on_routes: Callable[[SteeringOutcome], None],
+        on_update: Callable[[], None],
     ) -> None:
         self._config = config
         self._selector = selector
@@ -74,6 +76,7 @@ class FailoverDriver:
         self._publish_event = publish_event
         self._publish_observed = publish_observed
         self._on_routes = on_routes
+        self._on_update = on_update
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._steer_due = asyncio.Event()
@@ -163,6 +166,7 @@ class FailoverDriver:
 
     def on_links(self, now: float) -> None:
         self._selector.on_links(now)
+        self._on_update()
         self.apply_outputs()
 
     def on_proof(self, proof: VerificationResult) -> None:
@@ -181,6 +185,7 @@ class FailoverDriver:
         self._selector.on_desired(desired, monotonic())
         if (desired.epoch, desired.generation) >= self._selector.term:
             on_current()
+        self._on_update()
         self.apply_outputs()
 
     def on_rejected(self, reason: str) -> None:
@@ -199,6 +204,7 @@ class FailoverDriver:
         self._on_routes(outcome)
         self._selector.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, outcome.drift)
         self._pacer.apply()
+        self._on_update()
         self.apply_outputs()
 
     def tick(self) -> None:

@@ -10,6 +10,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from math import inf
 from typing import Final, NamedTuple
 
@@ -26,6 +27,7 @@ _NESTED: Final = 0x8000
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _TIMEOUT_S: Final = 5.0
+_SO_SNDBUFFORCE: Final = 32
 
 
 class NetlinkMessage(NamedTuple):
@@ -99,7 +101,12 @@ def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[byt
     replies: list[bytes] = []
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
         kernel.settimeout(_TIMEOUT_S)
-        kernel.send(b"".join(messages))
+        batch = b"".join(messages)
+        # The kernel rejects a datagram that is larger than the send buffer. It reports twice the buffer's usable size.
+        if 2 * len(batch) > kernel.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF):
+            with suppress(PermissionError):
+                kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(batch))
+        kernel.send(batch)
         while max_bytes >= 0:
             data = kernel.recv(65536)
             max_bytes -= len(data)

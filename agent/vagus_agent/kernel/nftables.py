@@ -20,9 +20,10 @@ NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 
 # This is not a kernel command. `commit` sends it as NEW_RULE without the APPEND flag, so the kernel inserts the new
 # rule before an existing rule.
 INSERT_RULE: Final = -NEW_RULE
-DROP, JUMP, GOTO, RETURN = 0, -3, -4, -5
+DROP, ACCEPT, JUMP, GOTO, RETURN = 0, 1, -3, -4, -5
 REGISTER: Final = 1
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
+COUNTER_OBJECT: Final = 1
 
 _SUBSYSTEM, _BEGIN, _END = 10, 16, 17
 _GET_RULE, _GET_GENERATION = 7, 16
@@ -31,6 +32,8 @@ _FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: 
 _ABSENT_ERRNOS: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
 
 BatchStep = tuple[int, bytes]
+# A chain's name, and the expressions of each of its rules.
+ChainRules = tuple[str, list[bytes]]
 
 
 class RawRule(NamedTuple):
@@ -99,16 +102,16 @@ def rule(table: str, chain: str, expressions: bytes, comment: str = "") -> bytes
     return attribute(1, table) + attribute(2, chain) + nested(4, expressions) + userdata
 
 
-def meta(key: int) -> bytes:
-    return expression("meta", u32(1, REGISTER), u32(2, key))
+def meta(key: int, register: int = REGISTER) -> bytes:
+    return expression("meta", u32(1, register), u32(2, key))
 
 
-def payload(offset: int, length: int, header: int = NETWORK_HEADER) -> bytes:
-    return expression("payload", u32(1, REGISTER), u32(2, header), u32(3, offset), u32(4, length))
+def payload(offset: int, length: int, header: int = NETWORK_HEADER, register: int = REGISTER) -> bytes:
+    return expression("payload", u32(1, register), u32(2, header), u32(3, offset), u32(4, length))
 
 
-def masked(mask: bytes) -> bytes:
-    values = nested(4, attribute(1, mask)), nested(5, attribute(1, bytes(len(mask))))
+def masked(mask: bytes, xor: bytes = b"") -> bytes:
+    values = nested(4, attribute(1, mask)), nested(5, attribute(1, xor or bytes(len(mask))))
     return expression("bitwise", u32(1, REGISTER), u32(2, REGISTER), u32(3, len(mask)), *values)
 
 
@@ -126,8 +129,13 @@ def address_in(network: Network, *, source: bool, negated: bool = False) -> byte
     return payload(offset, len(mask)) + masked(mask) + equals(network.network_address.packed, negated=negated)
 
 
-def load(value: bytes) -> bytes:
-    return expression("immediate", u32(1, REGISTER), nested(2, attribute(1, value)))
+def load(value: bytes, register: int = REGISTER) -> bytes:
+    return expression("immediate", u32(1, register), nested(2, attribute(1, value)))
+
+
+def count(counter: str) -> bytes:
+    """Return an expression that adds the packet to a named counter."""
+    return expression("objref", u32(1, COUNTER_OBJECT), attribute(2, counter))
 
 
 def verdict(code: int, chain: str = "") -> bytes:
@@ -153,6 +161,10 @@ def expressions(rule: RawRule) -> Iterator[tuple[str, dict[int, bytes]]]:
 
 def u32(kind: int, value: int) -> bytes:
     return attribute(kind, value.to_bytes(4, signed=True))
+
+
+def u64(kind: int, value: int) -> bytes:
+    return attribute(kind, value.to_bytes(8))
 
 
 def _message(family: int, command: int, flags: int, body: bytes) -> bytes:

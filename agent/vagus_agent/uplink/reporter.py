@@ -17,6 +17,7 @@ from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe, boot_id, machine_hash
 from vagus_agent.config import METERED_REPORT_FACTOR, Config
+from vagus_agent.copies.service import CopyService
 from vagus_agent.failover.saver import StateSaver
 from vagus_agent.failover.selector import PathSelector
 from vagus_agent.links.prober import Prober, is_cpu_starved
@@ -55,6 +56,7 @@ class ReportSources:
     wireguard: WireGuardService
     cluster: ClusterService
     unprotected: UnprotectedTraffic
+    copies: CopyService
     selector: PathSelector
     saver: StateSaver
     membership: Membership
@@ -172,6 +174,7 @@ class Reporter:
             certificates=tuple(map(to_report, sources.certificates.expiring())),
             pods=sources.cluster.report(now),
             unprotected=sources.unprotected.report(),
+            copies=sources.copies.report(),
         )
 
     def _publish(self, message: Report, now: float) -> int:

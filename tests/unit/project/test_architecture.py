@@ -318,6 +318,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.routing", "layout nat_entries"),
     *within(f"{AGENT}.netfilter", "trace masquerade forwarding"),
     *within(f"{AGENT}.ports", "proof firewall findings"),
+    *within(f"{AGENT}.copies", "plan counts"),
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
     *within(f"{AGENT}.unprotected", "peers findings"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),

@@ -52,6 +52,7 @@ class DriverHarness:
             publish_event=Mock(),
             publish_observed=self._on_observed,
             on_routes=Mock(),
+            on_update=lambda: None,
         )
 
     def _on_observed(self, observed: Observed) -> None:

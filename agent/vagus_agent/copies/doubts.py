@@ -1,0 +1,55 @@
+"""Receives the kernel's notifications that a peer does not answer on a path. They arrive as NFLOG messages.
+
+The plain numbers in this module identify netlink attributes. They come from linux/netfilter/nfnetlink_log.h.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator
+from typing import Final
+
+from vagus_agent.kernel import netlink
+from vagus_agent.kernel.netlink import attribute, attributes
+
+_SUBSYSTEM: Final = 4
+_PACKET, _CONFIG = _SUBSYSTEM << 8, _SUBSYSTEM << 8 | 1
+_BIND, _COPY_METADATA = 1, 1
+_PREFIX: Final = 10
+
+
+class DoubtSocket:
+    def __init__(self, group: int) -> None:
+        """Subscribe to an NFLOG group. Raises OSError if the kernel lacks NFLOG or another program uses the group."""
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, netlink.NETFILTER)
+        # Request no packet contents, and have each message sent at once.
+        options = attribute(2, bytes(4) + bytes([_COPY_METADATA, 0])), attribute(5, (1).to_bytes(4))
+        try:
+            bind = netlink.message(_CONFIG, netlink.ACK, group.to_bytes(4), attribute(1, bytes([_BIND])), *options)
+            self._socket.send(bind)
+            for reply in netlink.parse(self._socket.recv(65536)):
+                if reply.is_last and reply.errno:
+                    raise OSError(reply.errno, f"NFLOG group {group}: {os.strerror(reply.errno)}")
+        except OSError:
+            self.close()
+            raise
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def read(self) -> Iterator[tuple[str, str]]:
+        """Yield the peer and the path of each notification in the next datagram."""
+        try:
+            data = self._socket.recv(65536)
+        except OSError:
+            # The socket's buffer overflowed, or it is empty. The kernel repeats its notifications anyway.
+            return
+        for message in netlink.parse(data):
+            if message.kind == _PACKET:
+                text = dict(attributes(message.body[4:])).get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace")
+                peer, _, path = text.partition(" ")
+                yield peer, path
+
+    def close(self) -> None:
+        self._socket.close()

@@ -1,0 +1,143 @@
+"""The nftables expressions that read and mark packets, shared by `sending` and `receiving`.
+
+A packet that is copied and its copy are called twins. The sender marks both in the DSCP field of the IP header, and the
+receiver resets the field to 0. The three values are from the range that RFC 2474 reserves for local use.
+"""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+from vagus_agent.kernel import nft_sets
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.nft_sets import Key, TimedSet, meta_field, packet_field
+
+# An original that has a copy, a copy, and a copy that asks the peer to copy its own packets too.
+ORIGINAL, COPY, ASKING_COPY = 0b101011, 0b100011, 0b100111
+_DSCP_BITS: Final = 0b111111
+# The bits that both kinds of copy have in common.
+_COPY_BITS: Final = _DSCP_BITS & ~(COPY ^ ASKING_COPY)
+
+_META_IIFNAME, _META_OIFNAME, _META_L4PROTO, _META_RANDOM = 6, 7, 16, 24
+_INTERFACE_NAME_BYTES: Final = 16
+_TCP_FLAGS, _SYN = 13, 0x02
+_IPV4_CHECKSUM: Final = 10
+
+# After a packet arrives, its sender counts as answering for this long, in milliseconds.
+_HEARD_MS: Final = 20
+# How long a node copies its packets after the peer's last request, in milliseconds.
+_ASKED_MS: Final = 200
+_HOUR_MS: Final = 3_600_000
+
+
+class PacketFields:
+    """The expressions for one IP version, and the sets through which the receiving rules inform the sending rules."""
+
+    def __init__(self, version: int) -> None:
+        self.version = version
+        offset, size, data_type = (12, 4, nft_sets.IPV4_ADDRESS) if version == 4 else (8, 16, nft_sets.IPV6_ADDRESS)
+        self.source = packet_field(nft.NETWORK_HEADER, offset, size, data_type)
+        self.destination = packet_field(nft.NETWORK_HEADER, offset + size, size, data_type)
+        # The remote address and the interface. The two keys are equal for a packet and its answer.
+        self.incoming: Key = (self.source, meta_field(_META_IIFNAME, _INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME))
+        self.outgoing: Key = (
+            self.destination,
+            meta_field(_META_OIFNAME, _INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME),
+        )
+        # The addresses from which a packet has just arrived on an interface.
+        self.heard = TimedSet("heard", self.incoming, _HEARD_MS)
+        # The addresses that have not answered on an interface since a packet was sent to them.
+        self.waiting = TimedSet("waiting", self.incoming, _HOUR_MS)
+        # The addresses that have asked for copies.
+        self.asked = TimedSet("asked", (self.source,), _ASKED_MS)
+        # The position of the DSCP field in the first two bytes of the IP header.
+        self._dscp_shift = 2 if version == 4 else 6
+
+    def is_copy(self) -> bytes:
+        return self._dscp(_COPY_BITS) + nft.equals(self._shifted(COPY))
+
+    def has_dscp(self, value: int, *, negated: bool = False) -> bytes:
+        return self._dscp(_DSCP_BITS) + nft.equals(self._shifted(value), negated=negated)
+
+    def set_dscp(self, value: int) -> bytes:
+        other_bits = bytes(byte ^ 0xFF for byte in self._shifted(_DSCP_BITS))
+        checksum = nft.u32(6, 1) + nft.u32(7, _IPV4_CHECKSUM) if self.version == 4 else b""
+        return nft.payload(0, 2) + nft.masked(other_bits, self._shifted(value)) + _write_two_bytes(0, checksum)
+
+    def give_id(self) -> bytes:
+        """Make an IPv6 packet distinguishable from an equal one, by putting 16 random bits into its flow label.
+
+        IPv4 packets already have an ID.
+        """
+        return b"" if self.version == 4 else nft.meta(_META_RANDOM) + _write_two_bytes(2)
+
+    def flow_keys(self) -> list[tuple[bytes, Key]]:
+        """Return the keys that identify a packet's flow, each with the condition under which it applies.
+
+        ICMP has no ports, so its type and echo ID take their place.
+        """
+        icmp = socket.IPPROTO_ICMP if self.version == 4 else socket.IPPROTO_ICMPV6
+        protocol = meta_field(_META_L4PROTO, 1, nft_sets.PROTOCOL)
+        first, second, third = (packet_field(nft.TRANSPORT_HEADER, offset, 2, nft_sets.PORT) for offset in (0, 2, 4))
+        return [
+            (is_protocol(icmp, negated=True), (self.source, self.destination, protocol, first, second)),
+            (is_protocol(icmp), (self.source, self.destination, protocol, first, third)),
+        ]
+
+    def twin_keys(self) -> list[tuple[bytes, Key]]:
+        """Return the keys that are equal for two twins, each with the condition under which it applies.
+
+        If two different packets get the same key by chance, the receiver drops only one twin of the second packet.
+        """
+        # Bytes 2 to 5 hold the length and the ID in both IP versions; see `give_id`.
+        common = (self.source, self.destination, packet_field(nft.NETWORK_HEADER, 2, 4))
+        # TCP's ports, sequence numbers, flags and window. For other protocols, the first 8 bytes include a checksum.
+        return [
+            (condition, (nft_sets.hashed((*common, packet_field(nft.TRANSPORT_HEADER, 0, length)), seed=1),))
+            for condition, length in (
+                (is_protocol(socket.IPPROTO_TCP), 16),
+                (is_protocol(socket.IPPROTO_TCP, negated=True), 8),
+            )
+        ]
+
+    def _dscp(self, bits: int) -> bytes:
+        return nft.payload(0, 2) + nft.masked(self._shifted(bits))
+
+    def _shifted(self, value: int) -> bytes:
+        return (value << self._dscp_shift).to_bytes(2)
+
+
+def arrived_on(interface: str, *, negated: bool = False) -> bytes:
+    return nft.meta(_META_IIFNAME) + nft.equals(_padded(interface), negated=negated)
+
+
+def leaves_on(interface: str) -> bytes:
+    return nft.meta(_META_OIFNAME) + nft.equals(_padded(interface))
+
+
+def is_protocol(number: int, *, negated: bool = False) -> bytes:
+    return nft.meta(_META_L4PROTO) + nft.equals(bytes([number]), negated=negated)
+
+
+def has_port(port: int, *, source: bool) -> bytes:
+    return nft.payload(0 if source else 2, 2, nft.TRANSPORT_HEADER) + nft.equals(port.to_bytes(2))
+
+
+def is_probe(port: int) -> bytes:
+    return is_protocol(socket.IPPROTO_UDP) + has_port(port, source=False)
+
+
+def is_syn() -> bytes:
+    flags = nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(bytes([_SYN]))
+    return is_protocol(socket.IPPROTO_TCP) + flags + nft.equals(bytes([_SYN]))
+
+
+def _write_two_bytes(offset: int, checksum: bytes = b"") -> bytes:
+    """Write the register to the IP header."""
+    position = nft.u32(2, nft.NETWORK_HEADER) + nft.u32(3, offset) + nft.u32(4, 2)
+    return nft.expression("payload", nft.u32(5, nft.REGISTER), position, checksum)
+
+
+def _padded(interface: str) -> bytes:
+    return interface.encode().ljust(_INTERFACE_NAME_BYTES, b"\0")

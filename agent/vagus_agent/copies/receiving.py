@@ -1,0 +1,147 @@
+"""Builds the nftables rules that check incoming copies and drop duplicates.
+
+The rules run after the host's firewall, so they see only packets that the firewall and Tailscale's ACLs have allowed.
+
+A copy must not bypass a rule that applies to only one path. A flow is therefore *admitted* on a path when one of its
+original packets arrives there, and a copy passes only if its flow is admitted on another path. The flow needs no reply,
+so this also works for vxlan.
+
+A rule can also change while a flow is running. The flow's originals then stop, but the path still delivers other
+packets from the peer, such as probes. In that case the flow loses its admission within a few seconds. If the path
+delivers nothing at all, it has failed, and the copies keep the flow admitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from vagus_agent.copies import packets
+from vagus_agent.copies.packets import PacketFields
+from vagus_agent.copies.plan import TableLayout
+from vagus_agent.kernel import nft_sets
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.nft_sets import Key, TimedSet
+from vagus_agent.kernel.nftables import ChainRules
+
+ENTRY_CHAIN: Final = "receive"
+
+# All times are in milliseconds. An idle flow stays admitted for this long, which is longer than the keepalive intervals
+# of etcd and Kubernetes.
+_ADMITTED_MS: Final = 120_000
+# A path counts as working for this long after any original from the peer. A sender in doubt probes more often than
+# this.
+_WORKING_MS: Final = 2_000
+# A flow that arrives only as copies, although its path works, stays admitted for this long. The time must exceed
+# `_WORKING_MS`, so that a failed path is recognized first.
+_GRACE_MS: Final = 3_000
+# How long the receiver waits for a packet's twin. A later twin is delivered as a duplicate.
+_TWIN_MS: Final = 1_000
+
+
+def first_counter(peer: str) -> str:
+    """Return the name of the counter for copies that were delivered, because their original had not arrived."""
+    return f"first/{peer}"
+
+
+def late_counter(peer: str) -> str:
+    """Return the name of the counter for originals that were dropped, because their copy had been delivered."""
+    return f"late/{peer}"
+
+
+class ReceivingRules:
+    def __init__(self, layout: TableLayout, fields: PacketFields) -> None:
+        self._layout = layout
+        self._fields = fields
+        self._flow_keys, self._twin_keys = fields.flow_keys(), fields.twin_keys()
+        flow, twin = self._flow_keys[0][1], self._twin_keys[0][1]
+        # For each interface, the flows that are admitted on it. The sets are numbered, because `nft` cannot parse every
+        # interface name as part of a set's name.
+        self._admitted = {
+            interface: TimedSet(f"admitted-{number}", flow, _ADMITTED_MS)
+            for number, interface in enumerate(layout.interfaces)
+        }
+        # The flows whose admission has been shortened to `_GRACE_MS`. An element outlives that time, so that a later
+        # copy cannot start the grace period again.
+        self._in_grace = TimedSet("in-grace", flow, _GRACE_MS + 1000)
+        # Holds one number for each combination of peer and interface that works.
+        self._working = TimedSet("working", (nft_sets.constant(0),), _WORKING_MS)
+        self._originals = TimedSet("seen-originals", twin, _TWIN_MS)
+        self._copies = TimedSet("seen-copies", twin, _TWIN_MS)
+        self.sets = (*self._admitted.values(), self._in_grace, self._working, self._originals, self._copies)
+
+    def chains(self) -> Iterator[ChainRules]:
+        fields = self._fields
+        by_peer = (
+            nft.address_in(network, source=True) + nft.verdict(nft.GOTO, f"from/{peer}")
+            for network, peer in self._layout.networks(fields.version)
+        )
+        yield ENTRY_CHAIN, [*by_peer, fields.is_copy() + nft.verdict(nft.DROP)]
+        for number, peer in enumerate(self._layout.peers):
+            yield from self._peer_chains(peer, number)
+        stop_waiting = fields.waiting.has(fields.incoming) + fields.waiting.remove(fields.incoming)
+        yield "note-answer", [fields.heard.renew(fields.incoming), stop_waiting]
+        yield "note-original", list(self._note_original())
+        yield "note-twin", [*self._for_twins(self._originals.renew), fields.set_dscp(0)]
+        yield "check-copy", list(self._check_copy())
+        for admitted in self._admitted.values():
+            yield from self._admission_chains(admitted)
+
+    def _peer_chains(self, peer: str, number: int) -> Iterator[ChainRules]:
+        fields, interfaces = self._fields, self._layout.interfaces
+        keys = {name: (nft_sets.constant(number * len(interfaces) + index),) for index, name in enumerate(interfaces)}
+        drop_late = nft.count(late_counter(peer)) + nft.verdict(nft.DROP)
+        yield (
+            f"from/{peer}",
+            [
+                fields.is_copy() + nft.verdict(nft.GOTO, f"copy-from/{peer}"),
+                *(packets.arrived_on(interface) + self._working.renew(key) for interface, key in keys.items()),
+                nft.verdict(nft.JUMP, "note-original"),
+                fields.has_dscp(packets.ORIGINAL, negated=True) + nft.verdict(nft.ACCEPT),
+                *self._for_twins(lambda twin: self._copies.has(twin) + drop_late),
+                nft.verdict(nft.GOTO, "note-twin"),
+            ],
+        )
+        keep_admitted = (
+            packets.arrived_on(interface, negated=True)
+            + self._working.lacks(key)
+            + nft.verdict(nft.JUMP, f"keep/{self._admitted[interface].name}")
+            for interface, key in keys.items()
+        )
+        deliver = nft.count(first_counter(peer)) + fields.set_dscp(0)
+        yield f"copy-from/{peer}", [*keep_admitted, nft.verdict(nft.JUMP, "check-copy"), deliver]
+
+    def _note_original(self) -> Iterator[bytes]:
+        yield packets.is_probe(self._layout.probe_port) + nft.verdict(nft.ACCEPT)
+        yield nft.verdict(nft.JUMP, "note-answer")
+        for interface, admitted in self._admitted.items():
+            yield from (packets.arrived_on(interface) + rule for rule in self._for_flows(admitted.renew))
+
+    def _check_copy(self) -> Iterator[bytes]:
+        """Yield the rules that drop a copy, or return to the peer's chain if the copy may be delivered."""
+        fields = self._fields
+        yield nft.verdict(nft.JUMP, "note-answer")
+        yield fields.has_dscp(packets.ASKING_COPY) + fields.asked.renew((fields.source,))
+        yield from self._for_twins(lambda twin: self._originals.has(twin) + nft.verdict(nft.DROP))
+        for interface, admitted in self._admitted.items():
+            elsewhere, admit = (
+                packets.arrived_on(interface, negated=True),
+                nft.verdict(nft.GOTO, f"pass/{admitted.name}"),
+            )
+            yield from (elsewhere + rule + admit for rule in self._for_flows(admitted.has))
+        yield nft.verdict(nft.DROP)
+
+    def _admission_chains(self, admitted: TimedSet) -> Iterator[ChainRules]:
+        in_grace = self._in_grace
+        keep = self._for_flows(lambda flow: admitted.has(flow) + admitted.renew(flow) + in_grace.renew(flow))
+        yield f"keep/{admitted.name}", keep
+        shorten = self._for_flows(
+            lambda flow: in_grace.lacks(flow) + admitted.renew(flow, _GRACE_MS) + in_grace.add(flow)
+        )
+        yield f"pass/{admitted.name}", [*shorten, *self._for_twins(self._copies.renew)]
+
+    def _for_flows(self, rule: Callable[[Key], bytes]) -> list[bytes]:
+        return [condition + rule(key) for condition, key in self._flow_keys]
+
+    def _for_twins(self, rule: Callable[[Key], bytes]) -> list[bytes]:
+        return [condition + rule(key) for condition, key in self._twin_keys]

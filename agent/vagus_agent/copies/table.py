@@ -1,0 +1,100 @@
+"""Installs the nftables table that copies packets, and reads its counters. All calls block and may raise OSError.
+
+There is one table for each IP version, because the `dup` statement does not exist in the `inet` family.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from vagus_agent.config import Config
+from vagus_agent.copies import packets, receiving, sending
+from vagus_agent.copies.counts import KernelCounts
+from vagus_agent.copies.packets import PacketFields
+from vagus_agent.copies.plan import CopyRoute, TableLayout, table_layout
+from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import attribute, attributes, nested
+from vagus_agent.kernel.nftables import BatchStep, ChainRules
+
+TABLE: Final = "vagus-copies"
+
+_FAMILIES: Final = {4: nft.IPV4, 6: nft.IPV6}
+_HOOKS: Final = {"input": 1, "forward": 2, "postrouting": 4}
+# The chains run after the host's firewall (priority 0) and after source NAT (priority 100).
+_PRIORITY: Final = 200
+_NEW_OBJECT, _GET_OBJECT = 18, 19
+
+
+def install(layout: TableLayout) -> None:
+    """Install or replace the table. It checks incoming copies, and sends none until `set_copying` is called."""
+    for version, family in _FAMILIES.items():
+        if version in layout.versions:
+            nft.commit(family, *_table_steps(layout, PacketFields(version)))
+        else:
+            nft.remove_table(family, TABLE)
+
+
+def set_copying(layout: TableLayout, routes: Mapping[str, Sequence[CopyRoute]], always_ports: Sequence[int]) -> None:
+    """Replace the copy routes of the peers in `routes`, and the ports that are always copied."""
+    for version in layout.versions:
+        rules = sending.SendingRules(layout, PacketFields(version))
+        chains = [rules.port_rules(always_ports), *(rules.peer_rules(*item) for item in routes.items())]
+        flush = ((nft.DELETE_RULE, attribute(1, TABLE) + attribute(2, chain)) for chain, _ in chains)
+        nft.commit(_FAMILIES[version], *flush, *_rule_steps(chains))
+
+
+def is_installed(config: Config) -> bool:
+    return all(
+        nft.rules(_FAMILIES[version], TABLE, hook) for version in table_layout(config).versions for hook in _HOOKS
+    )
+
+
+def remove() -> None:
+    for family in _FAMILIES.values():
+        nft.remove_table(family, TABLE)
+
+
+def read_counts(layout: TableLayout) -> dict[str, KernelCounts]:
+    """Return each peer's counters, summed over both IP versions."""
+    packet_counts: Counter[str] = Counter()
+    byte_counts: Counter[str] = Counter()
+    for version in layout.versions:
+        for counter in nft.dump(_FAMILIES[version], _GET_OBJECT, attribute(1, TABLE)):
+            name, values = counter[2].rstrip(b"\0").decode(errors="replace"), dict(attributes(counter[4]))
+            byte_counts[name] += int.from_bytes(values.get(1, b""))
+            packet_counts[name] += int.from_bytes(values.get(2, b""))
+    counts = {}
+    for peer in layout.peers:
+        sent, first, late = _counters(peer)
+        counts[peer] = KernelCounts(packet_counts[sent], byte_counts[sent], packet_counts[first], packet_counts[late])
+    return counts
+
+
+def _counters(peer: str) -> tuple[str, str, str]:
+    return sending.sent_counter(peer), receiving.first_counter(peer), receiving.late_counter(peer)
+
+
+def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchStep]:
+    table = attribute(1, TABLE)
+    sender, receiver = sending.SendingRules(layout, fields), receiving.ReceivingRules(layout, fields)
+    yield from nft.recreate_table(TABLE)
+    for timed_set in (fields.heard, fields.waiting, fields.asked, *sender.sets, *receiver.sets):
+        yield timed_set.create(TABLE)
+    for peer in layout.peers:
+        for name in _counters(peer):
+            yield _NEW_OBJECT, table + attribute(2, name) + nft.u32(3, nft.COUNTER_OBJECT) + nested(4)
+    incoming = [packets.arrived_on(name) + nft.verdict(nft.GOTO, receiving.ENTRY_CHAIN) for name in layout.interfaces]
+    outgoing = [packets.leaves_on(name) + nft.verdict(nft.GOTO, sending.ENTRY_CHAIN) for name in layout.interfaces]
+    chains = [*sender.chains(), *receiver.chains()]
+    for name, number in _HOOKS.items():
+        hook = nested(4, nft.u32(1, number), nft.u32(2, _PRIORITY))
+        yield nft.NEW_CHAIN, table + attribute(3, name) + hook + attribute(7, "filter")
+    for name, _ in chains:
+        yield nft.NEW_CHAIN, table + attribute(3, name)
+    yield from _rule_steps([*chains, ("input", incoming), ("forward", incoming), ("postrouting", outgoing)])
+
+
+def _rule_steps(chains: Iterable[ChainRules]) -> Iterator[BatchStep]:
+    return ((nft.NEW_RULE, nft.rule(TABLE, chain, rule)) for chain, rules in chains for rule in rules)

@@ -1,0 +1,40 @@
+"""Listens for changes to the host's nftables rules."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from vagus_agent.kernel import netlink
+
+# The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
+_NFTABLES_GROUP: Final = 1 << 6
+
+
+async def listen(callbacks: Mapping[str, Callable[[], None]]) -> None:
+    """Call a callback whenever the table or chain with its name may have changed. Runs until cancelled.
+
+    All callbacks are called once at the start, and again whenever notifications were lost. Raises OSError.
+    """
+    loop = asyncio.get_running_loop()
+    while True:
+        try:
+            with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as notices:
+                notices.setblocking(False)
+                notices.bind((0, _NFTABLES_GROUP))
+                for callback in callbacks.values():
+                    callback()
+                while True:
+                    notice = await loop.sock_recv(notices, 65536)
+                    for name, callback in callbacks.items():
+                        if name.encode() in notice:
+                            callback()
+                    # kube-proxy can change thousands of rules at once. Let other tasks run between the notifications,
+                    # so that link probes are not delayed.
+                    await asyncio.sleep(0)
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise

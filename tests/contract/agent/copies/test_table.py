@@ -1,0 +1,390 @@
+"""Tests the rules that copy packets on the real kernel, between two nodes without agents.
+
+The nodes are connected by two veth pairs, `primary` and `standby`. The routes always use `primary`.
+"""
+
+from __future__ import annotations
+
+import json
+import select
+import socket
+import subprocess
+import time
+from contextlib import ExitStack, closing, suppress
+from ipaddress import ip_network
+
+import pytest
+
+from contract.netns import Netns
+from vagus_agent.copies import table
+from vagus_agent.copies.doubts import DoubtSocket
+from vagus_agent.copies.plan import CopyRoute, TableLayout
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
+
+PROBE_PORT, PORT, ALWAYS_PORT = 5180, 7000, 2380
+FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+# The chain `cut` breaks a path before the node sees the packet. The chain `input` is the host's firewall.
+FIREWALL = """table inet host {
+  chain cut { type filter hook prerouting priority -400; meta l4proto icmpv6 icmpv6 type 133-136 accept; }
+  chain input { type filter hook input priority 0; }
+}"""
+both_versions = pytest.mark.parametrize("version", [4, 6])
+
+
+def configure(netns, *commands):
+    with netns.inside():
+        subprocess.run(
+            ["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True, timeout=DEFAULT_TIMEOUT_S
+        )
+
+
+class CopyNode:
+    def __init__(self, name, number, stack):
+        self.name, self.number, self.stack = name, number, stack
+        self.netns = stack.enter_context(closing(Netns()))
+        self.addresses = {4: f"10.118.0.{number}", 6: f"fd76::{number}"}
+        self.lan = f"192.168.{number}.0/24"
+        self.netns.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=2", "net.ipv4.ip_forward=1")
+        self.netns.run("nft", FIREWALL)
+
+    def connect(self, peer):
+        self.peer = peer
+        commands = [f"addr add {address} dev lo" + " nodad" * (":" in address) for address in self.addresses.values()]
+        for metric, interface in enumerate(("primary", "standby"), 1):
+            commands += [
+                f"link set {interface} up",
+                f"addr add 10.{metric}.0.{self.number}/24 dev {interface}",
+                f"addr add fd0{metric}::{self.number}/64 dev {interface} nodad",
+                f"route add {peer.lan} via 10.{metric}.0.{peer.number} metric {metric}",
+            ]
+            for version, gateway in ((4, f"10.{metric}.0.{peer.number}"), (6, f"fd0{metric}::{peer.number}")):
+                commands += [
+                    f"neigh add {gateway} lladdr 02:00:00:00:0{metric}:0{peer.number} dev {interface}",
+                    f"route add {peer.addresses[version]} via {gateway} src {self.addresses[version]} metric {metric}",
+                ]
+        configure(self.netns, *commands)
+        networks = tuple(map(ip_network, (*peer.addresses.values(), peer.lan)))
+        self.layout = TableLayout((4, 6), ("primary", "standby"), {peer.name: networks}, PROBE_PORT)
+        with self.netns.inside():
+            table.install(self.layout)
+        self.copy()
+
+    def copy(self, *, enabled=True, max_bytes=None):
+        with self.netns.inside():
+            route = CopyRoute("first", "primary", "second", socket.if_nametoindex("standby"), max_bytes)
+            table.set_copying(self.layout, {self.peer.name: [route] if enabled else []}, [ALWAYS_PORT])
+
+    def counts(self):
+        with self.netns.inside():
+            return table.read_counts(self.layout)[self.peer.name]
+
+    def lose_incoming(self):
+        self.netns.run("nft", "add rule inet host cut iifname primary drop")
+
+    def refuse(self, match):
+        self.netns.run("nft", f"add rule inet host input iifname primary {match} drop")
+
+    def udp(self, port, version=4):
+        own = self.stack.enter_context(self.netns.socket(FAMILIES[version], socket.SOCK_DGRAM))
+        own.bind((self.addresses[version], port))
+        own.connect((self.peer.addresses[version], port))
+        own.settimeout(DEFAULT_TIMEOUT_S)
+        return own
+
+
+@pytest.fixture
+def nodes():
+    with ExitStack() as stack:
+        a, b = CopyNode("a", 1, stack), CopyNode("b", 2, stack)
+        for number, name in enumerate(("primary", "standby"), 1):
+            mac = f"address 02:00:00:00:0{number}:0"
+            a.netns.ip(f"link add {name} {mac}1 type veth peer {name} {mac}2 netns {b.netns.path}")
+        a.connect(b)
+        b.connect(a)
+        yield a, b
+
+
+def open_flow(a, b, port=PORT, version=4):
+    """Return both ends of a UDP flow that has carried one datagram in each direction."""
+    ends = a.udp(port, version), b.udp(port, version)
+    for sender, receiver in (ends, ends[::-1]):
+        sender.send(b"hello")
+        assert receiver.recv(100) == b"hello"
+    return ends
+
+
+def received(receiver):
+    """Return the datagrams that are waiting."""
+    datagrams = []
+    while select.select([receiver], [], [], 0)[0]:
+        datagrams.append(receiver.recv(2000))
+    return datagrams
+
+
+def gets_through(sender, receiver):
+    sender.send(str(time.monotonic_ns()).encode())
+    return bool(received(receiver))
+
+
+def send_until_copied(node, sender, copies):
+    """Send datagrams until `node` has sent `copies` more copies."""
+    target = node.counts().sent + copies
+    until(lambda: sender.send(str(time.monotonic_ns()).encode()) and node.counts().sent >= target, every_s=0.005)
+
+
+@both_versions
+def test_one_way_stream_keeps_flowing_after_a_cut(nodes, version):
+    a, b = nodes
+    sender, receiver = a.udp(PORT, version), b.udp(PORT, version)
+    sender.send(b"before")
+    assert receiver.recv(100) == b"before"
+    b.lose_incoming()
+    until(lambda: gets_through(sender, receiver))
+    counts = b.counts()
+    assert counts.first > counts.late == 0
+
+
+@both_versions
+def test_tcp_connection_carries_a_large_transfer_after_a_cut(nodes, version):
+    a, b = nodes
+    with b.netns.socket(FAMILIES[version]) as listener, a.netns.socket(FAMILIES[version]) as client:
+        listener.bind((b.addresses[version], PORT))
+        listener.listen()
+        client.settimeout(DEFAULT_TIMEOUT_S)
+        client.connect((b.addresses[version], PORT))
+        with listener.accept()[0] as server:
+            server.settimeout(DEFAULT_TIMEOUT_S)
+            a.lose_incoming()
+            b.lose_incoming()
+            # Send several times the budget for copies that the peer has not asked for.
+            for block in range(100):
+                client.sendall(bytes([block]) * 20_000)
+                with server.makefile("rb") as stream:
+                    assert stream.read(20_000) == bytes([block]) * 20_000
+    assert a.counts().sent_bytes >= 2_000_000
+
+
+def test_ping_keeps_working_after_a_cut(nodes):
+    a, b = nodes
+    a.netns.sysctl("net.ipv4.ping_group_range", "0 0")
+    with a.netns.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP) as ping:
+        ping.connect((b.addresses[4], 0))
+        sequence = iter(range(65536))
+
+        def answered():
+            ping.send(b"\x08\0\0\0\0\0" + next(sequence).to_bytes(2))
+            return bool(received(ping))
+
+        until(answered)
+        a.lose_incoming()
+        b.lose_incoming()
+        received(ping)
+        until(answered)
+
+
+def test_node_that_hears_nothing_asks_its_peer_for_copies(nodes):
+    a, b = nodes
+    at_a, at_b = open_flow(a, b)
+    b.lose_incoming()
+    # Keep `a` from ever doubting, as if it heard a dense stream from `b`.
+    a.netns.run("nft", f'add element ip vagus-copies heard {{ {b.addresses[4]} . "primary" timeout 1h }}')
+    a.netns.run("nft", "flush chain ip vagus-copies note-answer")
+    assert not gets_through(at_a, at_b)
+    assert a.counts().sent == 0
+    until(lambda: at_b.send(b"anyone there?") and gets_through(at_a, at_b))
+
+
+@both_versions
+def test_always_copied_port_loses_and_repeats_no_datagram(nodes, version):
+    a, b = nodes
+    sender, receiver = open_flow(a, b, ALWAYS_PORT, version)
+    before = b.counts()
+    # Equal datagrams must not be mistaken for copies of each other.
+    for number in range(40):
+        if number == 20:
+            b.lose_incoming()
+        sender.send(b"data")
+        assert receiver.recv(100) == b"data"
+    assert received(receiver) == []
+    after = b.counts()
+    assert (after.first - before.first) - (after.late - before.late) == 20
+
+
+def test_copy_that_arrives_after_its_original_is_dropped(nodes):
+    a, b = nodes
+    sender, receiver = open_flow(a, b, ALWAYS_PORT)
+    # This rate limit lets the first datagram pass, and delays the copies of the others by 10 ms each.
+    a.netns.run("sh", "-c", "tc qdisc add dev standby root tbf rate 800kbit burst 1100 limit 100000")
+    datagrams = [bytes([number]) * 1000 for number in range(5)]
+    for datagram in datagrams:
+        sender.send(datagram)
+    until(lambda: "backlog 0b" in a.netns.run("tc", "-s", "qdisc", "show", "dev", "standby"))
+    assert received(receiver) == datagrams
+
+
+@pytest.mark.parametrize(("version", "level", "option"), [(4, 0, socket.IP_RECVTOS), (6, 41, socket.IPV6_RECVTCLASS)])
+def test_application_does_not_see_the_marks(nodes, version, level, option):
+    a, b = nodes
+    sender, receiver = a.udp(ALWAYS_PORT, version), b.udp(ALWAYS_PORT, version)
+    receiver.setsockopt(level, option, 1)
+    # The first datagram is delivered as an original, and the second as a copy.
+    for datagram in (b"1", b"2"):
+        sender.send(datagram)
+        data, [(_, _, traffic_class)], _, _ = receiver.recvmsg(100, 100)
+        assert (data, any(traffic_class)) == (datagram, False)
+        b.lose_incoming()
+
+
+def test_forwarded_traffic_is_copied_and_checked(nodes):
+    a, b = nodes
+    with closing(Netns()) as near, closing(Netns()) as far, ExitStack() as stack:
+        for node, host in ((a, near), (b, far)):
+            node.netns.ip(f"link add lan up type veth peer eth0 netns {host.path}")
+            node.netns.ip(f"addr add 192.168.{node.number}.1/24 dev lan")
+            host.ip("link set eth0 up", f"addr add 192.168.{node.number}.2/24 dev eth0")
+            host.ip(f"route add default via 192.168.{node.number}.1")
+        old, new, receiver = (
+            stack.enter_context(host.socket(socket.AF_INET, socket.SOCK_DGRAM)) for host in (near, near, far)
+        )
+        receiver.bind(("", PORT))
+        for sender in (old, new):
+            sender.connect(("192.168.2.2", PORT))
+        until(lambda: gets_through(old, receiver))
+        b.lose_incoming()
+        received(receiver)
+        until(lambda: gets_through(old, receiver))
+        received(receiver)
+        send_until_copied(a, new, 5)
+        assert received(receiver) == []
+
+
+@both_versions
+@pytest.mark.parametrize("port", [PORT, ALWAYS_PORT])
+def test_flow_that_the_primary_refuses_does_not_get_through_as_a_copy(nodes, port, version):
+    a, b = nodes
+    open_flow(a, b, PORT + 1, version)
+    b.refuse(f"udp dport {port}")
+    sender, receiver = a.udp(port, version), b.udp(port, version)
+    send_until_copied(a, sender, 10)
+    assert received(receiver) == []
+
+
+def test_flow_that_only_the_standby_has_admitted_does_not_get_through_as_a_copy(nodes):
+    a, b = nodes
+    b.refuse(f"udp dport {PORT}")
+    sender, receiver = a.udp(PORT), b.udp(PORT)
+    failover = f"{b.addresses[4]} via 10.2.0.2 metric 0"
+    a.netns.ip(f"route add {failover}")
+    until(lambda: gets_through(sender, receiver))
+    a.netns.ip(f"route del {failover}")
+    received(receiver)
+    send_until_copied(a, sender, 10)
+    assert received(receiver) == []
+
+
+def admission_seconds(node):
+    """Return the time until the flow on `PORT` loses its admission on the primary path, or 0 if it has none."""
+    listing = node.netns.run("nft", "-j", "list set ip vagus-copies admitted-0")
+    elements = json.loads(listing)["nftables"][1]["set"].get("elem", [])
+    return max(
+        (item["elem"].get("expires", 0) for item in elements if PORT in item["elem"]["val"]["concat"]), default=0
+    )
+
+
+def test_running_flow_stops_when_the_working_primary_starts_to_refuse_it(nodes):
+    a, b = nodes
+    sender, receiver = open_flow(a, b)
+    probes, _ = open_flow(a, b, PROBE_PORT)
+    b.refuse(f"udp dport {PORT}")
+    until(lambda: probes.send(b"probe") and sender.send(b"data") and not admission_seconds(b))
+    until(lambda: probes.send(b"probe") and not gets_through(sender, receiver))
+    send_until_copied(a, sender, 10)
+    assert received(receiver) == []
+
+
+def test_flow_stays_admitted_while_the_primary_is_dead(nodes):
+    a, b = nodes
+    sender, receiver = open_flow(a, b, ALWAYS_PORT)
+    b.lose_incoming()
+    # Send for longer than a flow stays admitted on a working path.
+    end = time.monotonic() + 5
+    while time.monotonic() < end:
+        sender.send(datagram := str(time.monotonic_ns()).encode())
+        assert receiver.recv(100) == datagram
+        time.sleep(0.05)
+
+
+def test_probes_and_new_connections_are_not_copied(nodes):
+    a, b = nodes
+    probes, _ = open_flow(a, b, PROBE_PORT)
+    b.lose_incoming()
+    send_until_copied(a, a.udp(PORT), 1)
+    before = a.counts().sent
+    probes.send(b"probe")
+    with a.netns.socket(socket.AF_INET) as client, suppress(BlockingIOError):
+        client.setblocking(False)
+        client.connect((b.addresses[4], ALWAYS_PORT))
+    assert a.counts().sent == before
+
+
+def test_copies_of_a_stream_without_answers_are_limited(nodes):
+    a, b = nodes
+    sender, _ = a.udp(PORT), b.udp(PORT)
+    send_until_copied(a, sender, 1)
+    started = time.monotonic()
+    for _ in range(5000):
+        sender.send(bytes(1000))
+    assert 200_000 < a.counts().sent_bytes < 270_000 + 8000 * (time.monotonic() - started)
+
+
+def test_packets_too_large_for_the_standby_are_not_copied(nodes):
+    a, b = nodes
+    a.copy(max_bytes=1280)
+    sender, _ = a.udp(ALWAYS_PORT), b.udp(ALWAYS_PORT)
+    for size in (1280, 1281):
+        sender.send(bytes(size - 28))
+    assert a.counts()[:2] == (1, 1280)
+
+
+def test_turning_copies_off_keeps_the_counters(nodes):
+    a, b = nodes
+    sender, _ = open_flow(a, b, ALWAYS_PORT)
+    before = a.counts()
+    a.copy(enabled=False)
+    sender.send(b"alone")
+    assert a.counts() == before
+    assert before.sent == 1
+
+
+def test_kernel_reports_which_peer_does_not_answer_on_which_path(nodes):
+    a, b = nodes
+    with a.netns.inside(), closing(DoubtSocket(PROBE_PORT)) as doubts:
+        sender, _ = a.udp(PORT), b.udp(PORT)
+        assert until(lambda: sender.send(b"data") and list(doubts.read())) == [("b", "first")]
+        with pytest.raises(OSError, match="NFLOG group 5180"):
+            DoubtSocket(PROBE_PORT)
+
+
+def test_nft_can_list_the_table_while_its_sets_are_filled(nodes):
+    a, b = nodes
+    for version in (4, 6):
+        open_flow(a, b, ALWAYS_PORT, version)
+        send_until_copied(b, open_flow(a, b, PORT, version)[1], 3)
+    for options in ((), ("-j",)):
+        listing = b.netns.run("nft", *options, "list ruleset")
+        assert listing.count("vagus-copies") >= 2
+        assert a.addresses[6] in listing
+
+
+def test_table_for_a_large_fleet_loads():
+    peers = {
+        f"node-{n}": (ip_network(f"10.118.0.{n}"), ip_network(f"10.42.{n}.0/24"), ip_network(f"fd76::{n}"))
+        for n in range(1, 200)
+    }
+    layout = TableLayout((4, 6), ("one", "two", "three"), peers, PROBE_PORT)
+    with closing(Netns()) as netns, netns.inside():
+        table.install(layout)
+        table.set_copying(layout, dict.fromkeys(peers, (CopyRoute("first", "one", "second", 1),)), [ALWAYS_PORT])
+        assert table.read_counts(layout).keys() == peers.keys()
+        table.remove()
+        assert netns.run("nft", "list ruleset") == ""
