@@ -342,6 +342,7 @@ class Agent:
             may_copy=lambda: self._selector.may_copy,
             etcd=self._etcd_state,
             on_doubt=self._sockets.probe_soon,
+            ping_ipv6=self._sockets.ping_ipv6,
             warn=partial(self._events.warn_rate_limited, "copies", EventKind.STEERING),
         )
 

@@ -23,6 +23,8 @@ _META_IIFNAME, _META_OIFNAME, _META_L4PROTO, _META_RANDOM = 6, 7, 16, 24
 _INTERFACE_NAME_BYTES: Final = 16
 _TCP_FLAGS, _SYN = 13, 0x02
 _IPV4_CHECKSUM: Final = 10
+# flannel and Cilium use the first port, Calico and Docker the second.
+_VXLAN_PORTS: Final = (8472, 4789)
 
 # After a packet arrives, its sender counts as answering for this long, in milliseconds.
 _HEARD_MS: Final = 20
@@ -75,7 +77,8 @@ class PacketFields:
     def flow_keys(self) -> list[tuple[bytes, Key]]:
         """Return the keys that identify a packet's flow, each with the condition under which it applies.
 
-        ICMP has no ports, so its type and echo ID take their place.
+        ICMP has no ports, so its type and echo ID take their place. vxlan packets get a second key without the
+        source port, because that port changes when a TCP connection inside the tunnel retransmits.
         """
         icmp = socket.IPPROTO_ICMP if self.version == 4 else socket.IPPROTO_ICMPV6
         protocol = meta_field(_META_L4PROTO, 1, nft_sets.PROTOCOL)
@@ -83,6 +86,7 @@ class PacketFields:
         return [
             (is_protocol(icmp, negated=True), (self.source, self.destination, protocol, first, second)),
             (is_protocol(icmp), (self.source, self.destination, protocol, first, third)),
+            *((is_udp_to(port), (self.source, self.destination, protocol, second, second)) for port in _VXLAN_PORTS),
         ]
 
     def twin_keys(self) -> list[tuple[bytes, Key]]:
@@ -124,7 +128,7 @@ def has_port(port: int, *, source: bool) -> bytes:
     return nft.payload(0 if source else 2, 2, nft.TRANSPORT_HEADER) + nft.equals(port.to_bytes(2))
 
 
-def is_probe(port: int) -> bytes:
+def is_udp_to(port: int) -> bytes:
     return is_protocol(socket.IPPROTO_UDP) + has_port(port, source=False)
 
 

@@ -6,8 +6,8 @@ A copy must not bypass a rule that applies to only one path. A flow is therefore
 original packets arrives there, and a copy passes only if its flow is admitted on another path. The flow needs no reply,
 so this also works for vxlan.
 
-A rule can also change while a flow is running. The flow's originals then stop, but the path still delivers other
-packets from the peer, such as probes. In that case the flow loses its admission within a few seconds. If the path
+A rule can also change while a flow is running. The flow then arrives only as copies, although the path still delivers
+other packets from the peer, such as probes. After a few seconds of this, the flow loses its admission. If the path
 delivers nothing at all, it has failed, and the copies keep the flow admitted.
 """
 
@@ -29,11 +29,10 @@ ENTRY_CHAIN: Final = "receive"
 # All times are in milliseconds. An idle flow stays admitted for this long, which is longer than the keepalive intervals
 # of etcd and Kubernetes.
 _ADMITTED_MS: Final = 120_000
-# A path counts as working for this long after any original from the peer. A sender in doubt probes more often than
-# this.
+# A path counts as working for this long after any original from the peer.
 _WORKING_MS: Final = 2_000
-# A flow that arrives only as copies, although its path works, stays admitted for this long. The time must exceed
-# `_WORKING_MS`, so that a failed path is recognized first.
+# A flow may arrive only as copies for this long, even if its path seems to work. The time must exceed `_WORKING_MS`, so
+# that a failed path is recognized first.
 _GRACE_MS: Final = 3_000
 # How long the receiver waits for a packet's twin. A later twin is delivered as a duplicate.
 _TWIN_MS: Final = 1_000
@@ -61,14 +60,15 @@ class ReceivingRules:
             interface: TimedSet(f"admitted-{number}", flow, _ADMITTED_MS)
             for number, interface in enumerate(layout.interfaces)
         }
-        # The flows whose admission has been shortened to `_GRACE_MS`. An element outlives that time, so that a later
-        # copy cannot start the grace period again.
-        self._in_grace = TimedSet("in-grace", flow, _GRACE_MS + 1000)
+        # The flows that have delivered a copy since their last original, and those that began to do so recently.
+        self._bridged = TimedSet("bridged", flow, _ADMITTED_MS)
+        self._in_grace = TimedSet("in-grace", flow, _GRACE_MS)
         # Holds one number for each combination of peer and interface that works.
         self._working = TimedSet("working", (nft_sets.constant(0),), _WORKING_MS)
         self._originals = TimedSet("seen-originals", twin, _TWIN_MS)
         self._copies = TimedSet("seen-copies", twin, _TWIN_MS)
-        self.sets = (*self._admitted.values(), self._in_grace, self._working, self._originals, self._copies)
+        flow_sets = (*self._admitted.values(), self._bridged, self._in_grace)
+        self.sets = (*flow_sets, self._working, self._originals, self._copies)
 
     def chains(self) -> Iterator[ChainRules]:
         fields = self._fields
@@ -102,20 +102,20 @@ class ReceivingRules:
                 nft.verdict(nft.GOTO, "note-twin"),
             ],
         )
-        keep_admitted = (
+        revoke = (
             packets.arrived_on(interface, negated=True)
-            + self._working.lacks(key)
-            + nft.verdict(nft.JUMP, f"keep/{self._admitted[interface].name}")
+            + self._working.has(key)
+            + nft.verdict(nft.JUMP, f"revoke/{self._admitted[interface].name}")
             for interface, key in keys.items()
         )
         deliver = nft.count(first_counter(peer)) + fields.set_dscp(0)
-        yield f"copy-from/{peer}", [*keep_admitted, nft.verdict(nft.JUMP, "check-copy"), deliver]
+        yield f"copy-from/{peer}", [*revoke, nft.verdict(nft.JUMP, "check-copy"), deliver]
 
     def _note_original(self) -> Iterator[bytes]:
-        yield packets.is_probe(self._layout.probe_port) + nft.verdict(nft.ACCEPT)
+        yield packets.is_udp_to(self._layout.probe_port) + nft.verdict(nft.ACCEPT)
         yield nft.verdict(nft.JUMP, "note-answer")
         for interface, admitted in self._admitted.items():
-            yield from (packets.arrived_on(interface) + rule for rule in self._for_flows(admitted.renew))
+            yield packets.arrived_on(interface) + nft.verdict(nft.GOTO, f"admit/{admitted.name}")
 
     def _check_copy(self) -> Iterator[bytes]:
         """Yield the rules that drop a copy, or return to the peer's chain if the copy may be delivered."""
@@ -132,13 +132,24 @@ class ReceivingRules:
         yield nft.verdict(nft.DROP)
 
     def _admission_chains(self, admitted: TimedSet) -> Iterator[ChainRules]:
-        in_grace = self._in_grace
-        keep = self._for_flows(lambda flow: admitted.has(flow) + admitted.renew(flow) + in_grace.renew(flow))
-        yield f"keep/{admitted.name}", keep
-        shorten = self._for_flows(
-            lambda flow: in_grace.lacks(flow) + admitted.renew(flow, _GRACE_MS) + in_grace.add(flow)
-        )
-        yield f"pass/{admitted.name}", [*shorten, *self._for_twins(self._copies.renew)]
+        bridged, in_grace = self._bridged, self._in_grace
+
+        def admit(flow: Key) -> bytes:
+            return admitted.renew(flow) + bridged.has(flow) + bridged.remove(flow)
+
+        def revoke(flow: Key) -> bytes:
+            return bridged.has(flow) + in_grace.lacks(flow) + admitted.remove(flow)
+
+        def start_grace(flow: Key) -> bytes:
+            return in_grace.lacks(flow) + bridged.lacks(flow) + in_grace.add(flow) + bridged.add(flow)
+
+        def prolong(flow: Key) -> bytes:
+            return bridged.has(flow) + bridged.renew(flow) + admitted.renew(flow)
+
+        yield f"admit/{admitted.name}", self._for_flows(admit)
+        yield f"revoke/{admitted.name}", self._for_flows(revoke)
+        note_copy = self._for_twins(self._copies.renew)
+        yield f"pass/{admitted.name}", [*self._for_flows(start_grace), *self._for_flows(prolong), *note_copy]
 
     def _for_flows(self, rule: Callable[[Key], bytes]) -> list[bytes]:
         return [condition + rule(key) for condition, key in self._flow_keys]

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from vagus_agent.copies import packets
+from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, Notification
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.kernel import nftables as nft
@@ -35,6 +36,8 @@ _ANSWER_MS: Final = 30
 # notification every `_NOTIFY_EVERY_MS`. Shorter doubts are common on long paths, and are not worth waking the agent.
 _NOTIFY_AFTER_MS, _NOTIFY_EVERY_MS = 150, 500
 _MAX_NOTIFICATIONS_PER_S: Final = 10
+# The kernel also notifies the agent this often while it copies IPv6 packets; see `CopyService._read_notifications`.
+_NOTIFY_IPV6_EVERY_MS: Final = 1000
 # The budget for copies that the destination has not asked for. A stream that never gets answers is always in doubt, and
 # would otherwise be sent twice forever. After a real failure, the peer's requests arrive within one round trip.
 _BUDGET_BYTES, _BUDGET_BYTES_PER_S = 256_000, 8_000
@@ -58,7 +61,8 @@ class SendingRules:
         # The destinations in doubt about which the agent needs no notification yet.
         self._muted = TimedSet("muted", fields.outgoing, _NOTIFY_EVERY_MS)
         self._budget = TimedSet("budget", (fields.destination,), _BUDGET_KEPT_MS)
-        self.sets = (self._muted, self._budget)
+        self._announced = TimedSet("announced", fields.outgoing, _NOTIFY_IPV6_EVERY_MS)
+        self.sets = (self._muted, self._budget, self._announced)
 
     def chains(self) -> Iterator[ChainRules]:
         """Yield all sending chains, in a state in which they copy nothing."""
@@ -68,7 +72,7 @@ class SendingRules:
             for network, peer in self._layout.networks(fields.version)
         )
         # The kernel sends each copy through this hook again.
-        yield ENTRY_CHAIN, [fields.is_copy() + accept, packets.is_probe(self._layout.probe_port) + accept, *by_peer]
+        yield ENTRY_CHAIN, [fields.is_copy() + accept, packets.is_udp_to(self._layout.probe_port) + accept, *by_peer]
         for peer in self._layout.peers:
             yield self.peer_rules(peer, ())
         # These four chains either accept a packet without copying it, or mark it and return to the peer's chain.
@@ -100,7 +104,10 @@ class SendingRules:
         )
         # No packet reaches this chain. It makes the table fail to load on a kernel that lacks a module for the
         # expressions in `peer_rules`.
-        yield "required-modules", [self._notify("") + self._duplicate(socket.if_nametoindex("lo"))]
+        yield (
+            "required-modules",
+            [self._notify(Notification(DOUBT, "", "")) + self._duplicate(socket.if_nametoindex("lo"))],
+        )
 
     def port_rules(self, always_ports: Iterable[int]) -> ChainRules:
         matches = (packets.has_port(port, source=source) for port in always_ports for source in (False, True))
@@ -117,14 +124,20 @@ class SendingRules:
         silent = fields.heard.lacks(key)
         start_waiting = fields.waiting.add(key) + self._muted.renew(key, _NOTIFY_AFTER_MS)
         yield silent + fields.waiting.lacks(key) + start_waiting + fields.heard.renew(key, _ANSWER_MS)
-        yield silent + self._muted.lacks(key) + self._muted.add(key) + self._notify(f"{peer} {route.path}")
+        yield (
+            silent + self._muted.lacks(key) + self._muted.add(key) + self._notify(Notification(DOUBT, peer, route.path))
+        )
         yield _fits(route.max_bytes) + nft.verdict(nft.JUMP, "decide")
+        if fields.version == 6 and 4 in self._layout.versions:
+            due = self._announced.lacks(key) + self._announced.add(key)
+            yield fields.is_copy() + due + self._notify(Notification(IPV6_COPY, peer, route.path))
         send_copy = nft.count(sent_counter(peer)) + self._duplicate(route.standby_index)
         yield fields.is_copy() + send_copy + fields.set_dscp(packets.ORIGINAL)
 
-    def _notify(self, text: str) -> bytes:
+    def _notify(self, notification: Notification) -> bytes:
         limit = nft.expression("limit", nft.u64(1, _MAX_NOTIFICATIONS_PER_S), nft.u64(2, 1))
-        return limit + nft.expression("log", attribute(1, self._layout.log_group.to_bytes(2)), attribute(2, text))
+        group = attribute(1, self._layout.log_group.to_bytes(2))
+        return limit + nft.expression("log", group, attribute(2, notification.to_text()))
 
     def _duplicate(self, interface_index: int) -> bytes:
         """Send a copy of the packet to its own destination, through the given interface."""

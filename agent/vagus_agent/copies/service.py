@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from vagus_agent.config import Config
 from vagus_agent.copies import table
 from vagus_agent.copies.counts import CopyTotals
-from vagus_agent.copies.doubts import DoubtSocket
+from vagus_agent.copies.notifications import DOUBT, NotificationSocket
 from vagus_agent.copies.plan import PathDevice, PeerPlan, TableLayout, plan_peer, table_layout
 from vagus_agent.kernel import interfaces
 from vagus_agent.links.prober import Prober
@@ -37,7 +37,8 @@ class CopyService:
     """Installs the table, and enables copies for the peers that qualify.
 
     `may_copy()` returns the peers for which the controller allows copies. `etcd()` returns the state of the local etcd
-    member. `on_doubt(peer, path)` is called when traffic to a peer gets no answer.
+    member. `on_doubt(peer, path)` is called when traffic to a peer gets no answer. `ping_ipv6(peer, path)` sends the
+    peer an IPv6 packet that is never copied.
     """
 
     def __init__(
@@ -49,6 +50,7 @@ class CopyService:
         may_copy: Callable[[], Collection[str]],
         etcd: Callable[[], Etcd | None],
         on_doubt: Callable[[str, str], None],
+        ping_ipv6: Callable[[str, str], None],
         warn: Callable[[str], object],
     ) -> None:
         self._config = config
@@ -57,12 +59,13 @@ class CopyService:
         self._may_copy = may_copy
         self._etcd = etcd
         self._on_doubt = on_doubt
+        self._ping_ipv6 = ping_ipv6
         self._warn = warn
         # These three describe what is in the kernel. The layout is None while there is no table.
         self._layout: TableLayout | None = None
         self._plans: dict[str, PeerPlan] = {}
         self._always_ports: tuple[int, ...] = ()
-        self._doubts: DoubtSocket | None = None
+        self._notifications: NotificationSocket | None = None
         self._devices: dict[str, PathDevice] = {}
         self._totals: dict[str, CopyTotals] = {}
         self._etcd_ports = {_ETCD_PEER_PORT}
@@ -121,7 +124,7 @@ class CopyService:
 
     async def stop(self) -> None:
         """Stop sending copies. The receiving rules stay, because a peer may send copies until it notices the stop."""
-        self._close_doubts()
+        self._close_notifications()
         if self._layout is not None:
             no_routes = dict.fromkeys(self._layout.peers, ())
             with suppress(OSError):
@@ -169,9 +172,9 @@ class CopyService:
         check, self._check_table = self._check_table, False
         if layout == self._layout and (not check or await threads.run("copies", partial(table.is_installed, config))):
             return
-        if self._doubts is None:
-            self._doubts = DoubtSocket(layout.log_group)
-            asyncio.get_running_loop().add_reader(self._doubts, self._read_doubts, self._doubts)
+        if self._notifications is None:
+            self._notifications = NotificationSocket(layout.log_group)
+            asyncio.get_running_loop().add_reader(self._notifications, self._read_notifications, self._notifications)
         await threads.run("copies", partial(table.install, layout))
         self._layout, self._plans, self._always_ports, self._error = layout, {}, (), ""
         self._totals = {peer: self._totals.get(peer) or CopyTotals() for peer in layout.peers}
@@ -217,24 +220,30 @@ class CopyService:
 
     async def _remove(self) -> None:
         self._prober.announce_copies(False)
-        self._close_doubts()
+        self._close_notifications()
         self._layout, self._plans, self._check_table = None, {}, False
         with suppress(OSError):
             await threads.run("copies", table.remove)
 
     # --- the kernel's notifications ----------------------------------------------------------------------------------
 
-    def _read_doubts(self, doubts: DoubtSocket) -> None:
-        for peer, path in doubts.read():
-            # A notification can be older than a reload that removed the link.
-            if any(link.path == path for link in self._links.by_peer.get(peer, ())):
+    def _read_notifications(self, notifications: NotificationSocket) -> None:
+        for kind, peer, path in notifications.read():
+            if not any(link.path == path for link in self._links.by_peer.get(peer, ())):
+                # The notification is older than a reload that removed the link.
+                continue
+            if kind == DOUBT:
                 self._on_doubt(peer, path)
+            else:
+                # The peer must see that the path works, or it would keep accepting the copies of a flow that the path
+                # has begun to refuse. Its IPv6 rules cannot see the probes, which use IPv4.
+                self._ping_ipv6(peer, path)
 
-    def _close_doubts(self) -> None:
-        if self._doubts is not None:
-            asyncio.get_running_loop().remove_reader(self._doubts)
-            self._doubts.close()
-            self._doubts = None
+    def _close_notifications(self) -> None:
+        if self._notifications is not None:
+            asyncio.get_running_loop().remove_reader(self._notifications)
+            self._notifications.close()
+            self._notifications = None
 
 
 def _read_devices(config: Config) -> dict[str, PathDevice]:

@@ -222,6 +222,11 @@ class ProbeSockets:
         for datagram in self._prober.enclose(peer, path, message):
             self._transmit(datagram)
 
+    def ping_ipv6(self, peer: str, path: str) -> None:
+        """Send the peer an empty message over IPv6, routed like normal traffic. No measurement is affected."""
+        for datagram in self._prober.enclose(peer, path, b""):
+            self._transmit_unpinned(ProbeDatagram(peer, path, datagram.data, pinned=False, family=6))
+
     def check_routes(self, carriers: Mapping[str, LinkMonitor]) -> None:
         """Send the probes that test whether the kernel's routes reach the peers; see route_check.py."""
         for datagram in self._prober.check_routes(carriers, self._now()):

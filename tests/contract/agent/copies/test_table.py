@@ -5,7 +5,6 @@ The nodes are connected by two veth pairs, `primary` and `standby`. The routes a
 
 from __future__ import annotations
 
-import json
 import select
 import socket
 import subprocess
@@ -17,7 +16,7 @@ import pytest
 
 from contract.netns import Netns
 from vagus_agent.copies import table
-from vagus_agent.copies.doubts import DoubtSocket
+from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, NotificationSocket
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
@@ -282,24 +281,32 @@ def test_flow_that_only_the_standby_has_admitted_does_not_get_through_as_a_copy(
     assert received(receiver) == []
 
 
-def admission_seconds(node):
-    """Return the time until the flow on `PORT` loses its admission on the primary path, or 0 if it has none."""
-    listing = node.netns.run("nft", "-j", "list set ip vagus-copies admitted-0")
-    elements = json.loads(listing)["nftables"][1]["set"].get("elem", [])
-    return max(
-        (item["elem"].get("expires", 0) for item in elements if PORT in item["elem"]["val"]["concat"]), default=0
-    )
-
-
-def test_running_flow_stops_when_the_working_primary_starts_to_refuse_it(nodes):
+@both_versions
+def test_running_flow_stops_when_the_working_primary_starts_to_refuse_it(nodes, version):
     a, b = nodes
-    sender, receiver = open_flow(a, b)
-    probes, _ = open_flow(a, b, PROBE_PORT)
-    b.refuse(f"udp dport {PORT}")
-    until(lambda: probes.send(b"probe") and sender.send(b"data") and not admission_seconds(b))
+    sender, receiver = open_flow(a, b, ALWAYS_PORT, version)
+    probes, _ = open_flow(a, b, PROBE_PORT, version)
+    b.refuse(f"udp dport {ALWAYS_PORT}")
     until(lambda: probes.send(b"probe") and not gets_through(sender, receiver))
     send_until_copied(a, sender, 10)
     assert received(receiver) == []
+    b.netns.run("nft", "flush chain inet host input")
+    assert gets_through(sender, receiver)
+    b.lose_incoming()
+    assert gets_through(sender, receiver)
+
+
+def test_vxlan_packets_from_a_new_source_port_get_through_as_copies(nodes):
+    a, b = nodes
+    old, new, receiver = (
+        node.stack.enter_context(node.netns.socket(socket.AF_INET, socket.SOCK_DGRAM)) for node in (a, a, b)
+    )
+    receiver.bind(("", 8472))
+    for sender in (old, new):
+        sender.connect((b.addresses[4], 8472))
+    until(lambda: gets_through(old, receiver))
+    b.lose_incoming()
+    until(lambda: gets_through(new, receiver))
 
 
 def test_flow_stays_admitted_while_the_primary_is_dead(nodes):
@@ -358,11 +365,18 @@ def test_turning_copies_off_keeps_the_counters(nodes):
 
 def test_kernel_reports_which_peer_does_not_answer_on_which_path(nodes):
     a, b = nodes
-    with a.netns.inside(), closing(DoubtSocket(PROBE_PORT)) as doubts:
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as doubts:
         sender, _ = a.udp(PORT), b.udp(PORT)
-        assert until(lambda: sender.send(b"data") and list(doubts.read())) == [("b", "first")]
+        assert until(lambda: sender.send(b"data") and list(doubts.read())) == [(DOUBT, "b", "first")]
         with pytest.raises(OSError, match="NFLOG group 5180"):
-            DoubtSocket(PROBE_PORT)
+            NotificationSocket(PROBE_PORT)
+
+
+def test_kernel_reports_that_it_copies_ipv6_packets(nodes):
+    a, b = nodes
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as notifications:
+        open_flow(a, b, ALWAYS_PORT, 6)
+        assert until(lambda: list(notifications.read())) == [(IPV6_COPY, "b", "first")]
 
 
 def test_nft_can_list_the_table_while_its_sets_are_filled(nodes):

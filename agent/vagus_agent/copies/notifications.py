@@ -1,4 +1,4 @@
-"""Receives the kernel's notifications that a peer does not answer on a path. They arrive as NFLOG messages.
+"""Receives the notifications of the rules that copy packets. They arrive as NFLOG messages.
 
 The plain numbers in this module identify netlink attributes. They come from linux/netfilter/nfnetlink_log.h.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from vagus_agent.kernel import netlink
 from vagus_agent.kernel.netlink import attribute, attributes
@@ -19,7 +19,21 @@ _BIND, _COPY_METADATA = 1, 1
 _PREFIX: Final = 10
 
 
-class DoubtSocket:
+# The kinds of notification: the peer does not answer on the path, or an IPv6 packet on the path was copied.
+DOUBT, IPV6_COPY = "?", "+"
+
+
+class Notification(NamedTuple):
+    kind: str
+    peer: str
+    path: str
+
+    def to_text(self) -> str:
+        """Return the prefix for the NFLOG message. It fits the kernel's limit of 127 bytes for any valid names."""
+        return f"{self.peer}{self.kind}{self.path}"
+
+
+class NotificationSocket:
     def __init__(self, group: int) -> None:
         """Subscribe to an NFLOG group. Raises OSError if the kernel lacks NFLOG or another program uses the group."""
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, netlink.NETFILTER)
@@ -38,8 +52,8 @@ class DoubtSocket:
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def read(self) -> Iterator[tuple[str, str]]:
-        """Yield the peer and the path of each notification in the next datagram."""
+    def read(self) -> Iterator[Notification]:
+        """Yield the notifications in the next datagram."""
         try:
             data = self._socket.recv(65536)
         except OSError:
@@ -48,8 +62,8 @@ class DoubtSocket:
         for message in netlink.parse(data):
             if message.kind == _PACKET:
                 text = dict(attributes(message.body[4:])).get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace")
-                peer, _, path = text.partition(" ")
-                yield peer, path
+                peer, kind, path = text.partition(DOUBT if DOUBT in text else IPV6_COPY)
+                yield Notification(kind, peer, path)
 
     def close(self) -> None:
         self._socket.close()
