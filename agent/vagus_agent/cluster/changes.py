@@ -1,6 +1,7 @@
 """Applies the host changes that the `[cluster]` settings allow.
 
-This module also lists everything that vagus changes on a host, apart from vagus's own routing table.
+This module also lists everything that vagus changes on a host, apart from vagus's own routing table, and removes the
+table of `[copies]`.
 
 vagus can recognize each of its changes by reading the kernel's state. No state file is needed to undo a change. All
 calls block briefly.
@@ -9,14 +10,17 @@ calls block briefly.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Literal
+from pathlib import Path
+from typing import Final, Literal
 
 from vagus_agent.cluster import containers, firewall, flannel, plan, snat
 from vagus_agent.cluster.plan import HostChanges
 from vagus_agent.cluster.pods import FlannelNetwork
 from vagus_agent.config import ClusterConfig, Config
+from vagus_agent.copies import table as copies_table
 from vagus_agent.kernel import interfaces, nftables
 from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
 from vagus_agent.kernel.host import address_devices
@@ -32,6 +36,9 @@ class HostChange:
     change: str
     setting: str
     state: Literal["ok", "missing", "left-over"] = "ok"
+
+
+_COPIES: Final = HostChange(f"nftables table {copies_table.TABLE}", "copies.enabled")
 
 
 def read_installed(config: Config) -> HostChanges:
@@ -93,14 +100,27 @@ def protect_pods(
 
 
 def clear(config: Config) -> list[str]:
-    """Undo all `[cluster]` changes and return what was removed. Raises OSError."""
-    before = read_installed(config)
+    """Undo all changes of `[cluster]` and `[copies]`, and return what was removed. Raises OSError."""
+    before, copies = read_installed(config), [_COPIES] if _has_copies_table() else []
+    copies_table.remove()
     reconcile_admissions(config, ClusterConfig(), False)
     for setting, reason in protect_pods(config, ClusterConfig(), (), adopt=False).items():
         raise OSError(0, f"cluster.{setting}: {reason}")
     lines = [*_describe_changes(before), *_describe_container_rules(containers.installed_rules())]
     containers.reconcile(config, [], adopt=False)
-    return [line.change for line in lines]
+    return [line.change for line in (*lines, *copies)]
+
+
+def clear_after_rollback(active_release: Path = Path("/opt/vagus/current")) -> None:
+    """Remove the table of `[copies]` if the active release is too old to know it. Call this when the agent stops.
+
+    A rollback switches the release first and restarts the agent afterwards. The stopping agent is therefore the last
+    program that can remove the table.
+    """
+    with suppress(OSError):
+        packages = list(active_release.glob("lib/python*/site-packages/vagus_agent"))
+        if packages and not any((package / "copies").is_dir() for package in packages):
+            copies_table.remove()
 
 
 def list_changes(config: Config) -> list[HostChange]:
@@ -118,9 +138,22 @@ def list_changes(config: Config) -> list[HostChange]:
     ]
     return [
         *_describe_installation(config),
+        *_describe_copies(config),
         *(line if line in present else HostChange(line.change, line.setting, "missing") for line in needed),
         *(HostChange(line.change, line.setting, "left-over") for line in present if line not in needed),
     ]
+
+
+def _describe_copies(config: Config) -> Iterator[HostChange]:
+    if config.copies.enabled and config.steering.enabled and config.addresses:
+        yield HostChange(_COPIES.change, _COPIES.setting, "ok" if copies_table.is_installed(config) else "missing")
+    elif _has_copies_table():
+        yield HostChange(_COPIES.change, _COPIES.setting, "left-over")
+
+
+def _has_copies_table() -> bool:
+    """Return whether the table exists for any IP version, including one that the settings no longer use."""
+    return any(nftables.rules(family, copies_table.TABLE) for family in (nftables.IPV4, nftables.IPV6))
 
 
 def _describe_changes(changes: HostChanges, without: set[str] | None = None) -> Iterator[HostChange]:

@@ -70,7 +70,7 @@ def show(config: Config, *, json: bool = False) -> int:
 
 
 def clear(config: Config, overrides_only: bool, *, json: bool = False) -> int:
-    """Remove vagus's routes, rules and `[cluster]` changes. Return exit code 1 on failure.
+    """Remove vagus's routes and rules, and the changes of `[cluster]` and `[copies]`. Return exit code 1 on failure.
 
     With `overrides_only`, remove only the routes that move peers off their primary path.
     """
@@ -188,7 +188,7 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
     try:
         removed += [] if overrides_only else changes.clear(config)
     except OSError as error:
-        raise SteeringError(f"cannot undo the changes of [cluster]: {error.strerror}") from error
+        raise SteeringError(f"cannot undo the changes of [cluster] and [copies]: {error.strerror}") from error
     if json:
         _echo(msgspec.json.encode({"node": config.node, "removed": [str(item) for item in removed]}).decode())
         return

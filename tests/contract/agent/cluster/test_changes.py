@@ -23,6 +23,8 @@ from contract.netns import Netns
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes, firewall, flannel, plan
 from vagus_agent.cluster.ping import Pinger
+from vagus_agent.copies import table as copies_table
+from vagus_agent.copies.plan import table_layout
 from vagus_agent.diagnostics import facts
 from vagus_agent.diagnostics.checks.tailscale import check_cgnat
 from vagus_agent.diagnostics.model import HostFacts
@@ -93,6 +95,7 @@ def harness(tmp_path: Path) -> Iterator[ClusterHarness]:
         mqtt=settings.MqttConfig(brokers=()),
         keys_file="",
         cluster=replace(plan.ALL_ENABLED, flannel_dir=str(tmp_path)),
+        copies=settings.CopiesConfig(enabled=False),
     )
     with ExitStack() as stack:
         node, peer, pod = namespaces = Netns(), Netns(), Netns()
@@ -316,3 +319,42 @@ def test_pinger_receives_a_reply_from_a_pod(harness: ClusterHarness, own: str, p
             pinger.close()
 
     assert asyncio.run(ping()) == ip_address(pod)
+
+
+def test_copies_table_is_listed_with_its_setting_and_cleared(harness: ClusterHarness) -> None:
+    enabled = replace(harness.config, copies=settings.CopiesConfig())
+    monitoring = replace(enabled, steering=settings.SteeringConfig(enabled=False))
+
+    def states() -> list[list[str]]:
+        return [
+            [line.state for line in changes.list_changes(config) if line.setting == "copies.enabled"]
+            for config in (enabled, harness.config, monitoring)
+        ]
+
+    with harness.node.inside():
+        assert states() == [["missing"], [], []]
+        copies_table.install(table_layout(enabled))
+        assert states() == [["ok"], ["left-over"], ["left-over"]]
+        harness.shell("nft delete table ip vagus-copies")
+        assert states() == [["missing"], ["left-over"], ["left-over"]]
+        copies_table.install(table_layout(enabled))
+        assert changes.clear(harness.config) == ["nftables table vagus-copies"]
+        assert changes.clear(harness.config) == []
+    assert "vagus" not in harness.shell("nft list tables")
+
+
+@pytest.mark.parametrize(
+    ("package", "tables"),
+    [("vagus_agent/links", 0), ("vagus_agent/copies", 2), ("", 2)],
+    ids=["an older release", "a release with copies", "no release"],
+)
+def test_stopping_agent_removes_the_copies_table_only_for_a_release_that_does_not_know_it(
+    harness: ClusterHarness, tmp_path: Path, package: str, tables: int
+) -> None:
+    if package:
+        (tmp_path / "releases/1/lib/python3.11/site-packages" / package).mkdir(parents=True)
+        (tmp_path / "current").symlink_to("releases/1")
+    with harness.node.inside():
+        copies_table.install(table_layout(harness.config))
+        changes.clear_after_rollback(tmp_path / "current")
+    assert harness.shell("nft list tables").count("vagus-copies") == tables
