@@ -30,6 +30,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
+from vagus_agent.cluster.changes import clear_after_rollback
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
@@ -164,6 +165,7 @@ class Agent:
         finally:
             self._sockets.close()
             await self._copies.stop()
+            await threads.run("copies", clear_after_rollback)
             await self._steering.close()
 
     async def _wait_for_addresses(self) -> bool:
@@ -226,7 +228,17 @@ class Agent:
             self._ports.run(self._etcd_state),
             self._copies.run(),
             status.serve(
-                config, partial(collect_status, self._obstacles, self._ports, self._cluster, self._unprotected)
+                config,
+                partial(
+                    collect_status,
+                    self._obstacles,
+                    self._ports,
+                    self._cluster,
+                    self._unprotected,
+                    self._copies,
+                    self._traffic,
+                    self._etcd_state,
+                ),
             ),
             self._pacer.run(),
             self._wireguard.run(),

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from time import monotonic
 
 from vagus_agent.cluster.service import ClusterService
+from vagus_agent.copies.service import CopyService
 from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
+from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.ports.service import PortService
 from vagus_agent.unprotected.service import UnprotectedTraffic
+from vagus_protocol.messages import Etcd
 
 
 def collect_status(
-    obstacles: ObstacleWatch, ports: PortService, cluster: ClusterService, unprotected: UnprotectedTraffic
+    obstacles: ObstacleWatch,
+    ports: PortService,
+    cluster: ClusterService,
+    unprotected: UnprotectedTraffic,
+    copies: CopyService,
+    traffic: TrafficWatch,
+    etcd: Callable[[], Etcd | None],
 ) -> AgentStatus:
     """Return the agent's status for `vagus-agent doctor`.
 
@@ -26,4 +36,7 @@ def collect_status(
         port_notes=ports.notes(),
         pods=cluster.report(monotonic()),
         unprotected=unprotected.report() or (),
+        copies=copies.report(),
+        etcd=etcd(),
+        etcd_peers=traffic.members,
     )
