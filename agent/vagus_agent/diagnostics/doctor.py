@@ -93,6 +93,7 @@ async def run_checks(config: Config) -> list[Finding]:
         *_check_privilege(),
         *_check_pressure(),
         *_check_networkd(),
+        *check_saved_ruleset(),
         _estimate_volume(config),
     ]
     findings += await check_brokers(config)
@@ -401,6 +402,14 @@ def _check_networkd() -> Iterator[Finding]:
                 f"is running, and may delete our rules and routes when it reloads: {setting} is not off",
                 f"{setting}=no in the [Network] section of /etc/systemd/networkd.conf.d/vagus.conf",
             )
+
+
+def check_saved_ruleset(file: Path = Path("/etc/nftables.conf")) -> list[Finding]:
+    try:
+        ruleset = file.read_text(errors="replace")
+    except OSError:
+        return []
+    return _as_problems(copy_checks.find_saved_table(str(file), ruleset))
 
 
 def _check_interfaces(config: Config, facts: HostFacts) -> Iterator[Finding]:

@@ -129,6 +129,23 @@ def test_remedy_depends_on_which_modules_the_kernel_has(missing: list[str] | Non
     assert obstacle.remedy.startswith(remedy)
 
 
+@pytest.mark.parametrize(
+    ("ruleset", "saved"),
+    [
+        (None, False),
+        ("table inet filter {\n}\n# table ip vagus-copies {\n", False),
+        ("table inet filter {\n}\ntable ip vagus-copies {\n}\n", True),
+        ("table ip6 vagus-copies {\n}\n", True),
+    ],
+)
+def test_table_in_the_saved_firewall_is_a_problem(tmp_path: Path, ruleset: str | None, saved: bool) -> None:
+    file = tmp_path / "nftables.conf"
+    if ruleset is not None:
+        file.write_text(ruleset)
+    found = [(finding.state, finding.code) for finding in doctor.check_saved_ruleset(file)]
+    assert found == [("problem", "copies-table-saved")] * saved
+
+
 def test_modules_are_missing_unless_they_are_built_in_or_loadable(tmp_path: Path) -> None:
     names = ("nf_tables", "nft_log", "nft_hash", "nft_dup")
     assert host.missing_modules(names, tmp_path) is None
