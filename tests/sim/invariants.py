@@ -47,7 +47,7 @@ DESCRIPTIONS: Final = {
     "no-move-while-held": "A controller never moves a pair automatically while one of its nodes is paused, in "
     "maintenance or opted out, or while moves need an operator's approval.",
     "permit-needed": "An agent that has a leader moves a peer on its own only if its latest `Desired` message has a "
-    "permit. A controller withdraws the permit when it may not move the pair itself.",
+    "permit. A controller withdraws the permit, and stops packet copies, when it may not move the pair itself.",
     "permit-is-failover": "A move under a valid permit is recorded as a failover, not as an adoption, whichever of "
     "the agent's messages arrives first.",
     "only-with-cause": "A pair leaves its primary path automatically only if that path or one of its nodes had a "

@@ -147,9 +147,9 @@ class MoveChecks:
             self._fail("drill-only-when-healthy", f"{description}, without quorum for {self._now - lost_since:.1f} s")
 
     def check_permits(self, controller: SimController) -> None:
-        """Fail if the controller is late in withdrawing its permission for agents to fail over by themselves.
+        """Fail if the controller is late in withdrawing its permissions for agents to fail over and to copy packets.
 
-        It must withdraw the permission during a pause or maintenance window, and unless the failover mode is "auto".
+        It must withdraw the permissions during a pause or maintenance window, and unless the failover mode is "auto".
         """
         schedule = self._world.schedule
         held = {node for node in schedule.nodes if controller.paused(node) or controller.in_window(node)}
@@ -157,7 +157,7 @@ class MoveChecks:
             f"{node} → {peer}"
             for node in (schedule.nodes if controller.is_active_leader and (held or schedule.mode != "auto") else ())
             for peer, assignment in self._published.get((controller.name, controller.runs, node), {}).items()
-            if assignment.permit and (schedule.mode != "auto" or held & {node, peer})
+            if (assignment.permit or assignment.copy) and (schedule.mode != "auto" or held & {node, peer})
         ]
         if not overdue:
             self._overdue_since.pop(controller.name, None)

@@ -141,6 +141,16 @@ def _withdraws_no_permit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(permits, "is_held", lambda *_: False)
 
 
+def _never_stops_copies(patch: pytest.MonkeyPatch) -> None:
+    allows_copies = permits.Permits.allows_copies
+    patch.setattr(
+        permits.Permits,
+        "would_fail_over",
+        lambda self, pair: allows_copies(self, pair) and pair not in self.backing_off,
+    )
+    patch.setattr(permits.Permits, "allows_copies", lambda *_: True)
+
+
 def _adopts_before_the_link_event_arrives(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(agent_moves.AgentMoves, "awaits_report", lambda *_: False)
 
@@ -349,6 +359,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("no-move-while-held", _skips_approval, 32),
     ("permit-needed", _needs_no_permit, 32),
     ("permit-needed", _withdraws_no_permit, 43),
+    ("permit-needed", _never_stops_copies, 43),
     ("permit-is-failover", _adopts_before_the_link_event_arrives, 165),
     ("only-with-cause", _blames_the_path_for_quorum, 288),
     ("quorum-regained", _ignores_impaired_paths, 0),
