@@ -82,6 +82,14 @@ def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(pa
     expect(page.get_by_role("region", name="What happened").get_by_role("listitem").first).to_contain_text("failover")
 
 
+def test_incident_page_shows_how_many_packets_the_copies_carried(page: Page, site: SiteHarness) -> None:
+    site.open(page, "/incidents/12")
+    expect(page.locator("#standing")).to_contain_text("Automatic action")
+    expect(page.locator("#standing")).not_to_contain_text("Copies")
+    site.publish("incident", replace(osaka_overlay_incident(), rescued=46))
+    expect(page.locator("#standing")).to_contain_text("Copies: they carried 46 packets that would have been lost.")
+
+
 def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()

@@ -11,7 +11,8 @@ from playwright.sync_api import Page, expect
 from browser import samples
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from browser.site_harness import FakeOperator, SiteHarness
-from vagus_controller.models.views import MoveWarning
+from vagus_controller.models.views import CopiesView, CopyEnd, MoveWarning
+from vagus_controller.views.copies_text import PROTECTED
 
 BERLIN_OSAKA = f"{BERLIN}--{OSAKA}"
 
@@ -169,6 +170,18 @@ def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, operator
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name=button).click()
     expect(page.get_by_role("dialog").locator(".warn-text")).to_have_text(warning.text)
+
+
+def test_pair_page_says_whether_copies_protect_the_pair(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
+    site.open(page, f"/pairs/{BERLIN_OSAKA}")
+    standing = page.locator("#standing")
+    expect(standing).to_contain_text("Assigned path")
+    expect(standing).not_to_contain_text("copies")
+    ends = (CopyEnd(node=BERLIN, state="ready", rescued=40), CopyEnd(node=OSAKA, state="ready", rescued=6))
+    copies = CopiesView(state="ready", text=PROTECTED, rescued=46, ends=ends)
+    pairs = tuple(replace(pair, copies=copies) for pair in operator.fleet().pairs)
+    site.publish("fleet", replace(operator.fleet(), pairs=pairs))
+    expect(standing).to_contain_text(f"{PROTECTED} Since the agents started, copies carried 46 packets")
 
 
 def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: SiteHarness, operator: FakeOperator) -> None:

@@ -73,6 +73,7 @@ class _FleetCollector(Collector):
         yield _single_gauge("vagus_pauses", "Active pauses", len(fleet.pauses))
         yield from self._node_metrics()
         yield from self._pair_metrics()
+        yield from self._copy_metrics()
         yield from self._relay_metrics()
         yield from self._quorum_metrics()
 
@@ -146,11 +147,35 @@ class _FleetCollector(Collector):
                         family.add_metric(label_values, value)
         yield from (link_state, proven, assigned, rtt, jitter, loss, transport, obstacles)
 
+    def _copy_metrics(self) -> Iterator[Metric]:
+        copies = {pair.name: pair.copies for pair in self._fleet.pairs if pair.copies is not None}
+        by_state = _gauge("vagus_pairs_by_copies", "Pairs by the state of their packet copies", "state")
+        for name, count in sorted(Counter(view.state for view in copies.values()).items()):
+            by_state.add_metric([name], count)
+        yield by_state
+        if len(self._fleet.pairs) > MAX_PAIRS:
+            return
+        state = _gauge("vagus_copies_state", "1 for the current state; copies protect a ready pair", "pair", "state")
+        # Each end has its own series, because a sum would hide the reset of one agent's counters from Prometheus.
+        labels = ("pair", "node")
+        sent = _counter("vagus_copies_sent_packets_total", "Copies that the node has sent", *labels)
+        size = _counter("vagus_copies_sent_bytes_total", "Size of the copies that the node has sent", *labels)
+        rescued = _counter(
+            "vagus_copies_rescued_packets_total", "Packets that reached the node only as a copy", *labels
+        )
+        for name, view in copies.items():
+            state.add_metric([name, view.state], 1)
+            for end in view.ends:
+                for family, value in ((sent, end.sent), (size, end.sent_bytes), (rescued, end.rescued)):
+                    if value is not None:
+                        family.add_metric([name, end.node], value)
+        yield from (state, sent, size, rescued)
+
     def _relay_metrics(self) -> Iterator[Metric]:
         labels = ("node", "path")
         pairs = _gauge("vagus_relay_pairs", "Pairs that the node relays", *labels)
         rate = _gauge("vagus_relay_bytes_per_second", "Traffic that the node relays now", *labels)
-        total = CounterMetricFamily("vagus_relay_bytes_total", "Traffic that the node has relayed", labels=labels)
+        total = _counter("vagus_relay_bytes_total", "Traffic that the node has relayed", *labels)
         for node in self._fleet.nodes:
             for relay in node.relaying:
                 for family, value in ((pairs, len(relay.pairs)), (rate, relay.bps), (total, relay.bytes)):
@@ -225,6 +250,10 @@ def _worst_value(path: PathView, field: str) -> float | None:
 
 def _gauge(name: str, help_text: str, *labels: str) -> GaugeMetricFamily:
     return GaugeMetricFamily(name, help_text, labels=labels)
+
+
+def _counter(name: str, help_text: str, *labels: str) -> CounterMetricFamily:
+    return CounterMetricFamily(name, help_text, labels=labels)
 
 
 def _single_gauge(name: str, help_text: str, value: float) -> GaugeMetricFamily:

@@ -9,6 +9,7 @@ from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.tables import cause_lines, duration, empty_message, format_time, table, text
+from vagus_controller.models.phrases import rescued_packets
 from vagus_controller.models.records import IncidentView, Severity
 from vagus_controller.models.views import ChannelView
 
@@ -42,6 +43,8 @@ def print_incident(console: Console, view: IncidentView) -> None:
     for line in cause_lines(view):
         console.print(text(line))
     console.print(text(f"action: {view.did or 'no automatic action'}"))
+    if view.rescued:
+        console.print(text(rescued_packets(view.rescued)))
     if view.merged_into is not None:
         console.print(text(f"merged into incident {view.merged_into}"))
     if view.resolved_by:

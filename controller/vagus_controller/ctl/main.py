@@ -242,6 +242,7 @@ def links(context: typer.Context, json: Json = False) -> None:
 
     def render(console: Console, pairs: tuple[PairView, ...]) -> None:
         tables.print_links(console, pairs)
+        tables.print_copies(console, pairs)
         if any(path.relayed_by for pair in pairs for path in pair.paths):
             tables.print_relays(console, decode(client.request("GET", "/nodes"), tuple[NodeView, ...]))
 

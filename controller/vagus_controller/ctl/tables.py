@@ -18,6 +18,7 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.ratings import is_stale, path_severity, quorum_severity
 from vagus_controller.models import durations
 from vagus_controller.models.hours import with_zone
+from vagus_controller.models.phrases import join_limited, limit_lines, rescued_packets
 from vagus_controller.models.records import (
     DrillView,
     IncidentView,
@@ -206,6 +207,25 @@ def print_links(console: Console, pairs: Sequence[PairView], *, skip_urgent: boo
                 console.print(text(f"{path.verdict.subject} {path.verdict.state}: {path.verdict.reason}"))
             elif path.unproven:
                 console.print(text(f"{path.verdict.subject} is not proven: {path.unproven}"))
+
+
+def print_copies(console: Console, pairs: Sequence[PairView]) -> None:
+    """Print which pairs are protected by packet copies, and how many packets the copies have carried."""
+    copies = {pair.name: pair.copies for pair in pairs if pair.copies is not None}
+    if len(copies) == 1:
+        lines = [view.text for view in copies.values()]
+    else:
+        unprotected: dict[str, list[str]] = {}
+        for name, view in copies.items():
+            if view.state != "ready":
+                unprotected.setdefault(view.text, []).append(name)
+        protected = sum(view.state == "ready" for view in copies.values())
+        lines = [f"Copies protect {protected} of {len(copies)} pairs."] if copies else []
+        lines += limit_lines([f"{join_limited(names)}: {reason}" for reason, names in unprotected.items()])
+    if rescued := sum(view.rescued for view in copies.values()):
+        lines.append(f"Since the agents started, {rescued_packets(rescued)}.")
+    for line in lines:
+        console.print(text(line))
 
 
 def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
@@ -481,8 +501,11 @@ def print_why(console: Console, view: WhyView) -> None:
         console.print(text(f"incident {incident.id}: {incident.title}", incident.severity))
         for line in cause_lines(incident):
             console.print(text(f"  {line}"))
+        if incident.rescued:
+            console.print(text(f"  {rescued_packets(incident.rescued)}"))
     if view.pairs:
         print_links(console, view.pairs)
+        print_copies(console, view.pairs)
     for pair in view.pairs:
         if pair.drill is not None:
             severity = None if pair.drill.ok else Severity.WARNING

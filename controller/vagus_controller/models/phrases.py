@@ -33,5 +33,9 @@ def join_limited(names: Iterable[str], limit: int = 3) -> str:
     return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
 
 
+def rescued_packets(number: int) -> str:
+    return f"copies carried {count(number, 'packet')} that would have been lost"
+
+
 def count(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

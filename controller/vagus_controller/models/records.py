@@ -288,6 +288,9 @@ class IncidentView(View, frozen=True, kw_only=True):
     counts the causes, and is None if an older controller wrote the record. `quorum_lost` is true while etcd's quorum is
     lost as part of the incident. `reopened` counts how often the incident was reopened, and `lasted_s` is how long it
     has lasted since it last opened.
+
+    `rescued` counts the packets that the failed links lost, and that arrived as copies over another path. The agents
+    report these packets up to two report intervals late.
     """
 
     id: int
@@ -314,6 +317,7 @@ class IncidentView(View, frozen=True, kw_only=True):
     causes_total: int | None = None
     quorum_lost: bool = False
     lasted_s: float | None = None
+    rescued: int = 0
     timeline: tuple[IncidentStep, ...] = ()
     notes: tuple[NoteView, ...] = ()
 

@@ -208,6 +208,37 @@ class MoveWarning(View, frozen=True, kw_only=True):
     text: str
 
 
+class CopyEnd(View, frozen=True, kw_only=True):
+    """The packet copies that one node exchanges with the other node of a pair.
+
+    `state` is "ready" if the node copies its packets while the path in use does not answer. Otherwise it gives the
+    reason: stopped, silent, old-agent, off, unavailable, not-allowed, no-standby, metered, peer-unsupported or unknown.
+
+    `sent` and `sent_bytes` count the copies that the node has sent. `rescued` counts the packets that reached the node
+    only as a copy, and lags by up to two reports. The counters restart at 0 with the agent, and are None if the node
+    has not reported them.
+    """
+
+    node: str
+    state: str
+    sent: int | None = None
+    sent_bytes: int | None = None
+    rescued: int | None = None
+
+
+class CopiesView(View, frozen=True, kw_only=True):
+    """Whether packet copies protect a pair against a sudden failure of the path in use.
+
+    `state` is "ready" if both ends are ready, and otherwise the state of the end that explains why not. `text` says the
+    same as a sentence. `rescued` is the sum over both ends.
+    """
+
+    state: str
+    text: str
+    rescued: int
+    ends: tuple[CopyEnd, CopyEnd]
+
+
 class PairView(View, frozen=True, kw_only=True):
     """The current state of a pair of nodes.
 
@@ -238,6 +269,8 @@ class PairView(View, frozen=True, kw_only=True):
     # The web page rates the whole network by the worst `network_severity` of its pairs. Unlike `severity`, this rating
     # also counts a standby path that is missing or not proven to work. Controllers before release 0.4 leave this None.
     network_severity: Severity | None = None
+    # Controllers before release 0.4 leave this None.
+    copies: CopiesView | None = None
     drawn_s: float = 0.0
 
 
@@ -423,9 +456,9 @@ class AvailabilityView(View, frozen=True, kw_only=True):
 class FleetView(View, frozen=True, kw_only=True):
     """The state of the whole fleet. GET /api/v1/fleet returns this view, and the event stream starts with it.
 
-    The event stream's version differs in two ways. First, node reports omit their links, because `pairs` already
-    contains them. Second, each node and pair is the copy that was last published. `drawn_s` gives the age of each copy
-    in seconds.
+    The event stream's version differs in two ways. First, node reports omit their links and their copy counters,
+    because `pairs` already contains them. Second, each node and pair is the copy that was last published. `drawn_s`
+    gives the age of each copy in seconds.
     """
 
     fleet: str

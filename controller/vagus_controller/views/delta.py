@@ -184,10 +184,11 @@ class Deltas:
 
 
 def without_links(node: NodeView) -> NodeView:
-    """Return the node's view with the links removed from its report. The pair views already contain these links."""
+    """Return the node's view without the links and copy counters in its report. The pair views contain both."""
     if node.report is None or not node.report.links:
         return node
-    return replace(node, report=replace(node.report, links=()))
+    copies = None if node.report.copies is None else replace(node.report.copies, peers=())
+    return replace(node, report=replace(node.report, links=(), copies=copies))
 
 
 def _next_batch(items: Sequence[_T], start: int, share: float) -> tuple[list[_T], int]:
@@ -303,7 +304,7 @@ def _end_state_changed(sent: Link | None, link: Link | None) -> bool:
 
 
 def _same_pair_details(sent: PairView, view: PairView) -> bool:
-    return sent.reason == view.reason and all(
+    return (sent.reason, sent.copies) == (view.reason, view.copies) and all(
         (before.unproven, before.metered, before.idle_interval_s) == (path.unproven, path.metered, path.idle_interval_s)
         and before.verdict.reason == path.verdict.reason
         and before.verdict.evidence == path.verdict.evidence

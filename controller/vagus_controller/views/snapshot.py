@@ -36,6 +36,7 @@ from vagus_controller.models.views import (
     VerdictView,
     WindowView,
 )
+from vagus_controller.views.copies import copies_view
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 
@@ -118,7 +119,7 @@ class EngineSnapshot:
         )
 
     def pair(self, pair: Pair) -> PairView:
-        return rate_pair(_pair_view(self._engine, pair, self._now))
+        return rate_pair(_pair_view(self._engine, pair, self._now, self._at))
 
     def full_view(self) -> FleetView:
         return replace(self.head, nodes=tuple(map(self.node, self.names)), pairs=tuple(map(self.pair, self.pairs)))
@@ -253,7 +254,7 @@ def agent_view(fleet: Fleet, name: str) -> AgentView:
     )
 
 
-def _pair_view(engine: Engine, pair: Pair, now: float) -> PairView:
+def _pair_view(engine: Engine, pair: Pair, now: float, at: float) -> PairView:
     failover, fleet = engine.failover, engine.fleet
     intent = failover.intent(fleet, pair)
     observed = []
@@ -283,6 +284,7 @@ def _pair_view(engine: Engine, pair: Pair, now: float) -> PairView:
             MoveWarning(code=each.finding.code, text=describe(each))
             for each in unprotected.findings_for_pair(fleet, pair)
         ),
+        copies=copies_view(engine, pair, now, at),
     )
 
 

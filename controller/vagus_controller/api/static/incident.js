@@ -67,6 +67,7 @@ function standingBody() {
     incident.why && h('p', {}, h('strong', {}, 'Why: '), closed(incident.why), ownClock(incident.at)),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), closed(doubt))),
     h('p', {}, h('strong', {}, 'Automatic action: '), closed(incident.did || 'none')),
+    incident.rescued > 0 && h('p', {}, h('strong', {}, 'Copies: '), `they carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} is on it`), incident.acknowledged_at ? [', since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && h('p', {}, h('strong', {}, 'Resolved: '), closed(sentence(incident.resolution))),
   ].filter(Boolean);

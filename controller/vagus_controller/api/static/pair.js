@@ -3,7 +3,7 @@
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { ABSENT, closed, duration, sentence, share, text } from './format.js';
+import { ABSENT, closed, duration, plural, sentence, share, text } from './format.js';
 import { timeline } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
@@ -89,6 +89,7 @@ function standingBody(pair) {
     h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(pair.since_s, pair.heard))),
     h('p', {}, closed(sentence(pair.reason))),
     h('p.muted', {}, `Assigned path: ${text(pair.assigned)}, ${ORIGINS[pair.origin] ?? pair.origin}. Actual path: ${kernel(a, pair.observed[0])}, ${kernel(b, pair.observed[1])}.`),
+    pair.copies && h('p', { 'data-key': 'copies' }, pair.copies.text, pair.copies.rescued > 0 && ` Since the agents started, copies carried ${plural(pair.copies.rescued, 'packet')} that would have been lost.`),
     pair.drill ? h(`p.${pair.drill.ok ? 'muted' : 'warn-text'}`, {}, lastDrill(pair.drill)) : h('p.muted', {}, 'Not drilled yet.'),
   ];
 }

@@ -19,6 +19,7 @@ returns the nodes whose reports may be late.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
 from typing import Final, Literal, NamedTuple
 
@@ -26,6 +27,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core.fleet import text
+from vagus_controller.core.fleet.copies import Rescue
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.facts import (
     Arrival,
@@ -49,6 +51,7 @@ Pair = tuple[str, str]
 _REPEAT_S: Final = 60.0
 _MAX_OLD_SESSIONS: Final = 8
 _MAX_RATE_LIMITED: Final = 4096
+_MAX_RESCUES: Final = 10_000
 # After the controller connects, the broker delivers the nodes' retained "online" messages within this many seconds.
 # Those messages are old. A node that first appears during this time is therefore not reported as having just joined.
 _RETAINED_S: Final = 5.0
@@ -108,6 +111,8 @@ class Fleet:
         # Maps each machine ID to the nodes that report that ID.
         self._machines: dict[str, set[str]] = {}
         self._baselines: dict[tuple[Pair, str], RttBaseline] = {}
+        # The packets that copies have rescued, oldest first. The incident tracker removes the entries that it has read.
+        self.rescues: deque[Rescue] = deque(maxlen=_MAX_RESCUES)
 
     # --- incoming messages -------------------------------------------------------------------------------------------
 
@@ -158,9 +163,13 @@ class Fleet:
             and report.dropped_events == state.dropped_events
             and state.only_metrics_changed(report)
         ):
-            state.store_report(report, payload, now)
+            self._store_report(state, report, payload, now)
             return ()
         return self._on_unusual_report(report, now, payload)
+
+    def _store_report(self, state: NodeState, report: Report, payload: bytes, now: float) -> None:
+        state.store_report(report, payload, now)
+        self.rescues += state.copies.observe(report, now)
 
     def _on_unusual_report(self, report: Report, now: float, payload: bytes) -> tuple[Notice, ...]:
         """Handle a report that needs more work than storing it.
@@ -188,7 +197,7 @@ class Fleet:
                 )
             )
         state.dropped_events = report.dropped_events
-        state.store_report(report, payload, now)
+        self._store_report(state, report, payload, now)
         state.set_reference(report)
         self._min_interval_s = min(self._min_interval_s, state.interval_s)
         self.max_interval_s = max(self.max_interval_s, state.interval_s)

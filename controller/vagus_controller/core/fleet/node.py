@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from vagus_controller.core.fleet.copies import CopyCounters
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.oom import OomHistory
 from vagus_protocol.codec import decode
@@ -43,6 +44,7 @@ class NodeState:
         "_report",
         "away_s",
         "boot_id",
+        "copies",
         "dropped_events",
         "duplicates",
         "event_seq",
@@ -101,6 +103,7 @@ class NodeState:
         self.rebooted_at: float | None = None
         self.away_s = 0.0
         self.oom = OomHistory()
+        self.copies = CopyCounters()
         # The encoded bytes of the latest report. `_report` caches the decoded report after its first use.
         self.payload = b""
         self._report: Report | None = None

@@ -92,6 +92,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     spike_causes: tuple[str, ...] = ()
     # How many of the reopenings in `reopened` happened because a harmless load spike came back.
     recurred: int = 0
+    # The packets that the incident's links lost, and that arrived as copies over another path.
+    rescued: int = 0
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
@@ -490,6 +492,7 @@ class Incident:
             troubles_total=len(self.troubles),
             causes_total=sum(map(self.is_cause, self.troubles.values())),
             quorum_lost=record.state == "open" and self.lost_quorum() is not None,
+            rescued=record.rescued,
             timeline=tuple(record.timeline),
             notes=tuple(record.notes),
         )

@@ -80,6 +80,13 @@ _MAX_ENDED: Final = 200
 _MAX_SHOWN: Final = 1000
 _ACTION_WAITS_S: Final = 10.0
 _MAX_ACTIONS: Final = 10_000
+# Packets that copies rescued wait this many seconds for a link problem that explains them.
+_RESCUE_WAITS_S: Final = 10.0
+# A rescued packet is counted in one of the node's next three reports.
+_RESCUE_LAG_REPORTS: Final = 3
+# A lossy link raises the count of rescued packets with every report. To limit disk writes, a change of the count alone
+# is published at most once in this many seconds.
+_RECOUNT_S: Final = 15.0
 # One tick assigns at most this many new problems to incidents. Each problem takes about 50 µs. When a network fails,
 # thousands of problems begin at once, and the limit keeps each tick short.
 _MAX_NEW_PER_TICK: Final = 500
@@ -161,6 +168,9 @@ class Incidents:
         self._topology = 0
         self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
+        # The IDs of the incidents whose count of rescued packets has grown, and the earliest time to publish them.
+        self._recounted: set[int] = set()
+        self._recount_at = -math.inf
 
     # --- inputs ------------------------------------------------------------------------------------------------------
 
@@ -208,6 +218,8 @@ class Incidents:
         self._apply_actions(now, at)
         for incident in list(self._correlation.live.values()):
             self._advance(incident, now, at)
+        self._count_rescues(now)
+        self._publish_recounted(now)
         self._prune_ended(now)
         changed, self._changed = self._changed, {}
         return [incident.report(now) for incident in changed.values()]
@@ -502,6 +514,7 @@ class Incidents:
         for source, target in merged:
             if source.is_open:
                 source.record.merged_into = target.record.id
+                target.record.rescued += source.record.rescued
                 self._close(source, "merged", now, at)
             else:
                 self._ended[source.record.id] = source
@@ -571,6 +584,59 @@ class Incidents:
                 moved_by_path, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, awaiting_approval
             )
         )
+
+    # --- packets that copies rescued ---------------------------------------------------------------------------------
+
+    def _count_rescues(self, now: float) -> None:
+        """Add the packets that copies have rescued to the incidents that explain their loss.
+
+        Only announced incidents count packets, because the problems of a hidden incident often move to another one.
+        """
+        rescues = self._fleet.rescues
+        incidents = {pair: self._incident_for_loss(pair, now) for pair in {rescue.pair for rescue in rescues}}
+        for _ in range(len(rescues)):
+            rescue = rescues.popleft()
+            incident = incidents[rescue.pair]
+            if incident is not None and incident.record.id:
+                incident.record.rescued += rescue.packets
+                self._recounted.add(incident.record.id)
+            elif now - rescue.at < _RESCUE_WAITS_S + (0.0 if incident is None else MAX_SETTLE_S):
+                rescues.append(rescue)
+
+    def _incident_for_loss(self, pair: Pair, now: float) -> Incident | None:
+        """Return the incident that explains why the pair has recently lost packets, or None.
+
+        An old problem of a standby path explains nothing, because that path carried no packets.
+        """
+        lag_s = _RESCUE_LAG_REPORTS * max(map(self._fleet.interval, pair))
+        candidates = []
+        for path in self._fleet.paths_of(pair):
+            key: Key = ("link", f"{'--'.join(pair)}/{path}")
+            incident = self._correlation.incident_for(key)
+            if incident is None:
+                continue
+            trouble = incident.troubles[key]
+            in_use = self._carries(pair, path) and (trouble.ended_at is None or now - trouble.ended_at <= lag_s)
+            if in_use or pair in incident.moved or now - trouble.detected_at <= lag_s + MAX_SETTLE_S:
+                candidates.append((in_use, trouble.detected_at, incident))
+        if candidates:
+            return max(candidates, key=lambda candidate: candidate[:2])[2]
+        # If a node reports rarely, its count can arrive after the incident has ended.
+        for past in reversed(self._ended.values()):
+            if pair in past.moved and past.record.state != "merged" and now - (past.ended or now) <= lag_s:
+                return past
+        return None
+
+    def _publish_recounted(self, now: float) -> None:
+        if not self._recounted or now < self._recount_at:
+            return
+        for incident in (*self._correlation.live.values(), *self._ended.values()):
+            # `_advance` publishes a live incident that has other changes, and may be holding it back.
+            is_held_back = incident.changed and id(incident) in self._correlation.live
+            if incident.record.id in self._recounted and not is_held_back:
+                self._changed[incident.record.id] = incident
+        self._recounted.clear()
+        self._recount_at = now + _RECOUNT_S
 
     # --- operator actions --------------------------------------------------------------------------------------------
 

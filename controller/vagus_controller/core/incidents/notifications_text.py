@@ -11,7 +11,7 @@ from vagus_controller.core.incidents.incident_text import describe_cause, quorum
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import own_cause, parse_link
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import count, join_limited, limit_lines
+from vagus_controller.models.phrases import count, join_limited, limit_lines, rescued_packets
 from vagus_controller.models.records import Severity, TroubleView
 
 QUIET_HOURS: Final = "quiet hours"
@@ -39,17 +39,18 @@ def describe(
     `new` and `recovered` list the faults that appeared or cleared since the previous notification.
     """
     duration = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
+    did = "; ".join(filter(None, (view.did, rescued_packets(view.rescued) if view.rescued else "")))
     if kind == "over":
         ending = f"resolved by {view.resolved_by}" if view.state == "resolved" else "over"
         title = f"{ending} after {duration}: {view.title}"
-        parts = {"Note": view.resolution, "vagus": view.did}
+        parts = {"Note": view.resolution, "vagus": did}
     else:
         title = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}"
         parts = {
             "Impact": impact(view),
             "New": join_limited(map(_fault, new), _MAX_LISTED),
             "Recovered": join_limited(map(_subject, recovered), _MAX_LISTED),
-            "vagus": view.did or "no automatic action",
+            "vagus": did or "no automatic action",
             "To do": remedy(view),
             "Why": view.why,
             "Also": "; ".join(limit_lines(list(_etcd(view).others), 3)),

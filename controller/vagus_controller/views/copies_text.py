@@ -1,0 +1,55 @@
+"""Text that says whether packet copies protect a pair, and why not."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_controller.models.views import CopyEnd
+from vagus_protocol.messages import CopyState, CopySupport
+
+PROTECTED: Final = "Protected by copies: if the path in use stops answering, packets also go over a standby path."
+RECOMMEND_MODE: Final = 'the failover mode is "recommend"'
+NOT_ALLOWED: Final = "the leading controller has not allowed them"
+
+_REASONS: Final[dict[str, str]] = {
+    "stopped": "the agent on {node} is stopped",
+    "old-agent": "the agent on {node} is older than release 0.4",
+    CopySupport.OFF: "copies.enabled or steering.enabled is false on {node}",
+    CopySupport.UNAVAILABLE: "the kernel of {node} refused the rules{error}. Run `vagus-agent doctor` there",
+    CopyState.NO_STANDBY: "{node} has no other working path to {peer}",
+    CopyState.METERED: "every other working path from {node} to {peer} is metered",
+    CopyState.PEER_UNSUPPORTED: "{node} has not heard from {peer} that it accepts copies",
+}
+_UNKNOWN_REASONS: Final = {
+    "silent": "{node} is not reporting",
+    "unknown": "{node} reports no state that this controller knows",
+}
+# These states stop only the copies that the node itself sends.
+_ONE_WAY: Final = (CopyState.NO_STANDBY, CopyState.METERED, CopyState.PEER_UNSUPPORTED)
+
+
+def describe(end: CopyEnd, other: CopyEnd, error: str) -> str:
+    """Explain why `end` does not copy its packets. `error` is the message from its kernel, or ""."""
+    if end.state in _UNKNOWN_REASONS:
+        reason = _UNKNOWN_REASONS[end.state].format(node=end.node)
+        return f"It is not known whether copies protect this pair, because {reason}."
+    reason = _REASONS[end.state].format(node=end.node, peer=other.node, error=f" ({error})" if error else "")
+    if end.state in _ONE_WAY and other.state == CopyState.READY:
+        return f"Copies protect only the packets that {other.node} sends, because {reason}."
+    return unprotected(reason)
+
+
+def unprotected(reason: str) -> str:
+    return f"Not protected by copies, because {reason}."
+
+
+def opted_out(node: str) -> str:
+    return f"{node} has automatic = false"
+
+
+def paused(node: str) -> str:
+    return f"automatic moves are paused for {node}"
+
+
+def in_window(node: str) -> str:
+    return f"{node} is in a maintenance window"
