@@ -14,7 +14,7 @@ from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.nft_sets import Key, TimedSet, meta_field, packet_field
 
 # An original that has a copy, a copy, and a copy that asks the peer to copy its own packets too.
-ORIGINAL, COPY, ASKING_COPY = 0b101011, 0b100011, 0b100111
+ORIGINAL, COPY, ASKING_COPY = 0b010111, 0b010011, 0b110011
 _DSCP_BITS: Final = 0b111111
 # The bits that both kinds of copy have in common.
 _COPY_BITS: Final = _DSCP_BITS & ~(COPY ^ ASKING_COPY)
@@ -72,20 +72,21 @@ class PacketFields:
 
         IPv4 packets already have an ID.
         """
-        return b"" if self.version == 4 else nft.meta(_META_RANDOM) + _write_two_bytes(2)
+        random = nft_sets.hashed((meta_field(_META_RANDOM, 4, nft_sets.NUMBER),))
+        return b"" if self.version == 4 else random.load(nft.REGISTER) + _write_two_bytes(2)
 
     def flow_keys(self) -> list[tuple[bytes, Key]]:
         """Return the keys that identify a packet's flow, each with the condition under which it applies.
 
-        ICMP has no ports, so its type and echo ID take their place. vxlan packets get a second key without the
+        ICMP has no ports, so its type and code take their place. vxlan packets get a second key without the
         source port, because that port changes when a TCP connection inside the tunnel retransmits.
         """
         icmp = socket.IPPROTO_ICMP if self.version == 4 else socket.IPPROTO_ICMPV6
         protocol = meta_field(_META_L4PROTO, 1, nft_sets.PROTOCOL)
-        first, second, third = (packet_field(nft.TRANSPORT_HEADER, offset, 2, nft_sets.PORT) for offset in (0, 2, 4))
+        first, second = (packet_field(nft.TRANSPORT_HEADER, offset, 2, nft_sets.PORT) for offset in (0, 2))
         return [
             (is_protocol(icmp, negated=True), (self.source, self.destination, protocol, first, second)),
-            (is_protocol(icmp), (self.source, self.destination, protocol, first, third)),
+            (is_protocol(icmp), (self.source, self.destination, protocol, first, first)),
             *((is_udp_to(port), (self.source, self.destination, protocol, second, second)) for port in _VXLAN_PORTS),
         ]
 
@@ -95,10 +96,10 @@ class PacketFields:
         If two different packets get the same key by chance, the receiver drops only one twin of the second packet.
         """
         # Bytes 2 to 5 hold the length and the ID in both IP versions; see `give_id`.
-        common = (self.source, self.destination, packet_field(nft.NETWORK_HEADER, 2, 4))
+        common = (self.source, packet_field(nft.NETWORK_HEADER, 2, 4))
         # TCP's ports, sequence numbers, flags and window. For other protocols, the first 8 bytes include a checksum.
         return [
-            (condition, (nft_sets.hashed((*common, packet_field(nft.TRANSPORT_HEADER, 0, length)), seed=1),))
+            (condition, (nft_sets.hashed((*common, packet_field(nft.TRANSPORT_HEADER, 0, length))),))
             for condition, length in (
                 (is_protocol(socket.IPPROTO_TCP), 16),
                 (is_protocol(socket.IPPROTO_TCP, negated=True), 8),

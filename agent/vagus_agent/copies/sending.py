@@ -13,7 +13,6 @@ Link probes and TCP SYNs are never copied. They must show whether one particular
 from __future__ import annotations
 
 import socket
-import sys
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -23,7 +22,7 @@ from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, nested
-from vagus_agent.kernel.nft_sets import TimedSet
+from vagus_agent.kernel.nft_sets import TimedSet, constant
 from vagus_agent.kernel.nftables import ChainRules
 
 ENTRY_CHAIN: Final = "send"
@@ -142,7 +141,9 @@ class SendingRules:
     def _duplicate(self, interface_index: int) -> bytes:
         """Send a copy of the packet to its own destination, through the given interface."""
         address, device = nft.REGISTER, nft.REGISTER + 1
-        operands = self._fields.destination.load(address) + nft.load(_native(interface_index), device)
+        # `nft` would list a plain index as the interface's name. A saved ruleset would then fail to load at boot, when
+        # the tunnels do not exist yet.
+        operands = self._fields.destination.load(address) + constant(interface_index).load(device)
         return operands + nft.expression("dup", nft.u32(1, address), nft.u32(2, device))
 
 
@@ -155,7 +156,3 @@ def _fits(max_bytes: int | None) -> bytes:
     limit = nested(3, attribute(1, max_bytes.to_bytes(4)))
     compare = nft.expression("cmp", nft.u32(1, nft.REGISTER), nft.u32(2, _AT_MOST), limit)
     return nft.meta(_META_LENGTH) + to_big_endian + compare
-
-
-def _native(number: int) -> bytes:
-    return number.to_bytes(4, sys.byteorder)

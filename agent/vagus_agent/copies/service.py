@@ -65,6 +65,7 @@ class CopyService:
         self._layout: TableLayout | None = None
         self._plans: dict[str, PeerPlan] = {}
         self._always_ports: tuple[int, ...] = ()
+        self._handles: list[bytes] = []
         self._notifications: NotificationSocket | None = None
         self._devices: dict[str, PathDevice] = {}
         self._totals: dict[str, CopyTotals] = {}
@@ -170,17 +171,21 @@ class CopyService:
                 self._totals[peer].update(counts)
         layout = table_layout(config)
         check, self._check_table = self._check_table, False
-        if layout == self._layout and (not check or await threads.run("copies", partial(table.is_installed, config))):
+        if layout == self._layout and (not check or await threads.run("copies", partial(self._is_intact, config))):
             return
         if self._notifications is None:
             self._notifications = NotificationSocket(layout.log_group)
             asyncio.get_running_loop().add_reader(self._notifications, self._read_notifications, self._notifications)
-        await threads.run("copies", partial(table.install, layout))
+        self._handles = await threads.run("copies", partial(table.install, layout))
         self._layout, self._plans, self._always_ports, self._error = layout, {}, (), ""
         self._totals = {peer: self._totals.get(peer) or CopyTotals() for peer in layout.peers}
         for totals in self._totals.values():
             totals.restart()
         self._prober.announce_copies(True)
+
+    def _is_intact(self, config: Config) -> bool:
+        # Reloading a saved firewall replaces the table with an outdated one.
+        return table.is_installed(config) and table.handles() == self._handles
 
     async def _update_copying(self, config: Config) -> None:
         if self._check_devices:

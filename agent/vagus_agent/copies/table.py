@@ -24,16 +24,20 @@ _FAMILIES: Final = {4: nft.IPV4, 6: nft.IPV6}
 _HOOKS: Final = {"input": 1, "forward": 2, "postrouting": 4}
 # The chains run after the host's firewall (priority 0) and after source NAT (priority 100).
 _PRIORITY: Final = 200
-_NEW_OBJECT, _GET_OBJECT = 18, 19
+_GET_TABLE, _NEW_OBJECT, _GET_OBJECT = 1, 18, 19
 
 
-def install(layout: TableLayout) -> None:
-    """Install or replace the table. It checks incoming copies, and sends none until `set_copying` is called."""
+def install(layout: TableLayout) -> list[bytes]:
+    """Install or replace the table, and return its `handles`.
+
+    The table checks incoming copies, and sends none until `set_copying` is called.
+    """
     for version, family in _FAMILIES.items():
         if version in layout.versions:
             nft.commit(family, *_table_steps(layout, PacketFields(version)))
         else:
             nft.remove_table(family, TABLE)
+    return handles()
 
 
 def set_copying(layout: TableLayout, routes: Mapping[str, Sequence[CopyRoute]], always_ports: Sequence[int]) -> None:
@@ -49,6 +53,12 @@ def is_installed(config: Config) -> bool:
     return all(
         nft.rules(_FAMILIES[version], TABLE, hook) for version in table_layout(config).versions for hook in _HOOKS
     )
+
+
+def handles() -> list[bytes]:
+    """Return the numbers that the kernel gave the tables. They change whenever a table is replaced."""
+    tables = (table for family in _FAMILIES.values() for table in nft.dump(family, _GET_TABLE))
+    return [table[4] for table in tables if table[1].rstrip(b"\0") == TABLE.encode()]
 
 
 def remove() -> None:

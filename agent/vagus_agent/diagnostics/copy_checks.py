@@ -57,12 +57,12 @@ def unavailable(error: str, missing: Sequence[str] | None) -> Obstacle:
 def find_saved_table(file: str, ruleset: str) -> Iterator[Obstacle]:
     """Yield a problem if the firewall's `ruleset` contains the table, as it does after `nft list ruleset > FILE`.
 
-    nft cannot load its own listing of the table, and one error makes it reject the whole file.
+    The saved rules name interfaces by their index, which may belong to another interface after a reboot.
     """
     if re.search(rf"^[ \t]*table ip6? {TABLE} \{{", ruleset, re.MULTILINE):
         yield _obstacle(
             "copies-table-saved",
-            f"{file} contains the table {TABLE}, which nft cannot load: this host would boot without its firewall",
+            f"{file} contains the table {TABLE}, which may copy packets to the wrong interface after a boot",
             f"delete every table named {TABLE} from the file, and test it with nft -c -f {file}; the agent creates "
             "the table itself",
         )

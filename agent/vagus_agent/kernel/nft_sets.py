@@ -5,6 +5,7 @@ The plain numbers in this module identify netlink attributes. They come from lin
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from functools import reduce
 from typing import Final, NamedTuple
@@ -13,10 +14,11 @@ from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, nested
 
 # The data types of the `nft` program. The kernel only stores them, so that `nft list` can format a set's elements.
-IPV4_ADDRESS, IPV6_ADDRESS, PROTOCOL, PORT, NUMBER, INTERFACE_NAME = 7, 8, 12, 13, 19, 41
+NUMBER, IPV4_ADDRESS, IPV6_ADDRESS, PROTOCOL, PORT, INTERFACE_NAME = 4, 7, 8, 12, 13, 41
 _TYPE_BITS: Final = 6
 
 _NEW_SET: Final = 9
+_META_MARK: Final = 3
 _TIMEOUT_FLAG, _DYNAMIC_FLAG = 0x10, 0x20
 _ADD, _UPDATE, _DELETE = 0, 1, 2
 # A key is loaded into consecutive registers of 4 bytes each, starting with this one (NFT_REG32_00).
@@ -43,16 +45,22 @@ def packet_field(header: int, offset: int, size: int, data_type: int = NUMBER) -
 
 
 def constant(number: int) -> KeyField:
-    return KeyField(4, NUMBER, lambda register: nft.load(number.to_bytes(4), register))
+    """Return a fixed number, in the host's byte order.
+
+    The number is written as a hash modulo 1 plus an offset. People save their firewall with `nft list ruleset`, and one
+    rule that `nft` cannot read back makes it reject the whole file. It cannot read back a plain constant in a key.
+    """
+    return hashed((meta_field(_META_MARK, 4, NUMBER),), modulus=1, offset=number)
 
 
-def hashed(key: Key, seed: int) -> KeyField:
-    """Return a 32-bit hash of `key`. The hash must be the only field of its own key."""
+def hashed(key: Key, *, modulus: int = 0xFFFFFFFF, offset: int = 0) -> KeyField:
+    """Return `offset` plus a hash of `key`. The result cannot be combined with other fields into one key."""
 
     def load(register: int) -> bytes:
-        source = nft.u32(1, _FIRST_REGISTER) + nft.u32(3, _size(key))
-        modulus = attribute(4, b"\xff" * 4)
-        return _load(key) + nft.expression("hash", source, nft.u32(2, register), modulus, nft.u32(5, seed))
+        registers = nft.u32(1, register) + nft.u32(2, register) + nft.u32(3, _size(key))
+        # Without a seed, the kernel would choose another one for each rule.
+        numbers = attribute(4, modulus.to_bytes(4)) + nft.u32(5, 1) + nft.u32(6, offset)
+        return _load(key, register) + nft.expression("hash", registers, numbers)
 
     return KeyField(4, NUMBER, load)
 
@@ -71,6 +79,8 @@ class TimedSet(NamedTuple):
         data_type = reduce(lambda types, field: types << _TYPE_BITS | field.data_type, self.layout, 0)
         names = attribute(1, table) + attribute(2, self.name) + nft.u32(10, 0)
         key = nft.u32(4, data_type) + nft.u32(5, _size(self.layout))
+        if data_type == NUMBER:
+            key += attribute(13, _number_type())
         return _NEW_SET, names + nft.u32(3, _TIMEOUT_FLAG | _DYNAMIC_FLAG) + key + nft.u64(11, self.timeout_ms)
 
     def has(self, key: Key) -> bytes:
@@ -105,10 +115,24 @@ class TimedSet(NamedTuple):
         return _load(key) + nft.expression("dynset", *parts)
 
 
+def _number_type() -> bytes:
+    """Return the user data that `nft` stores for a set with `typeof tcp sequence`, which is a 32-bit number.
+
+    `nft` has no type name for plain numbers. Without this data, it could not read back its own listing of the set.
+    """
+
+    def entry(kind: int, value: int | bytes) -> bytes:
+        data = value.to_bytes(4, sys.byteorder) if isinstance(value, int) else value
+        return bytes([kind, len(data)]) + data
+
+    big_endian, payload_expression, tcp_sequence = 2, 7, entry(0, 8) + entry(1, 3) + entry(4, 32)
+    return entry(0, big_endian) + entry(3, entry(0, payload_expression) + entry(1, tcp_sequence))
+
+
 def _size(key: Key) -> int:
     """Return the size of `key` in bytes. Each field is padded to a whole register."""
     return sum(-(-field.size // 4) * 4 for field in key)
 
 
-def _load(key: Key) -> bytes:
-    return b"".join(field.load(_FIRST_REGISTER + _size(key[:index]) // 4) for index, field in enumerate(key))
+def _load(key: Key, register: int = _FIRST_REGISTER) -> bytes:
+    return b"".join(field.load(register + _size(key[:index]) // 4) for index, field in enumerate(key))

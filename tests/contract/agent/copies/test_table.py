@@ -379,15 +379,19 @@ def test_kernel_reports_that_it_copies_ipv6_packets(nodes):
         assert until(lambda: list(notifications.read())) == [(IPV6_COPY, "b", "first")]
 
 
-def test_nft_can_list_the_table_while_its_sets_are_filled(nodes):
+def test_saved_ruleset_loads_on_a_host_whose_tunnels_do_not_exist_yet(nodes, tmp_path):
     a, b = nodes
+    b.copy(max_bytes=1280)
     for version in (4, 6):
         open_flow(a, b, ALWAYS_PORT, version)
         send_until_copied(b, open_flow(a, b, PORT, version)[1], 3)
-    for options in ((), ("-j",)):
-        listing = b.netns.run("nft", *options, "list ruleset")
-        assert listing.count("vagus-copies") >= 2
-        assert a.addresses[6] in listing
+    assert a.addresses[6] in b.netns.run("nft", "--json", "list ruleset")
+    saved = tmp_path / "nftables.conf"
+    saved.write_text(b.netns.run("nft", "list ruleset"))
+    assert a.addresses[6] in saved.read_text()
+    with closing(Netns()) as rebooted:
+        rebooted.run("nft", "-f", str(saved))
+        assert "table inet host" in rebooted.run("nft", "list tables")
 
 
 def test_table_for_a_large_fleet_loads():
