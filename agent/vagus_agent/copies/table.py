@@ -21,9 +21,10 @@ from vagus_agent.kernel.nftables import BatchStep, ChainRules
 TABLE: Final = "vagus-copies"
 
 _FAMILIES: Final = {4: nft.IPV4, 6: nft.IPV6}
-_HOOKS: Final = {"input": 1, "forward": 2, "postrouting": 4}
-# The chains run after the host's firewall (priority 0) and after source NAT (priority 100).
-_PRIORITY: Final = 200
+# Each hook's number and priority. The chains run after the host's firewall (priority 0), and must see the peer's own
+# address. Source NAT (priority 100) also runs on input, where it restores a service's address in the replies. So the
+# chains run before source NAT on input, and after it on postrouting.
+_HOOKS: Final = {"input": (1, 99), "forward": (2, 200), "postrouting": (4, 200)}
 _GET_TABLE, _NEW_OBJECT, _GET_OBJECT = 1, 18, 19
 
 
@@ -98,8 +99,8 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
     incoming = [packets.arrived_on(name) + nft.verdict(nft.GOTO, receiving.ENTRY_CHAIN) for name in layout.interfaces]
     outgoing = [packets.leaves_on(name) + nft.verdict(nft.GOTO, sending.ENTRY_CHAIN) for name in layout.interfaces]
     chains = [*sender.chains(), *receiver.chains()]
-    for name, number in _HOOKS.items():
-        hook = nested(4, nft.u32(1, number), nft.u32(2, _PRIORITY))
+    for name, (number, priority) in _HOOKS.items():
+        hook = nested(4, nft.u32(1, number), nft.u32(2, priority))
         yield nft.NEW_CHAIN, table + attribute(3, name) + hook + attribute(7, "filter")
     for name, _ in chains:
         yield nft.NEW_CHAIN, table + attribute(3, name)
