@@ -1,4 +1,4 @@
-"""The demo: builds a fleet in the lab, cuts and restores its overlay, and then offers a prompt to inject faults.
+"""The demo: builds a fleet in the lab, cuts its overlay under load, and then offers a prompt to inject faults.
 
 scripts/demo runs this file. Without root, or with --local, scripts/demo runs `vagus-demo` instead, which needs no
 Debian packages.
@@ -22,11 +22,20 @@ import textwrap
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from vagus_lab.copies import (
+    ETCD_PEER_PORT,
+    DatagramCounts,
+    copies_match,
+    copy_reports,
+    count_datagrams,
+    queue_overflows,
+)
+from vagus_lab.fleet import HistorySince, pair_name
 from vagus_lab.harness import HostSpec, Lab, LabError
 from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS
 from vagus_lab.harness.homes import HomesLab
@@ -49,6 +58,8 @@ HOMES = {"austin": RouterSpec(), "berlin": RouterSpec(), "tokyo": CARRIER_GRADE}
 TRANSPORTS = {"lan": 1, "direct": 6, "relayed": 3}
 PAIRS = sum(TRANSPORTS.values())
 STREAM = ("austin-pi", "tokyo-pi")
+STREAM_INTERVAL_S = 0.02
+COPIES = {"always_etcd": True}
 # Seconds until traffic returns to a recovered overlay. The default of 60 s is too long for someone who is watching.
 FAILBACK_HOLD_S = 6.0
 # Load per core that counts as a spike. This is above the default, because all lab hosts share one kernel and see each
@@ -66,6 +77,8 @@ CONTROLLER = {
 ETCD_TIMERS = ("--heartbeat-interval=500", "--election-timeout=5000")
 # Seconds to wait for a result that the demo can do without, such as a relayed path becoming a direct path.
 OPTIONAL_WAIT_S = 5.0
+# The busy processes are ended after the cut. This limit exceeds the timeouts of the steps until then.
+LONGEST_LOAD_S = 15 * DEFAULT_TIMEOUT_S
 COLUMNS = 80
 
 
@@ -156,20 +169,34 @@ class DemoTraffic(NamedTuple):
     udp: UdpStream
     tcp: TcpStream
     etcd: EtcdWatch
+    # Numbered datagrams to etcd's peer port, which vagus copies like etcd's own packets. etcd itself uses TCP, whose
+    # retransmissions cannot tell a lost packet from a late one.
+    etcd_port: UdpStream
+
+
+class Baseline(NamedTuple):
+    """The state before a step, with which the checks compare the state after it."""
+
+    at: float
+    leaders: set[tuple[str, int]]
+    overflows: int
+    history: HistorySince
 
 
 def run_demo(lab: Lab, report: DemoReport, port: int) -> None:
     """Run all steps of the demo. Raise `StepTimeout` if a step does not complete."""
     _start_fleet(lab, report, port)
-    with UdpStream(lab, *STREAM) as udp, TcpStream(lab, *STREAM, interval_s=0.02) as tcp, EtcdWatch(lab) as etcd:
-        traffic = DemoTraffic(udp, tcp, etcd)
-        report.note(f"A TCP connection and a UDP stream run from {STREAM[0]} to {STREAM[1]}.")
-        # Give the agents time to notice the pair's traffic. They then probe the pair more often and detect the cut
-        # sooner.
-        time.sleep(3)
-        _cut_overlay(lab, report, traffic)
+    with (
+        UdpStream(lab, *STREAM, interval_s=STREAM_INTERVAL_S) as udp,
+        TcpStream(lab, *STREAM, interval_s=STREAM_INTERVAL_S) as tcp,
+        EtcdWatch(lab) as etcd,
+        UdpStream(lab, *STREAM, interval_s=STREAM_INTERVAL_S, port=ETCD_PEER_PORT) as etcd_port,
+    ):
+        traffic = DemoTraffic(udp, tcp, etcd, etcd_port)
+        report.note(f"{STREAM[0]} sends to {STREAM[1]} over TCP, and over UDP to an ordinary port and to etcd's port.")
+        with _overloaded_node(lab, report):
+            _cut_overlay(lab, report, traffic)
         _restore_overlay(lab, report, traffic)
-    _overload_node(lab, report)
 
 
 def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
@@ -194,25 +221,34 @@ def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
         f"{transports.get('relayed', 0)} relayed by the VPS.",
         transports=transports,
     )
+    if error := _wait_for_copies(lab):
+        report.check(f"This kernel cannot copy packets ({error}), so the cut will lose some of etcd's.", False)
+        return
+    report.note(
+        "While the overlay does not answer, the kernel copies packets to the backup. "
+        "With always_etcd, it copies etcd's packets all the time."
+    )
 
 
 def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
-    report.start_section("Cut the overlay")
+    report.start_section("Cut the overlay under that load")
     _until(lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
-    leaders = _etcd_leaders(traffic.etcd, time.monotonic())
+    _wait_for_copies(lab)
+    before = _baseline(lab, traffic)
     cut = lab.cut("overlay")
     report.note("The overlay now drops every packet silently. Its interfaces stay up.")
     _until(lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _describe_not_on(lab, "backup"))
     moved = time.monotonic()
     report.check(f"All {PAIRS} pairs moved to the backup.", True)
-    _check_traffic(report, traffic, cut, leaders)
+    _check_traffic(lab, report, traffic, before)
+    lost = count_datagrams(traffic.udp, before.at, moved).lost
     gap, stall = traffic.udp.gap(cut, moved), traffic.tcp.stall(cut, moved)
     report.note(
-        f"Measured: the UDP stream paused for {_format_duration(gap.seconds)}. "
+        f"Measured: the ordinary stream lost {_datagrams(lost)} and paused for {_format_duration(gap.seconds)}. "
         f"All pairs had moved after {_format_duration(moved - cut)}.",
         moved - cut,
         gap_s=gap.seconds,
-        lost=gap.lost,
+        lost=lost,
         stall_s=stall.seconds,
     )
     failovers = _until(lambda: _failovers(lab), "the ledger to record a failover")
@@ -223,32 +259,57 @@ def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
 def _restore_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
     report.start_section("Restore the overlay")
     report.note(f"vagus waits until the overlay has worked for {FAILBACK_HOLD_S:.0f} s (60 s outside the demo).")
-    leaders = _etcd_leaders(traffic.etcd, time.monotonic())
+    before = _baseline(lab, traffic)
     restored = lab.restore("overlay")
     _until(
         lambda: _all_on(lab, "overlay"), "every pair to return to the overlay", lambda: _describe_not_on(lab, "overlay")
     )
     took_s = time.monotonic() - restored
     report.check(f"All {PAIRS} pairs returned to the overlay.", True)
-    _check_traffic(report, traffic, restored, leaders)
-    lost = round(traffic.udp.lost_s(restored) / traffic.udp.interval_s)
-    report.note(f"Measured: the move back lost {lost} UDP {'packet' if lost == 1 else 'packets'}.", took_s, lost=lost)
+    _check_traffic(lab, report, traffic, before)
+    lost = count_datagrams(traffic.udp, before.at, restored + took_s).lost
+    report.note(f"Measured: the ordinary stream lost {_datagrams(lost)}.", took_s, lost=lost)
 
 
-def _check_traffic(
-    report: DemoReport, traffic: DemoTraffic, since: float, leaders_before: set[tuple[str, int]]
-) -> None:
-    """Check that the TCP connection and etcd work now, with no reconnect or election after `since`."""
+def _baseline(lab: Lab, traffic: DemoTraffic) -> Baseline:
+    history = _until(lambda: HistorySince(lab), "the controller to answer")
+    overflows, now = queue_overflows(lab), time.monotonic()
+    return Baseline(now, _etcd_leaders(traffic.etcd, now), overflows, history)
+
+
+def _check_traffic(lab: Lab, report: DemoReport, traffic: DemoTraffic, before: Baseline) -> None:
+    """Check that the TCP connection and etcd work now, with no reconnect, election or loss since the baseline."""
     tcp, now = traffic.tcp, time.monotonic()
     _until(lambda: not tcp.alive or tcp.receipts()[-1].sent > now, "the TCP connection to carry data again")
     report.check("The TCP connection survived.", tcp.alive and tcp.connections() == 1, ended=tcp.ended())
-    leaders = leaders_before | _etcd_leaders(traffic.etcd, now) | traffic.etcd.leaders(since)
+    leaders = before.leaders | _etcd_leaders(traffic.etcd, now) | traffic.etcd.leaders(before.at)
     report.check(
         "etcd kept its leader.",
         len(leaders) == 1,
         leaders=sorted(map(str, leaders)),
-        failed_reads=len(traffic.etcd.failed_reads(since)),
+        failed_reads=len(traffic.etcd.failed_reads(before.at)),
     )
+    counts = count_datagrams(traffic.etcd_port, before.at, now)
+    overflows = queue_overflows(lab) - before.overflows
+    [backup_failures] = _until(lambda: [before.history.downs(f"{pair_name(*STREAM)}/backup")], "the list of events")
+    claim, held = judge_etcd_losses(counts, overflows, backup_failed=bool(backup_failures))
+    report.check(claim, held, etcd_sent=counts.sent, etcd_lost=counts.lost, overflows=overflows)
+
+
+def judge_etcd_losses(counts: DatagramCounts, overflows: int, *, backup_failed: bool) -> tuple[str, bool]:
+    """Return the claim about the datagrams to etcd's port, and whether it holds.
+
+    Every datagram must arrive, however late. A loss is excused only by evidence that this machine was too busy to run
+    the tunnels: the kernel counted at least as many `overflows` of their queues, or the backup failed too.
+    """
+    if counts.lost == 0:
+        return f"etcd's port lost none of {counts.sent} datagrams.", True
+    claim = f"etcd's port lost {counts.lost} of {counts.sent} datagrams"
+    if counts.lost <= overflows:
+        return f"{claim}, but only as this busy machine dropped {overflows} packets from full queues.", True
+    if backup_failed:
+        return f"{claim}, but the backup failed too on this busy machine.", True
+    return f"{claim}.", False
 
 
 def _etcd_leaders(etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
@@ -262,7 +323,9 @@ def _etcd_leaders(etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
     return etcd.leaders(since)
 
 
-def _overload_node(lab: Lab, report: DemoReport) -> None:
+@contextlib.contextmanager
+def _overloaded_node(lab: Lab, report: DemoReport) -> Iterator[None]:
+    """Overload a node until the block ends. Check that vagus reports the load before the block starts."""
     report.start_section("Overload a node")
     victim = STREAM[0]
     tasks = int(2.5 * SPIKE_PER_CORE * max(os.cpu_count() or 1, 3.2))
@@ -270,7 +333,7 @@ def _overload_node(lab: Lab, report: DemoReport) -> None:
     started_at = time.monotonic()
     # Run the busy processes at the lowest priority. A lab host gets only a share of this machine's CPU, so at normal
     # priority they would starve the host's agent and tunnels.
-    hog = lab[victim].hog(tasks, DEFAULT_TIMEOUT_S + OPTIONAL_WAIT_S, name="k3s", nice=19)
+    hog = lab[victim].hog(tasks, LONGEST_LOAD_S, name="k3s", nice=19)
     try:
         reason = _until(lambda: _spike_reason(lab, victim, tasks), f"vagus to report a load spike on {victim}")
         took_s = time.monotonic() - started_at
@@ -280,12 +343,13 @@ def _overload_node(lab: Lab, report: DemoReport) -> None:
             reason = _until(
                 lambda: _spike_reason(lab, victim, math.inf), "the spike's cause", timeout_s=OPTIONAL_WAIT_S
             )
+        report.check("vagus reported the load spike.", True)
+        report.note(f'Its report: "{reason}".', took_s)
+        if "k3s" not in reason:
+            report.note("This machine is busy, so k3s got too little CPU to be named as the cause.")
+        yield
     finally:
         hog.kill()
-    report.check("vagus reported the load spike.", True)
-    report.note(f'Its report: "{reason}".', took_s)
-    if "k3s" not in reason:
-        report.note("This machine is busy, so k3s got too little CPU to be named as the cause.")
 
 
 # --- Querying the controller -----------------------------------------------------------------------------------------
@@ -360,6 +424,21 @@ def _describe_unprotected(lab: Lab) -> str:
     return f"{_fleet(lab)['summary']}. {_describe_not_on(lab, 'overlay')}"
 
 
+def _copy_error(lab: Lab) -> str:
+    """Return why the kernel refused the rules for copies, or "" if it did not."""
+    return next((section.error for section in copy_reports(lab).values() if section.error), "")
+
+
+def _wait_for_copies(lab: Lab) -> str:
+    """Wait until both ends of the streams are ready to copy, and return "". Return the error if the kernel cannot."""
+    outcome = _until(
+        lambda: _copy_error(lab) or copies_match(copy_reports(lab), *STREAM, COPIES),
+        "the agents to be ready to copy packets",
+        lambda: str(copy_reports(lab)),
+    )
+    return outcome if isinstance(outcome, str) else ""
+
+
 def _until(
     ready: Callable[[], T], description: str, details: Callable[[], str] = str, timeout_s: float = DEFAULT_TIMEOUT_S
 ) -> T:
@@ -375,6 +454,10 @@ def _until(
 
 def _format_duration(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
+
+
+def _datagrams(count: int) -> str:
+    return f"{count} {'datagram' if count == 1 else 'datagrams'}"
 
 
 def _rounded(seconds: float | None) -> float | None:
@@ -447,10 +530,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     demo_report = DemoReport()
     print("This demo simulates a small fleet on this machine. It takes about a minute.", flush=True)
     try:
-        with HomesLab(HOSTS, HOMES, controller=CONTROLLER) as lab:
+        with HomesLab(HOSTS, HOMES, agent={"copies": COPIES}, controller=CONTROLLER) as lab:
             try:
                 run_demo(lab, demo_report, options.port)
-            except (StepTimeout, LabError) as error:
+            except (StepTimeout, PollTimeout, LabError) as error:
                 demo_report.check(str(error), False)
                 print(lab.logs(15), file=sys.stderr)
             print("\nAll checks passed." if demo_report.held else "\nA check FAILED; see ✗ above.", flush=True)

@@ -37,6 +37,9 @@ def test_demo_runs_to_completion_and_all_its_checks_pass(tmp_path: Path) -> None
     assert result.returncode == 0, result.stdout + result.stderr
     assert f"Web page: http://127.0.0.1:{port} " in result.stdout
     assert [step["figures"]["failovers"] for step in report["steps"] if "failovers" in step["figures"]] == [10]
+    # Both the cut and the move back count the datagrams of both streams.
+    assert [step["figures"]["etcd_sent"] > 0 for step in claims if "etcd_lost" in step["figures"]] == [True, True]
+    assert len([step for step in report["steps"] if "lost" in step["figures"]]) == 2
     assert max(map(len, result.stdout.splitlines())) <= 80
 
 
