@@ -12,6 +12,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from vagus_agent.copies.table import TABLE
 from vagus_lab.harness import Lab, LabError
 from vagus_lab.harness.hosts import LabHost
 
@@ -28,6 +29,9 @@ def replace_vagus(lab: Lab, hub: str) -> None:
     for host in lab.hosts.values():
         lab.process(host.name, "agent").freeze()
         host.run(["sh", "-c", "ip rule del lookup 5180; ip -6 rule del lookup 5180"])
+        # The kernel would go on copying packets for FRR. Each table is added first, because it may not exist.
+        script = "".join(f"add table {family} {TABLE}\ndelete table {family} {TABLE}\n" for family in ("ip", "ip6"))
+        host.run(["nft", "-f", "-"], input=script)
     start(lab, hub, 100)
 
 
@@ -75,18 +79,20 @@ def start(lab: Lab, hub: str, interval_ms: int, multiplier: int = 3) -> None:
             )
 
 
-def is_ready(lab: Lab, hub: str) -> bool:
-    """Return whether every BFD session is up and every host routes to its neighbours over the overlay."""
-    for host in lab.hosts.values():
-        others = _neighbors(lab, hub, host)
+def is_ready(lab: Lab, hub: str, *peers: str) -> bool:
+    """Return whether `hub` and `peers` (default: all) have their BFD sessions up, and route over the overlay."""
+    selected = [host for host in lab.hosts.values() if not peers or host.name in (hub, *peers)]
+    for host in selected:
+        others = [other for other in _neighbors(lab, hub, host) if other in selected]
         result = host.run(["vtysh", "--vty_socket", "/run/frr", "-c", "show bfd peers json"], check=False)
         try:
             sessions = json.loads(result.stdout)
         except ValueError:
             return False
-        if len(sessions) != 2 * len(others) or any(session["status"] != "up" for session in sessions):
-            return False
+        up = {session["peer"] for session in sessions if session["status"] == "up"}
         for other in others:
+            if not {other.overlay, other.backup} <= up:
+                return False
             route = host.run(["ip", "route", "get", other.service, "from", host.service], check=False).stdout
             if f"via {other.overlay} " not in route:
                 return False

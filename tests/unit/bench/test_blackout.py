@@ -1,0 +1,36 @@
+"""Tests that the failover benchmark summarizes its cuts correctly."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+import blackout
+from blackout import CutResult
+
+
+def cells(output: str, table_title: str, row_title: str) -> list[str]:
+    [table] = [part for part in output.split("\n\n") if part.lstrip().startswith(table_title)]
+    rows = (re.split(r"\s{2,}", line.strip()) for line in table.splitlines())
+    return next(row[1:] for row in rows if row[0] == row_title)
+
+
+def test_tables_show_unmoved_routes_and_compare_with_frr_at_the_same_load(capsys: pytest.CaptureFixture[str]) -> None:
+    cut = CutResult(silence_s=0.1, lost=10, duplicated=0, tcp_stall_s=0.3, moved_s=0.5, elections=0)
+    blackout.show(
+        {
+            "frozen": {"b1": [cut._replace(moved_s=None)]},
+            "load": {"b1": [cut, cut._replace(lost=15, duplicated=2, moved_s=None, elections=1)]},
+            "frr": {"b1": [cut._replace(silence_s=0.4)]},
+            "frr-load": {"b1": [cut._replace(silence_s=0.5)]},
+        },
+        "k3s",
+    )
+    output, frozen, load = capsys.readouterr().out, blackout.ROWS["frozen"].title, blackout.ROWS["load"].title
+    assert cells(output, "median silence", frozen) == ["0.25"]
+    assert cells(output, "median silence", load) == ["0.20"]
+    assert cells(output, "datagrams lost", load) == ["12.5 (15), 2 arrived twice"]
+    assert cells(output, "time until", frozen) == ["not moved"]
+    assert cells(output, "time until", load) == ["500 ms (500 ms), 1 not moved"]
+    assert cells(output, "etcd elections", load) == ["1"]
