@@ -41,6 +41,33 @@ def poll():
     asyncio.run(check())
     assert wireguard.read("lo") is None
 """
+COPIES = """
+import asyncio
+from ipaddress import ip_address
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
+from vagus_agent.copies.service import CopyService
+from vagus_agent.links.prober import Prober
+from vagus_agent.links.table import LinkTable
+
+config = Config(
+    fleet="lab",
+    node="a",
+    addresses=(ip_address("10.118.0.1"), ip_address("fd76::1")),
+    paths=(PathConfig(name="overlay", interface="tailscale0"), PathConfig(name="backup", interface="wg0")),
+    peers=(Peer(name="b", addresses=(ip_address("10.118.0.2"), ip_address("fd76::2"))),),
+    mqtt=MqttConfig(brokers=()),
+    keys_file="",
+)
+prober, warnings, loop = Prober(config, bytes(32), 1, 0.0, 0.0), [], asyncio.new_event_loop()
+links = LinkTable(config, prober.links, dict)
+callbacks = {"may_copy": set, "etcd": lambda: None, "on_doubt": print, "ping_ipv6": print, "warn": warnings.append}
+service = CopyService(config, prober=prober, links=links, **callbacks)
+
+def poll():
+    service.on_network_event()
+    loop.run_until_complete(service.start())
+    assert (service.report().support, len(warnings)) == ("unavailable", 1), (service.report(), warnings)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -75,6 +102,15 @@ def test_listing_sockets_does_not_keep_requesting_a_missing_kernel_module(
 ) -> None:
     machine.run("modprobe --remove --all udp_diag tcp_diag inet_diag")
     assert module_requests(machine, SOCKETS, missing)[missing] == times
+
+
+@pytest.mark.parametrize("missing", ["nft-expr-2-dup", "nft-expr-10-dup"], ids=["nft_dup_ipv4", "nft_dup_ipv6"])
+def test_copies_are_unavailable_without_nft_dup_and_the_module_is_requested_only_once(
+    machine: VirtualMachine, missing: str
+) -> None:
+    machine.run("modprobe --remove --all nft_dup_ipv4 nft_dup_ipv6")
+    assert module_requests(machine, COPIES, missing, "nft-expr-dup")[missing] == 1
+    assert machine.run("nft list tables") == ""
 
 
 def test_looking_up_a_missing_interface_does_not_request_a_kernel_module(machine: VirtualMachine) -> None:

@@ -8,9 +8,11 @@ from itertools import combinations
 
 import pytest
 
+from kernel.copies import copying_allowed, frozen_while_copying, streams
 from kernel.homes import NODES, PUBLIC, KernelFleet
-from kernel.machine import VM_TIMEOUT_S, booted
+from kernel.machine import AGENT, VM_TIMEOUT_S, booted
 from sources import REPOSITORY
+from vagus_agent.copies.table import TABLE as COPIES_TABLE
 from vagus_lab import polling
 
 
@@ -115,6 +117,21 @@ def test_full_size_and_fragmented_packets_pass_the_relay(fleet: KernelFleet, net
         assert fleet.can_ping("b", "c", options, network), options
 
 
+def test_sandboxed_agents_copy_packets_to_kernel_wireguard_and_through_the_relay(fleet: KernelFleet) -> None:
+    until_connected(fleet, "b", "c", "relayed")
+    with copying_allowed(fleet, "b", "c"), frozen_while_copying(fleet, "b", "c"), streams(fleet, "b", "c") as last_sent:
+        until(fleet, lambda: min(last_sent()) > 0)
+        # Detach b from the overlay's bridge. Its interface keeps its carrier, so the kernel sees no failure.
+        fleet.run("internet", "ip link set overlay-b nomaster")
+        try:
+            cut_at = float(fleet.python("b", "import time; print(time.monotonic())"))
+            until(fleet, lambda: min(last_sent()) > cut_at + 10)
+            assert "dev tailscale0" in fleet.run("b", f"ip route get 10.118.0.{NODES['c']}")
+        finally:
+            fleet.run("internet", "ip link set overlay-b master overlay")
+    until_connected(fleet, "b", "c", "relayed")
+
+
 def test_relayed_packets_are_fragmented_on_a_line_with_small_mtu(fleet: KernelFleet) -> None:
     narrow = "chain in { type filter hook ingress device wan0 priority 0; meta length > 1400 drop; }"
     fleet.run("router-c", f"nft 'table netdev line {{ {narrow}; }}'")
@@ -204,10 +221,13 @@ def test_stopping_the_tunnel_removes_its_interface_rules_routes_and_sockets(flee
     fleet.systemctl("stop", "vagus-agent", "vps", "c")
     fleet.systemctl("stop", "vagus-tunnel", "vps", "c")
     for name in ("vps", "c"):
-        output = fleet.run(
-            name, "sh -c 'ip link; ip rule; ip -6 rule; ip route show table all; nft list tables; ss -uan'"
-        )
+        output = fleet.run(name, "sh -c 'ip link; ip rule; ip -6 rule; ip route show table all; ss -uan'")
         assert [marker for marker in ("vagus", "prohibit", "240.", ":51820", ":52005") if marker in output] == [], (
             output
         )
+        # The rules that check incoming copies outlive the agent, until its routes are cleared.
+        tables = [line for line in fleet.run(name, "nft list tables").splitlines() if "vagus" in line]
+        assert sorted(tables) == [f"table ip {COPIES_TABLE}", f"table ip6 {COPIES_TABLE}"]
+        fleet.run(name, f"{AGENT} routes clear --config /etc/vagus/{name}/agent.toml")
+        assert "vagus" not in fleet.run(name, "nft list tables")
     assert "Call Trace" not in fleet.machine.run("dmesg")

@@ -33,6 +33,7 @@ LONGEST_FIRST = (
     "bad_input",
     "incidents",
     "quorum",
+    "copies",
     "fencing",
     "demo",
     "page",

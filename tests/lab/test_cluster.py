@@ -11,8 +11,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import wording
+from lab.copies import frozen
 from lab.survival import predicted
-from vagus_agent.cluster.snat import TABLE
 from vagus_lab.fleet import CONTROLLER, pairs, until, until_healthy, until_settled
 from vagus_lab.harness import EtcdWatch
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlows
@@ -37,6 +37,7 @@ def test_no_connection_breaks_while_vagus_is_installed_used_and_removed() -> Non
         until_healthy(lab)
         assert_pods_proven(lab)
         flows.assert_all_pass()
+        assert_copies_bridge_a_cut(lab, flows)
 
         with EtcdWatch(lab, interval_s=1.0, timeout_s=10.0) as etcd:
             assert_survives_four_failures(lab, flows)
@@ -53,6 +54,21 @@ def test_no_connection_breaks_while_vagus_is_installed_used_and_removed() -> Non
             list(pool.map(lab.uninstall, lab.others(lab["a1"])))
         flows.assert_all_pass()
         assert {name: host_state(lab, name) for name in FAILING} == before
+
+
+def assert_copies_bridge_a_cut(lab: ClusterLab, flows: TcpFlows) -> None:
+    """Assert that copies alone carry all connections of hosts, pods and services, also over a relayed backup."""
+    until(lambda: not lab.detours(), lab.detours, every_s=0.5)
+    with frozen(lab):
+        assert lab.transports()["b1", "c1"] == "relayed"
+        flows.assert_all_pass()
+        lab.cut_tailscale()
+        # A connection's first exchange after the cut loses a packet, so the second one follows a retransmission.
+        flows.assert_all_pass()
+        flows.assert_all_pass()
+        lab.restore_tailscale()
+        flows.assert_all_pass()
+    until_healthy(lab)
 
 
 def assert_survives_four_failures(lab: ClusterLab, flows: TcpFlows) -> None:
@@ -121,5 +137,5 @@ def host_state(lab: ClusterLab, name: str) -> list[object]:
     return [
         output_of("sh", "-c", "ip rule; ip -6 rule; ip -brief address show lo"),
         (vxlan["mtu"], vxlan.get("ifalias"), vxlan["linkinfo"]["info_data"]["link"]),
-        [line for line in firewall.splitlines() if TABLE in line or "vagus:" in line],
+        [line for line in firewall.splitlines() if "vagus-" in line or "vagus:" in line],
     ]

@@ -15,6 +15,7 @@ from typing import Any, cast
 import pytest
 
 import wording
+from lab.copies import assert_arrives, assert_blocked, frozen
 from vagus_agent.config import METERED_REPORT_FACTOR
 from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
@@ -229,6 +230,28 @@ def test_traffic_to_a_lan_fails_over_through_three_paths_without_breaking_connec
     assert f"backup {wording.PROVEN_LONG_ENOUGH}" in reason
     assert reason.endswith(f"{wording.PREFERRED_TO} lte")
     assert float(reason.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
+
+
+def test_copies_carry_traffic_to_and_from_a_lan(three: FleetWithLan) -> None:
+    lab = three.lab
+    with frozen(lab), three.tcp("pi1", "lan", ipv6=True) as inward, three.udp("lan", "pi1") as outward:
+        lab.cut("overlay", *PAIR)
+        assert_arrives(inward, outward)
+        lab.restore("overlay")
+
+
+def test_metered_path_gets_no_copies(three: FleetWithLan) -> None:
+    lab = three.lab
+    with three.udp(*PAIR) as stream:
+        lab.cut("backup", *PAIR)
+        until(
+            lambda: [end["state"] for end in pair(lab, *PAIR)["copies"]["ends"]] == ["metered", "metered"],
+            lambda: pair(lab, *PAIR)["copies"],
+        )
+        with frozen(lab, copied=[]):
+            lab.cut("overlay", *PAIR)
+            assert_blocked(stream)
+            lab.restore("overlay")
 
 
 def test_forecast_names_the_firewall_rule_that_would_drop_lan_traffic_on_the_backup(three: FleetWithLan) -> None:

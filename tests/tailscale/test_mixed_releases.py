@@ -6,15 +6,17 @@ import contextlib
 import os
 import time
 
+from lab.copies import assert_arrives, assert_blocked, copies_of, frozen
 from playbook_fleet import extract_source
 from vagus_lab.fleet import fleet, until, until_healthy, until_settled
-from vagus_lab.harness import TcpStream
+from vagus_lab.harness import TcpStream, UdpStream
 from vagus_lab.tailscale.reference import ReferenceLab
 
 RELEASE_0_3 = "e7067cb60534"
 OLD_NODES = ("a1", "c1")
 # Each pair has one node of each release.
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
+BOTH_NEW = ("a2", "b1")
 
 
 def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path, monkeypatch):
@@ -29,6 +31,8 @@ def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path
         until(lambda: not lab.detours(), lab.detours, every_s=0.5)
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
 
+        assert_only_new_nodes_get_copies(lab)
+
         lab.cut_tailscale()
         until_settled(lab, "backup")
         # After the address change, the nodes in both homes must find a direct path to each other again.
@@ -39,3 +43,21 @@ def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path
         )
         until(lambda: not lab.detours(), lab.detours, every_s=0.5)
         assert [stream.connections() for stream in streams] == [1, 1, 1]
+        lab.restore_tailscale()
+        until_settled(lab, "overlay")
+
+
+def assert_only_new_nodes_get_copies(lab):
+    """Release 0.3 does not check copies, so any copy that is sent to it would reach the application."""
+    until(lambda: copies_of(lab, "b1", "a1")["state"] == "peer-unsupported", lambda: copies_of(lab, "b1", "a1"))
+    with (
+        frozen(lab, copied=[BOTH_NEW]),
+        UdpStream(lab, *BOTH_NEW, interval_s=0.05) as new_to_new,
+        UdpStream(lab, "b1", "a1", interval_s=0.05) as new_to_old,
+        UdpStream(lab, "a1", "b1", interval_s=0.05) as old_to_new,
+    ):
+        lab.cut_tailscale()
+        assert_arrives(new_to_new)
+        assert_blocked(new_to_old, old_to_new)
+        lab.restore_tailscale()
+    until_healthy(lab)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 
+from lab.copies import frozen
 from vagus_controller.joining import settings as joining
 from vagus_lab.fleet import SHARED_KERNEL, describe_state, pair, settled_on, until, until_healthy
 from vagus_lab.harness import HostSpec
@@ -84,7 +85,12 @@ def test_a_containers_connections_survive_failover_and_failback():
         assert "vagus-containers" in lab.vagus_agent(lab["vps"], "routes", "show")
         assert lab.without_tailscale_scenario()["answer"] == "yes"
 
-        lab.cut_tailscale()
+        flows.open([flow], "after the installation: ")
+        with frozen(lab):
+            flows.assert_all_pass()
+            lab.cut_tailscale()
+            # No route can move yet, so only copies carry the connections.
+            flows.assert_all_pass()
         until(lambda: settled_on(lab, "backup"), lambda: describe_state(lab))
         flows.open([flow], "on the backup: ")
         flows.assert_all_pass()

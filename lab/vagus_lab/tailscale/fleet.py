@@ -159,8 +159,8 @@ class TailscaleLab(Lab):
         staging.rename(staging.with_suffix(".acl"))
 
         def applied_ranges() -> list[object]:
-            applied = json.loads(self.tailscale(host, "debug", "localapi", "debug-packet-filter-rules").stdout)
-            return [target["Ports"] for rule in applied for target in rule.get("DstPorts", ())]
+            applied = json.loads(self.tailscale(host, "debug", "netmap").stdout)["PacketFilterRules"]
+            return [target["Ports"] for rule in applied for target in rule.get("DstPorts") or ()]
 
         until(lambda: applied_ranges() == ranges, applied_ranges)
 
