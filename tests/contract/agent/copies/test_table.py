@@ -234,6 +234,20 @@ def test_application_does_not_see_the_marks(nodes, version, level, option):
         b.lose_incoming()
 
 
+def test_replies_to_a_translated_destination_get_through_as_copies(nodes):
+    a, b = nodes
+    # kube-proxy translates a service's address like this. NAT then rewrites the source of each reply.
+    rule = f"ip daddr 10.43.0.1 dnat to {b.addresses[4]}"
+    a.netns.run("nft", f"table ip proxy {{ chain out {{ type nat hook output priority -100; {rule}; }}; }}")
+    a.netns.ip("route add 10.43.0.1 dev primary")
+    client, server = a.udp(PORT), b.udp(PORT)
+    client.connect(("10.43.0.1", PORT))
+    until(lambda: gets_through(client, server))
+    until(lambda: gets_through(server, client))
+    a.lose_incoming()
+    until(lambda: gets_through(server, client))
+
+
 def test_forwarded_traffic_is_copied_and_checked(nodes):
     a, b = nodes
     with closing(Netns()) as near, closing(Netns()) as far, ExitStack() as stack:
