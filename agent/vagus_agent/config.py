@@ -15,6 +15,8 @@ Network = IPv4Network | IPv6Network
 # The default seconds between WireGuard keepalives. A node behind NAT must send again before its router's mapping
 # expires.
 KEEPALIVE_S = 25
+# The default seconds between probes at full rate.
+IDLE_INTERVAL_S = 0.25
 
 
 class TunnelConfig(Section, frozen=True, kw_only=True):
@@ -42,8 +44,9 @@ class PathConfig(Section, frozen=True, kw_only=True):
     name: str
     interface: str
     # Seconds between probes while the link is healthy. Detecting a failure takes up to one interval, plus a few quick
-    # probes that confirm the failure. Halving the interval doubles the probe traffic.
-    idle_interval_s: float = 0.25
+    # probes that confirm the failure. Halving the interval doubles the probe traffic. While packet copies protect a
+    # peer, the link is probed this often only when traffic gets no answer, unless the value is below the default.
+    idle_interval_s: float = IDLE_INTERVAL_S
     # Set this if data on the path costs money, as on LTE. Reports over the path are then sent less often. Probes are
     # also sent less often, unless `idle_interval_s` is set explicitly.
     metered: bool = False

@@ -353,7 +353,7 @@ class Agent:
             links=self._links,
             may_copy=lambda: self._selector.may_copy,
             etcd=self._etcd_state,
-            on_doubt=self._sockets.probe_soon,
+            on_doubt=self._sockets.on_doubt,
             ping_ipv6=self._sockets.ping_ipv6,
             warn=partial(self._events.warn_rate_limited, "copies", EventKind.STEERING),
         )
@@ -376,6 +376,7 @@ class Agent:
             tunnels=self._wireguard,
             transport=lambda link: self._link_reporter.transport(link),
             is_allowed=self._controllers.allows_pacing,
+            protected=lambda: self._copies.protected,
             on_tailscale_surge=self._tailscale.check_soon,
         )
         self._failover = FailoverDriver(

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from vagus_agent.links.pace import PROTECTED_S
 from vagus_lab.fleet import SHARED_KERNEL, LabMqttClient, describe_state, fleet, pairs, settled_on, until, until_healthy
 from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.measure import TcpStream
@@ -33,8 +34,8 @@ def ten() -> Iterator[Lab]:
 
 
 def watched(lab: Lab) -> set[str]:
-    """Return the pairs that are probed more than once a second, as agents do for pairs with traffic."""
-    return {pair["name"] for pair in fleet(lab)["pairs"] if pair["paths"][0]["idle_interval_s"] < 1}
+    """Return the pairs that are probed every few seconds or more often, as agents do for pairs with traffic."""
+    return {pair["name"] for pair in fleet(lab)["pairs"] if pair["paths"][0]["idle_interval_s"] <= PROTECTED_S}
 
 
 def test_all_pairs_of_a_node_fail_over_even_if_only_one_of_them_carries_traffic(ten: Lab) -> None:

@@ -195,6 +195,9 @@ class SimAgent:
     def connected(self) -> bool:
         return self._client is not None and self._client.connected
 
+    def may_copy(self, peer: str) -> bool:
+        return self.selector is not None and peer in self.selector.may_copy
+
     def paths(self) -> Mapping[str, str]:
         """Map each peer to the path that the kernel currently routes over."""
         if self._paths is None:

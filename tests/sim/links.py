@@ -20,6 +20,7 @@ from vagus_agent.config import Config
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
 from vagus_protocol.messages import LinkState
+from vagus_protocol.usability import ALIVE
 
 Key = tuple[str, str, str]  # A link as (node, peer, path).
 
@@ -40,6 +41,8 @@ class LinkOwner(Protocol):
 
     def on_gap(self, gap: TrafficGap) -> None: ...
 
+    def may_copy(self, peer: str) -> bool: ...
+
     def paths(self) -> Mapping[str, str]:
         """Map each peer to the path that the kernel currently routes over, or "" if there is none."""
 
@@ -59,6 +62,8 @@ _VERIFY_S = 1.0
 # every `_TRAFFIC_S` seconds.
 _TRAFFIC_POLL_S = 1.0
 _TRAFFIC_S = 7.0
+# The kernel reports unanswered traffic after 0.15 s, when it sends the next packet.
+DOUBT_S = 0.2
 
 
 class LinkModel(Protocol):
@@ -321,6 +326,11 @@ def is_crowded(node: str, period: int) -> bool:
     return zlib.crc32(f"crowded {node} {period}".encode()) % 4 == 0
 
 
+def can_copy(node: str, period: int) -> bool:
+    """Return whether the node's kernel copies packets in the given time slot. This is true in three slots in four."""
+    return zlib.crc32(f"copies {node} {period}".encode()) % 4 != 0
+
+
 class ProbedLinks:
     def __init__(self, scheduler: Scheduler, network: SimNetwork, rng: random.Random) -> None:
         self._scheduler, self._network, self._rng = scheduler, network, rng
@@ -331,6 +341,7 @@ class ProbedLinks:
         self._poll_at: dict[str, float] = {}
         # Arrival time of the latest packet in each direction of each link.
         self._arrives_at: dict[Key, float] = {}
+        network.watchers.append(self._wire_changed)
 
     def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
         process = owner.process
@@ -355,9 +366,43 @@ class ProbedLinks:
         peers = [peer.name for peer in owner.config.peers]
         in_use = [peer for peer in peers if has_traffic(*sorted((node, peer)), period)]
         watched, busy = ([], in_use) if is_crowded(node, period) else (in_use, [])
-        self._probers[node].set_pace(watched, owner.paths(), owner.process.now, busy)
+        protected = [peer for peer in peers if self._is_protected(node, peer)]
+        self._probers[node].set_pace(watched, owner.paths(), owner.process.now, busy, protected)
         self._wake(node)
+        for peer in protected:
+            self._watch_silence(node, peer)
         owner.process.after(_TRAFFIC_POLL_S, self._poll_traffic, node)
+
+    def _is_protected(self, node: str, peer: str) -> bool:
+        """Return whether the node's kernel would copy packets to `peer`. The copies themselves are not simulated."""
+        owner = self._owners[node]
+        if not owner.may_copy(peer) or not can_copy(node, int(self._scheduler.now / _TRAFFIC_S)):
+            return False
+        standbys = {path.name for path in owner.config.paths if not path.metered} - {owner.paths()[peer]}
+        links = self._probers[node].links
+        return any(link.peer == peer and link.path in standbys and link.state in (*ALIVE, SUSPECT) for link in links)
+
+    def _is_silent(self, node: str, peer: str) -> bool:
+        """Return whether the node has traffic for `peer`, but can receive nothing over their current path."""
+        path = self._owners[node].paths()[peer]
+        in_use = has_traffic(*sorted((node, peer)), int(self._scheduler.now / _TRAFFIC_S))
+        return bool(path) and in_use and not self._network.carries(peer, node, path)
+
+    def _wire_changed(self, a: str, b: str, path: str) -> None:
+        for node, peer in ((a, b), (b, a)):
+            if node in self._owners and peer in self._owners[node].paths():
+                self._watch_silence(node, peer)
+
+    def _watch_silence(self, node: str, peer: str) -> None:
+        if self._is_silent(node, peer):
+            self._owners[node].process.after(DOUBT_S, self._report_doubt, node, peer)
+
+    def _report_doubt(self, node: str, peer: str) -> None:
+        """Notify the prober as the kernel does, if the peer is still silent."""
+        if self._is_silent(node, peer) and self._is_protected(node, peer):
+            owner = self._owners[node]
+            self._probers[node].on_doubt(peer, owner.paths()[peer], owner.process.now)
+            self._wake(node)
 
     def stop(self, node: str) -> None:
         self._owners.pop(node, None)

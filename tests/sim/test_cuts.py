@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 import statistics
+from functools import partial
 from typing import Final
 
 import pytest
@@ -19,6 +20,7 @@ from sim.agent import SimAgent
 from sim.controller import SimController
 from sim.schedule import FaultSchedule
 from sim.world import World
+from vagus_agent.links.pace import PROTECTED_S
 
 _FLEETS: Final = 20
 # Seconds allowed for a failover: 0.295 to detect the failure with default settings, and 0.055 for the broker, the
@@ -27,6 +29,8 @@ _BOUND_S: Final = 0.295 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
 _SETTLED_S: Final = 5.0
+# By this time, a pair that packet copies protect is probed rarely.
+_RELAXED_S: Final = 15.0
 _TIMEOUT_S: Final = 3.0
 _STALLS: Final = ((), ("a",), ("a", "b"), ("controller",), ("a", "b", "c", "controller"))
 
@@ -35,6 +39,7 @@ _STALLS: Final = ((), ("a",), ("a", "b"), ("controller",), ("a", "b", "c", "cont
 def traffic_on_all_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "has_traffic", lambda *_: True)
     monkeypatch.setattr(links, "is_crowded", lambda *_: False)
+    monkeypatch.setattr(links, "can_copy", lambda *_: False)
 
 
 def _fleet(seed: int, reflex: str, trip_s: float) -> World:
@@ -99,3 +104,22 @@ def test_failover_between_cities_takes_under_half_a_second(reflex: str) -> None:
     gaps = [_failover_s(seed, reflex, (), 0.0, 0.04) for seed in range(_FLEETS)]
     assert statistics.median(gaps) <= 0.3
     assert max(gaps) <= 0.45
+
+
+@pytest.mark.parametrize("senders", [(_A, _B), (_A,), (_B,)], ids="+".join)
+@pytest.mark.parametrize(("trip_s", "bound_s"), [(0.002, 0.5), (0.04, 0.6), (0.16, 1.0), (0.28, 1.5)])
+def test_rarely_probed_pair_fails_over_when_the_kernel_reports_unanswered_traffic(
+    monkeypatch: pytest.MonkeyPatch, trip_s: float, bound_s: float, senders: tuple[str, ...]
+) -> None:
+    """The overlay loses the packets that `senders` send to the other end of the pair."""
+    monkeypatch.setattr(links, "can_copy", lambda *_: True)
+    for seed in sixth(range(_FLEETS)):
+        world = _fleet(seed, "orphaned", trip_s)
+        cut_at = _RELAXED_S + random.Random(seed).uniform(0.0, PROTECTED_S)
+        world.scheduler.run(cut_at)
+        for node, peer in ((_A, _B), (_B, _A)):
+            assert world.agents[node]._links[peer][0].idle_interval == PROTECTED_S, f"seed {seed}"
+        for sender in senders:
+            world.network.change((sender, _B if sender == _A else _A, _OVERLAY), cut=True)
+        world.scheduler.run(cut_at + _TIMEOUT_S, partial(_both_use, world, _BACKUP))
+        assert world.scheduler.now - cut_at <= bound_s, f"seed {seed}"

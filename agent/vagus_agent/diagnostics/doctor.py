@@ -345,6 +345,9 @@ def _estimate_volume(config: Config) -> Finding:
     if len(config.peers) > pace.MAX_WATCHED:
         busy_mb = max(volume.probes_mb(config, peer, watched=False, busy=True) for peer in config.peers)
         text += f" ({busy_mb:.0f} MB after the first {pace.MAX_WATCHED})"
+    if config.peers and config.copies.enabled:
+        protected_mb = max(volume.probes_mb(config, peer, watched=True, protected=True) for peer in config.peers)
+        text += f", or as little as {protected_mb:.0f} MB if packet copies protect the peer"
     return Finding("ok", "volume", text)
 
 

@@ -35,7 +35,7 @@ def reports_mb(config: Config) -> float:
     return size * share * _OVERHEAD_FACTOR / report.report_interval(config.report.interval_s, size) * _DAY_S / _MB
 
 
-def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) -> float:
+def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False, protected: bool = False) -> float:
     """Return the daily traffic of probes and their replies between this node and `peer`, in MB, over all paths."""
     total = 0.0
     for index, path in enumerate(config.paths_to(peer)):
@@ -47,6 +47,8 @@ def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False) 
             down=False,
             busy=busy,
         )
+        if protected:
+            interval_s = pace.protected_interval(interval_s, config.probe.quiet_interval_s)
         echoes = 1 / (1 + pace.BEATS) if interval_s <= pace.BUSY_S else 1
         total += 2 * (1 + echoes) * _PROBE_BYTES * _DAY_S / interval_s
     return total / _MB

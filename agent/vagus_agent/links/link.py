@@ -116,6 +116,9 @@ DELAYED_S: Final = 0.1
 # The minimum number of probes needed to judge packet loss.
 _MIN_LOSS_SAMPLES: Final = 50
 _WINDOW_S: Final = 60
+# A link counts as steady only this many seconds after it came up or was last suspect. That is long enough to learn a
+# new round trip time, and to know whether a missed probe was lost or only late.
+_STEADY_AFTER_S: Final = 8.0
 # All links send their probes at shared times, called slots, so that the process wakes up less often. Each probe
 # interval has `_SLOTS` slots, or more if the slots would be over `_SLOT_S` apart. A probe moves to another slot only if
 # its ideal send time is more than `_SLOT_TOLERANCE` slots away. The tolerance is a little over half a slot, so that a
@@ -124,7 +127,7 @@ _SLOTS: Final = 4
 _SLOT_S: Final = 1.0
 _SLOT_TOLERANCE: Final = 0.6
 # Full-size ("wide") probes test whether large packets pass. The first one is sent when a link comes up, and then one
-# for every `_WIDE_EVERY` routine probes. An unanswered wide probe is repeated every `_WIDE_RETRY_S`. After
+# after every `_WIDE_EVERY` × `plain_interval`. An unanswered wide probe is repeated every `_WIDE_RETRY_S`. After
 # `_WIDE_LOSS_THRESHOLD` losses in a row, the agent concludes that the link drops large packets. It then retries every
 # `_WIDE_SLOW_RETRY_S`, because an operator may be fixing the problem. On a link with 20% packet loss, that many losses
 # in a row happen by chance once an hour. They are then reported as ordinary loss.
@@ -158,6 +161,7 @@ class LinkMonitor:
         "_endpoint_since",
         "_flawed_at",
         "_handshakes",
+        "_lost_at",
         "_overdue_at",
         "_overtaken",
         "_peer_seen",
@@ -181,6 +185,7 @@ class LinkMonitor:
         "burst_budget_charged",
         "carries",
         "changes",
+        "doubted_at",
         "heard",
         "heard_at",
         "heard_seq",
@@ -197,6 +202,7 @@ class LinkMonitor:
         "peer_lag",
         "peer_state",
         "peer_wants_s",
+        "plain_interval",
         "promised_at",
         "reason",
         "reordered",
@@ -220,7 +226,9 @@ class LinkMonitor:
     ) -> None:
         self.peer = peer
         self.path = path
-        self.idle_interval = idle_interval
+        # `idle_interval` is the seconds between routine probes. `plain_interval` is what it would be if no packet
+        # copies protected the pair; see links/pace.py.
+        self.idle_interval = self.plain_interval = idle_interval
         # The two ends of a link agree on how often to probe it; see links/pace.py. `wants_s` is the interval that this
         # node proposes, or None to propose `idle_interval`. `peer_wants_s` is the interval that the peer proposes, or
         # None until the peer has reported one.
@@ -251,6 +259,8 @@ class LinkMonitor:
         self.carries = False
         # False only if this node is known to have no traffic with the peer on any path.
         self.in_use = True
+        # When the kernel last reported that traffic over this link gets no answer.
+        self.doubted_at = -inf
         # The time when the peer was first known to be running, or None. This is the send time of the first probe that
         # the peer answered on another path.
         self._peer_seen: float | None = None
@@ -293,6 +303,8 @@ class LinkMonitor:
         self._sendable = True
         self._up_since = start
         self._flawed_at = -inf
+        # The send time of the last routine probe that was lost while the link worked.
+        self._lost_at = -inf
         # True if no probe had been lost or delayed in the minute before the link last became suspect.
         self.was_flawless = False
         # Counts of probes sent to the peer, received from it, and received out of order. `heard_seq` is the sequence
@@ -361,6 +373,7 @@ class LinkMonitor:
             # No probe is due by the schedule. But if the previous probe announced the next one for now, send one
             # anyway. Otherwise the peer would suspect the link.
             return now >= self.promised_at - early
+        self._count_skipped_probes(now)
         self.last_sent = now
         if self._burst_left:
             self._burst_left -= 1
@@ -500,17 +513,30 @@ class LinkMonitor:
         if can_send and self.next_send > now + _REPROBE_WITHIN_S:
             self.next_send = now
 
-    def retune(self, idle_interval: float, settings: ProbeConfig, now: float, *, odd: bool = False) -> None:
+    def probe_after(self, gap_s: float, now: float) -> None:
+        """Send the next routine probe of a working link as soon as the previous probe is `gap_s` seconds old."""
+        if self.state in ALIVE:
+            self.next_send = min(self.next_send, max(self.last_sent + gap_s, now))
+
+    def retune(
+        self,
+        idle_interval: float,
+        settings: ProbeConfig,
+        now: float,
+        *,
+        plain_interval: float | None = None,
+        odd: bool = False,
+    ) -> None:
         """Apply a new probe interval and new settings. The link keeps its state and any running burst of probes.
 
         The two ends of a link send their probes alternately, half an interval apart. To keep that offset when the
         interval grows, the end with `odd` set waits only half an interval. Set `odd` at exactly one end.
         """
-        self._settings = settings
+        self._settings, self.plain_interval = settings, plain_interval or idle_interval
+        self.wide_due = min(self.wide_due, self.last_sent + _WIDE_EVERY * self.plain_interval)
         if idle_interval == self.idle_interval:
             return
         slower, self.idle_interval = idle_interval > self.idle_interval, idle_interval
-        self.wide_due = min(self.wide_due, self.last_sent + _WIDE_EVERY * idle_interval)
         if not self.in_burst and slower and self.state is not UNKNOWN:
             self.next_send = self.last_sent + idle_interval / (2 if odd else 1)
         elif not self._burst_left:
@@ -658,6 +684,7 @@ class LinkMonitor:
         self._count_probe(sent, lost=True)
         if self.state is not DOWN and sent >= self._up_since:
             self._flawed_at = max(self._flawed_at, sent)
+            self._lost_at = max(self._lost_at, sent)
 
     def on_alarm(self, now: float) -> None:
         """Start probing quickly to confirm a failure, because the peer suspects this link."""
@@ -712,6 +739,11 @@ class LinkMonitor:
     def is_flawless(self, now: float) -> bool:
         """Return whether no probe was lost or delayed in the last minute. Probes lost during an outage do not count."""
         return now - self._flawed_at >= _WINDOW_S
+
+    def is_steady(self, now: float) -> bool:
+        """Return whether the link has been up for a while, and has lost no probe in the last minute."""
+        settled = self.state is UP and now - self.since >= _STEADY_AFTER_S
+        return settled and now - self._lost_at >= _WINDOW_S and not self.wide_lost
 
     def loss(self, now: float, window: int) -> float | None:
         """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.
@@ -773,7 +805,7 @@ class LinkMonitor:
         # Ignore a reply to a probe that went to the tunnel's previous endpoint. It must not postpone the test of the
         # new endpoint.
         if self.wide_sent_at >= self._endpoint_since:
-            self.wide_due = now + _WIDE_EVERY * self.idle_interval
+            self.wide_due = now + _WIDE_EVERY * self.plain_interval
 
     def set_endpoint(self, endpoint: object, now: float) -> bool:
         """Record the tunnel's endpoint and return whether it changed.
@@ -894,16 +926,26 @@ class LinkMonitor:
         if self.state is UNKNOWN:
             self._end_burst()
 
-    def _count_probe(self, sent: float, *, lost: bool) -> None:
-        """Add a probe to the loss statistics. The probe is counted in the second in which it was sent."""
+    def _count_skipped_probes(self, now: float) -> None:
+        """Count the probes that were saved since the last probe as answered, if copies protect the pair.
+
+        The first lost probe restores the plain interval. Without the saved probes, it would be one of only 15 in that
+        minute, and would look like 7% loss.
+        """
+        if self.idle_interval > self.plain_interval and self.state is UP:
+            skipped = round(min(now - self.last_sent, self.idle_interval) / self.plain_interval) - 1
+            self._count_probe(now, lost=False, count=max(skipped, 0))
+
+    def _count_probe(self, sent: float, *, lost: bool, count: int = 1) -> None:
+        """Add `count` probes to the loss statistics. They are counted in the second in which they were sent."""
         second = int(sent)
         bucket = self._buckets.get(second)
         if bucket is None:
             bucket = self._buckets[second] = [0, 0]
             for old in [old for old in self._buckets if old < second - _WINDOW_S]:
                 del self._buckets[old]
-        bucket[0] += 1
-        bucket[1] += lost
+        bucket[0] += count
+        bucket[1] += count * lost
 
     def _loss_counts(self, now: float, window: int) -> tuple[int, int]:
         start = int(now) - window

@@ -15,6 +15,13 @@ The two ends of a pair may choose different groups, so each echo carries the int
 watches the pair and the other end finds it only busy, both ends treat the pair as busy. This keeps many workers from
 all probing one server at full rate.
 
+These are the *plain* intervals. A pair is *protected* if the kernel copies its packets to a standby path whenever the
+current path does not answer (see `vagus_agent.copies`). Little is lost while such a failure is being detected, and the
+kernel tells the agent when to probe. The links of a protected pair are therefore probed only every `PROTECTED_S`. They
+return to the plain intervals while they are not steady, because measuring loss and delay takes many probes. Each end
+decides this by itself, and its echoes always carry the plain interval. An end that sends no copies thus keeps probing
+quickly, and warns the other end of a failure.
+
 If both ends watch a stable link, most probes are *beats*: probes that ask for no echo. As in BFD, each end notices when
 a beat from the other end is overdue. Beats detect a failure as fast as echoes do, with little more than half the
 packets.
@@ -29,6 +36,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from vagus_agent.config import IDLE_INTERVAL_S
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import LinkState
 
@@ -41,6 +49,7 @@ _DISPLACE_FACTOR: Final = 2.0
 # ends take turns, so a failure is detected within a second, even on a link with a long round trip.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
+PROTECTED_S: Final = 4.0
 # A standby path is normally probed rarely. For the `MAX_WATCHED` most important peers, it is probed at full rate in two
 # cases, so that it can be compared with the current path. The first case is during its first `_WARMUP_PROBES` probes.
 # The second case is while the current path loses packets or is much slower. Much slower means by the factor
@@ -52,7 +61,7 @@ QUIET_STANDBY_FACTOR: Final = 3
 # The longest probe interval in seconds. The packet's interval field holds 16 bits of milliseconds.
 _MAX_INTERVAL_S: Final = 60.0
 # A pair counts as in use for this many seconds after its last traffic.
-_IN_USE_S: Final = 60.0
+IN_USE_S: Final = 60.0
 # To save packets, a stable link sends `BEATS` probes that ask for no echo after each ordinary probe. A link is stable
 # once it has been up for `_BEATS_AFTER_S` without a missed probe. The ordinary probes are still needed to measure the
 # round trip time and the loss.
@@ -76,6 +85,14 @@ def probe_interval(
     return max(
         base_s, quiet_s if carries or quiet_s < STANDBY_S else min(QUIET_STANDBY_FACTOR * quiet_s, _MAX_INTERVAL_S)
     )
+
+
+def protected_interval(plain_s: float, quiet_s: float) -> float:
+    """Return the seconds between probes of a steady link of a protected pair. `plain_s` is from `probe_interval`.
+
+    An interval below the default is kept, because the user has then asked for especially fast detection.
+    """
+    return plain_s if plain_s < IDLE_INTERVAL_S else max(plain_s, min(PROTECTED_S, quiet_s))
 
 
 def is_busy_at_peer(carrier: LinkMonitor, base_s: float, quiet_s: float) -> bool:
@@ -124,7 +141,7 @@ class PeerRanking:
         `members` are the peers in this node's etcd cluster, and they always rank first. Two etcd followers exchange
         little traffic, but they need each other as soon as there is an election.
         """
-        self._in_use_until.update(dict.fromkeys((*traffic, *members), now + _IN_USE_S))
+        self._in_use_until.update(dict.fromkeys((*traffic, *members), now + IN_USE_S))
         self._in_use_until = {
             peer: until for peer, until in self._in_use_until.items() if until > now and peer in peers
         }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from time import monotonic
 from typing import Final, Protocol
 
@@ -30,8 +30,9 @@ class ProbePacer:
     """Probes a peer often if there is traffic to it, and rarely if there is none.
 
     `transport(link)` returns how the link's tunnel reaches the peer, and through which relay. `is_allowed()` returns
-    whether probe intervals may vary. `on_tailscale_surge` is called when the traffic on Tailscale's interface rises
-    sharply. The callback should query tailscaled, because only tailscaled knows which peer the traffic belongs to.
+    whether probe intervals may vary, and `protected()` the peers whose current path is covered by packet copies.
+    `on_tailscale_surge` is called when the traffic on Tailscale's interface rises sharply. The callback should query
+    tailscaled, because only tailscaled knows which peer the traffic belongs to.
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class ProbePacer:
         tunnels: ManagedTunnels,
         transport: Callable[[LinkMonitor], tuple[str, str]],
         is_allowed: Callable[[], bool],
+        protected: Callable[[], Collection[str]],
         on_tailscale_surge: Callable[[], None],
     ) -> None:
         self._config = config
@@ -55,6 +57,7 @@ class ProbePacer:
         self._tunnels = tunnels
         self._transport = transport
         self._is_allowed = is_allowed
+        self._protected = protected
         self._on_tailscale_surge = on_tailscale_surge
         self._ranking = PeerRanking()
 
@@ -89,4 +92,4 @@ class ProbePacer:
         Call this when a peer has moved to another path.
         """
         watched = self._ranking.watched if self._is_allowed() else None
-        self._sockets.set_pace(watched, self._links.carriers(), self._ranking.busy)
+        self._sockets.set_pace(watched, self._links.carriers(), self._ranking.busy, self._protected())

@@ -15,6 +15,9 @@ The longest detection time is therefore:
 With the default settings and a short round trip, the result is 295 ms. With a long round trip, the last term is the
 probe timeout instead of `confirm_floor_s`. If the link has lost or delayed a probe in the last minute, step 3 takes at
 least 2.5 round trips.
+
+A pair that packet copies protect is probed rarely. Step 1 then begins when the kernel reports that traffic gets no
+answer; see `Prober.on_doubt`.
 """
 
 from __future__ import annotations
@@ -359,32 +362,54 @@ class Prober:
             self.stale |= link.set_transport(transport_of(link), now)
 
     def set_pace(
-        self, watched: Collection[str] | None, carriers: Mapping[str, str], now: float, busy: Collection[str] = ()
+        self,
+        watched: Collection[str] | None,
+        carriers: Mapping[str, str],
+        now: float,
+        busy: Collection[str] = (),
+        protected: Collection[str] = (),
     ) -> None:
         """Set the probe interval of each link; see links/pace.py.
 
         `watched` names the peers to probe at full rate, and `busy` the other peers with traffic. If `watched` is None,
         all links are probed at full rate, as they are before the first call. `carriers` maps each peer to its current
-        path.
+        path. `protected` names the peers whose packets are copied while that path does not answer.
         """
         self._watched = watched
+        quiet = self._settings.quiet_interval_s
         for link in self.links:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
                 link.carries = not link.carries
                 if link.carries:
                     link.probe_wide_soon(now)
                 self.stale = True
-            link.in_use = watched is None or link.peer in watched or link.peer in busy
-            interval, link.wants_s = self._base_intervals[link.path], None
+            doubted = now - link.doubted_at < pace.IN_USE_S
+            link.in_use = watched is None or link.peer in watched or link.peer in busy or doubted
+            interval = plain = self._base_intervals[link.path]
+            link.wants_s = None
             if watched is not None:
                 carrier = self._peers[link.peer].links.get(carriers.get(link.peer, ""), link)
-                interval = link.wants_s = self._interval(link, carrier, link.peer in watched, link.peer in busy)
-                quiet = self._settings.quiet_interval_s
+                plain = link.wants_s = self._interval(link, carrier, link.peer in watched, link.peer in busy)
                 if link.peer in watched and pace.is_busy_at_peer(carrier, self._base_intervals[carrier.path], quiet):
-                    interval = self._interval(link, carrier, watched=False, busy=True)
-            if interval != link.idle_interval:
-                link.retune(interval, self._settings, now, odd=self._own_hash < self._peers[link.peer].hash)
+                    plain = self._interval(link, carrier, watched=False, busy=True)
+                relaxed = link.peer in protected and link.is_steady(now) and carrier.is_steady(now)
+                interval = pace.protected_interval(plain, quiet) if relaxed else plain
+            if interval != link.idle_interval or plain != link.plain_interval:
+                odd = self._own_hash < self._peers[link.peer].hash
+                link.retune(interval, self._settings, now, plain_interval=plain, odd=odd)
                 self.stale = True
+
+    def on_doubt(self, peer: str, path: str, now: float) -> None:
+        """Probe a link ahead of its schedule, because the kernel reports that traffic over it gets no answer.
+
+        The report does not make the link suspect, because one-way traffic gets no answer on a healthy link either.
+        However many reports arrive, probes stay at least the path's `idle_interval_s` apart.
+        """
+        if self._has_path(peer, path):
+            link = self._peers[peer].links[path]
+            link.doubted_at, link.in_use = now, True
+            link.probe_after(self._base_intervals[path], now)
+            self.stale = True
 
     def _interval(self, link: LinkMonitor, carrier: LinkMonitor, watched: bool, busy: bool) -> float:
         return pace.probe_interval(
@@ -707,6 +732,11 @@ class Prober:
                 if link.state in (DOWN, UNKNOWN):
                     link.probe_soon(now)
                     self.stale |= link.state is UNKNOWN
+                elif not same_boot:
+                    # The peer has restarted, or now announces something else about copies. Its probes are ignored
+                    # until an echo confirms the new `boot`, so do not wait for the next routine probe.
+                    link.probe_after(self._base_intervals[path], now)
+                    self.stale = True
             answers_wide = packet.hold_us >= ANSWERS_WIDE
             if answers_wide and not peer.answers_wide:
                 peer.answers_wide = True

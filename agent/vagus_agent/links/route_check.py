@@ -26,7 +26,7 @@ _RETRY_S: Final = 0.25
 # An unanswered check is normally retried every `_RETRY_S`. The retries slow down to one every `_SLOW_RETRY_S` after
 # `_FAST_ATTEMPTS` attempts, or once the route counts as broken.
 _FAST_ATTEMPTS, _SLOW_RETRY_S = 40, 2.0
-# The route is checked once for every `_PROBES_PER_CHECK` probes of the link. The time between checks stays between
+# The time between route checks is `_PROBES_PER_CHECK` times the link's `plain_interval`, but stays between
 # `_MIN_INTERVAL_S` and `_MAX_INTERVAL_S`.
 _PROBES_PER_CHECK, _MIN_INTERVAL_S, _MAX_INTERVAL_S = 40, 10.0, 300.0
 
@@ -62,7 +62,7 @@ class _RouteCheckState:
 
     def due(self, link: LinkMonitor) -> float:
         if not self.attempts:
-            return self.sent_at + check_interval(link.idle_interval)
+            return self.sent_at + check_interval(link.plain_interval)
         return self.sent_at + (_SLOW_RETRY_S if self.lost or self.attempts > _FAST_ATTEMPTS else _RETRY_S)
 
 

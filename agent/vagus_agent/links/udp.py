@@ -196,9 +196,15 @@ class ProbeSockets:
         mtu: int = _IFREQ.unpack(reply)[1]
         return max(0, min(mtu, limit or mtu) - _HEADER_BYTES)
 
-    def set_pace(self, watched: Collection[str] | None, carriers: Mapping[str, str], busy: Collection[str]) -> None:
+    def set_pace(
+        self,
+        watched: Collection[str] | None,
+        carriers: Mapping[str, str],
+        busy: Collection[str],
+        protected: Collection[str] = (),
+    ) -> None:
         """Call `Prober.set_pace` and apply the new probe intervals immediately."""
-        self._prober.set_pace(watched, carriers, self._now(), busy)
+        self._prober.set_pace(watched, carriers, self._now(), busy, protected)
         if self._prober.stale and self._sockets:
             self._poll()
 
@@ -215,6 +221,12 @@ class ProbeSockets:
     def probe_soon(self, peer: str, path: str) -> None:
         """Probe a link ahead of its schedule."""
         self._prober.probe_soon(peer, path, self._now())
+        self._drain_all()
+        self._poll()
+
+    def on_doubt(self, peer: str, path: str) -> None:
+        """Probe a link over which traffic gets no answer; see `Prober.on_doubt`."""
+        self._prober.on_doubt(peer, path, self._now())
         self._drain_all()
         self._poll()
 

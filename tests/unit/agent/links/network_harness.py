@@ -94,6 +94,10 @@ class ProbeNetwork:
         self.probers[node].measure(peer, path, self.now)
         self.due[node] = self.now
 
+    def doubt(self, node: str, peer: str, path: str) -> None:
+        self.probers[node].on_doubt(peer, path, self.now)
+        self.due[node] = self.now
+
     def run(self, seconds: float) -> None:
         end = self.now + seconds
         while True:

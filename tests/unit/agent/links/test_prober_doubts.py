@@ -1,0 +1,230 @@
+"""Tests pairs that packet copies protect. They are probed rarely, and at once when traffic gets no answer."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import pytest
+from msgspec.structs import replace
+
+from seed_share import share
+from unit.agent.links.network_harness import DEGRADED, KEY, SUSPECT, ProbeNetwork, config
+from vagus_agent.failover import reflex
+from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.prober import ProbeDatagram, Prober
+from vagus_protocol.probe import MAX_PACKET
+
+PEER_OF = {"a": "b", "b": "a"}
+# The kernel reports unanswered traffic after 0.15 s, when it sends the next packet.
+DOUBT_S = 0.2
+
+
+class ProtectedPair(ProbeNetwork):
+    """The nodes a and b, whose agents set their probe intervals once a second.
+
+    `copying` names the nodes that copy their packets. `watching` and `busy` name the nodes that see traffic.
+    """
+
+    def __init__(self, seed: int = 0, rtt_s: float = 0.002) -> None:
+        super().__init__(("a", "b"), seed, delay=lambda *_: rtt_s / 2)
+        self.copying: Collection[str] = "ab"
+        self.watching: Collection[str] = "ab"
+        self.busy: Collection[str] = ""
+        self.drops_large_packets = False
+        self._pace_at = self.now
+        for prober in self.probers.values():
+            prober.wide_bytes = {"overlay": 1232, "backup": 1372}
+
+    def transmit(self, sender: str, sends: list[ProbeDatagram]) -> None:
+        if self.drops_large_packets:
+            sends = [send for send in sends if send.path != "overlay" or len(send.data) <= MAX_PACKET]
+        super().transmit(sender, sends)
+
+    def run(self, seconds: float) -> None:
+        end = self.now + seconds
+        while self._pace_at <= end:
+            super().run(self._pace_at - self.now)
+            self._pace_at += 1.0
+            for node, peer in PEER_OF.items():
+                watched, busy, protected = (
+                    [peer] if node in nodes else [] for nodes in (self.watching, self.busy, self.copying)
+                )
+                self.probers[node].set_pace(watched, {peer: "overlay"}, self.now, busy, protected)
+                self.due[node] = self.now
+        super().run(end - self.now)
+
+    def settle(self) -> ProtectedPair:
+        self.run(60 + self.random.uniform(0, 4))
+        self.changes.clear()
+        return self
+
+    def overlay(self, node: str) -> LinkMonitor:
+        return self.probers[node].links[0]
+
+    def intervals(self) -> list[float]:
+        return [self.overlay(node).idle_interval for node in "ab"]
+
+    def cut(self, senders: Collection[str] = "ab") -> float:
+        self.lost = lambda sender, to, path: path == "overlay" and sender in senders
+        return self.now
+
+    def detection_s(self, cut_at: float) -> float:
+        """Return the seconds from the cut until both ends had marked the overlay down."""
+        assert {node for node, _ in self.down_changes()} == {"a", "b"}
+        return max(change.at for _, change in self.down_changes()) - cut_at
+
+    def uses_permit(self, node: str) -> bool:
+        links = self.probers[node].links
+        return reflex.decide("orphaned", False, PEER_OF[node], links, "overlay", None, permitted=True) is not None
+
+
+@pytest.mark.parametrize("seed", share(range(9)))
+@pytest.mark.parametrize(("senders", "doubting"), [("ab", "ab"), ("ab", "a"), ("a", "a"), ("a", "b")])
+@pytest.mark.parametrize(("rtt_s", "bound_s"), [(0.002, 0.45), (0.04, 0.55), (0.16, 1.0), (0.28, 1.5)])
+def test_both_ends_are_ready_to_move_soon_after_the_kernel_reports_unanswered_traffic(
+    rtt_s: float, bound_s: float, senders: str, doubting: str, seed: int
+) -> None:
+    pair = ProtectedPair(seed, rtt_s).settle()
+    assert pair.intervals() == [4.0, 4.0]
+    pair.cut(senders)
+    pair.run(DOUBT_S)
+    for node in doubting:
+        pair.doubt(node, PEER_OF[node], "overlay")
+    pair.run(bound_s - DOUBT_S)
+    assert pair.uses_permit("a")
+    assert pair.uses_permit("b")
+
+
+@pytest.mark.parametrize("seed", share(range(6)))
+def test_routine_probes_find_a_cut_that_the_kernel_does_not_report(seed: int) -> None:
+    pair = ProtectedPair(seed).settle()
+    cut_at = pair.cut()
+    pair.run(5)
+    assert pair.detection_s(cut_at) < 4.2
+
+
+@pytest.mark.parametrize("rtt_s", [0.002, 0.28])
+def test_protected_pair_sends_about_two_packets_a_second(rtt_s: float) -> None:
+    pair = ProtectedPair(rtt_s=rtt_s).settle()
+    before = pair.sent
+    pair.run(600)
+    # Each end probes two paths every 4 s, and each probe has an echo. Full-size probes add a few more.
+    assert 2.0 <= (pair.sent - before) / 600 < 2.8
+    assert pair.changes == []
+
+
+def test_faster_standby_of_a_protected_pair_is_probed_rarely_too() -> None:
+    pair = ProtectedPair()
+    pair.delay = lambda sender, to, path: 0.14 if path == "overlay" else 0.02
+    assert [link.idle_interval for link in pair.settle().probers["a"].links] == [4.0, 4.0]
+
+
+@pytest.mark.parametrize("rtt_s", [0.002, 0.28])
+def test_constant_reports_about_a_healthy_link_change_nothing_and_cause_at_most_the_full_rate(rtt_s: float) -> None:
+    """The kernel sends such reports for a stream that flows in only one direction."""
+    pair = ProtectedPair(rtt_s=rtt_s).settle()
+    before = pair.overlay("a").sent
+    for _ in range(6000):
+        pair.doubt("a", "b", "overlay")
+        pair.run(0.01)
+    assert pair.overlay("a").sent - before == pytest.approx(60 / 0.25, rel=0.1)
+    assert pair.changes == []
+    assert pair.intervals() == [4.0, 4.0]
+    assert pair.probers["a"].pop_worst_lag() < 0.01
+
+
+def test_report_about_a_link_that_no_longer_exists_is_ignored() -> None:
+    pair = ProtectedPair().settle()
+    deadline = pair.probers["a"].deadline
+    pair.doubt("a", "z", "overlay")
+    pair.doubt("a", "b", "lte")
+    assert pair.probers["a"].deadline == deadline
+
+
+def test_unanswered_traffic_lets_an_idle_pair_use_its_permit() -> None:
+    pair = ProtectedPair()
+    pair.watching = ""
+    assert pair.settle().intervals() == [18.0, 18.0]
+    pair.cut()
+    pair.doubt("a", "b", "overlay")
+    pair.run(2)
+    assert (pair.uses_permit("a"), pair.uses_permit("b")) == (True, False)
+
+
+@pytest.mark.parametrize(("watching", "busy", "interval_s"), [("ab", "", 0.25), ("b", "a", 0.5)])
+def test_end_without_copies_keeps_its_plain_interval_and_warns_the_other_end(
+    watching: str, busy: str, interval_s: float
+) -> None:
+    pair = ProtectedPair()
+    pair.copying, pair.watching, pair.busy = "a", watching, busy
+    assert pair.settle().intervals() == [4.0, interval_s]
+    cut_at = pair.cut()
+    pair.run(1)
+    assert pair.detection_s(cut_at) < interval_s + 0.15
+
+
+def test_pair_returns_to_the_full_rate_when_copies_stop() -> None:
+    pair = ProtectedPair().settle()
+    pair.copying = ""
+    pair.run(1)
+    assert pair.intervals() == [0.25, 0.25]
+    assert pair.changes == []
+
+
+def test_one_lost_probe_brings_back_the_full_rate_for_a_minute_and_counts_as_little_loss() -> None:
+    pair = ProtectedPair().settle()
+    pair.run(60)
+    link = pair.overlay("a")
+    pair.run(link.next_send - pair.now - 0.001)
+    pair.cut("a")
+    pair.run(0.002)
+    pair.cut("")
+    pair.run(4)
+    assert link.loss(pair.now, 60) == pytest.approx(1 / 240, abs=0.001)
+    pair.run(50)
+    assert pair.intervals() == [0.25, 4.0]
+    pair.run(10)
+    assert pair.intervals() == [4.0, 4.0]
+
+
+@pytest.mark.parametrize("seed", share(range(3)))
+@pytest.mark.parametrize(("loss", "degraded"), [(0.003, set()), (0.08, {"a", "b"})])
+def test_only_serious_loss_marks_a_protected_link_degraded(seed: int, loss: float, degraded: set[str]) -> None:
+    pair = ProtectedPair(seed).settle()
+    pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < loss
+    pair.run(180 if degraded else 3600)
+    assert any(change.new is SUSPECT for _, change in pair.changes)
+    assert {node for node, change in pair.changes if change.new is DEGRADED} == degraded
+
+
+@pytest.mark.parametrize("seed", share(range(6)))
+def test_path_that_drops_large_packets_is_found_without_much_delay(seed: int) -> None:
+    pair = ProtectedPair(seed).settle()
+    pair.drops_large_packets = True
+    pair.run(25)
+    assert [pair.overlay(node).black_hole for node in "ab"] == [True, True]
+
+
+@pytest.mark.parametrize(
+    ("idle_interval_s", "quiet_interval_s", "expected_s"),
+    [(0.1, 18.0, 0.1), (0.25, 18.0, 4.0), (1.0, 18.0, 4.0), (10.0, 18.0, 10.0), (0.25, 0.25, 0.25), (0.25, 2.0, 2.0)],
+)
+def test_configured_intervals_limit_the_interval_of_a_protected_pair(
+    idle_interval_s: float, quiet_interval_s: float, expected_s: float
+) -> None:
+    pair = ProtectedPair()
+    for boot, (node, peer) in enumerate(PEER_OF.items()):
+        settings = config(node, (peer,), quiet_interval_s=quiet_interval_s)
+        paths = tuple(replace(path, idle_interval_s=idle_interval_s) for path in settings.paths)
+        pair.probers[node] = Prober(replace(settings, paths=paths), KEY, boot, pair.now, 0.0)
+    assert pair.settle().intervals() == [expected_s, expected_s]
+
+
+def test_warning_is_heeded_right_after_the_peer_has_changed_what_it_announces_about_copies() -> None:
+    pair = ProtectedPair().settle()
+    pair.probers["a"].announce_copies(True)
+    cut_at = pair.cut()
+    pair.doubt("a", "b", "overlay")
+    pair.run(1)
+    assert pair.probers["b"].peer_accepts_copies("a")
+    assert pair.detection_s(cut_at) < 0.7
