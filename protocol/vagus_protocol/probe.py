@@ -29,9 +29,8 @@ A wide probe tests whether full-size packets pass in one direction. It has paddi
 normal size. An agent shows that it answers wide probes by setting `hold_us` to at least `ANSWERS_WIDE` in its own
 probes. A wide probe without views may carry a message in place of the padding (see `ports.py`).
 
-A beat is a probe that gets no echo. Instead, the receiver notices when an expected beat does not arrive. The previous
-probe or beat announces, in `hold_us`, how soon the next packet will be sent. An agent sends beats and these
-announcements only if the peer's `boot` field shows that the peer supports beats.
+A beat is a probe that gets no echo. Only release 0.3 sends beats, and only to a peer whose `boot` field starts with
+0xBEA703. A few can still arrive just after an upgrade, until the peer has learned the new `boot`.
 """
 
 from __future__ import annotations
@@ -55,11 +54,9 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 # The largest UDP payload that fits into an Ethernet frame, in bytes.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
-# A node that supports beats (probes that get no reply) puts this 24-bit marker at the start of the `boot` field. The
-# other 40 bits are random. Before release 0.3, all 64 bits were random.
-_BEATS_MARKER, _RANDOM_BITS = 0xBEA703, 40
-# A node that checks the copies of packets that it receives uses this marker instead. Its peers may then send copies.
-_COPIES_MARKER: Final = 0xC0B1E5
+# A node that checks the copies of packets that it receives puts this 24-bit marker at the start of the `boot` field.
+# Its peers may then send copies. Other nodes put zeros there. The remaining 40 bits are random.
+_COPIES_MARKER, _RANDOM_BITS = 0xC0B1E5, 40
 _STATES: Final = (LinkState.UNKNOWN, LinkState.UP, LinkState.DEGRADED, LinkState.SUSPECT, LinkState.DOWN)
 _CODES: Final = {state: code for code, state in enumerate(_STATES)}
 
@@ -103,15 +100,11 @@ def path_hash(name: str) -> int:
 
 
 def make_boot(random: int, *, accepts_copies: bool = False) -> int:
-    return (_COPIES_MARKER if accepts_copies else _BEATS_MARKER) << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
+    return (_COPIES_MARKER if accepts_copies else 0) << _RANDOM_BITS | random % (1 << _RANDOM_BITS)
 
 
 def accepts_copies(boot: int | None) -> bool:
     return boot is not None and boot >> _RANDOM_BITS == _COPIES_MARKER
-
-
-def supports_beats(boot: int | None) -> bool:
-    return boot is not None and boot >> _RANDOM_BITS in (_BEATS_MARKER, _COPIES_MARKER)
 
 
 def pack(packet: Packet, key: bytes, size: int = 0) -> bytes:

@@ -49,6 +49,6 @@ def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False, 
         )
         if protected:
             interval_s = pace.protected_interval(interval_s, config.probe.quiet_interval_s)
-        echoes = 1 / (1 + pace.BEATS) if interval_s <= pace.BUSY_S else 1
-        total += 2 * (1 + echoes) * _PROBE_BYTES * _DAY_S / interval_s
+        # Both ends send a probe, and each probe gets an echo.
+        total += 4 * _PROBE_BYTES * _DAY_S / interval_s
     return total / _MB

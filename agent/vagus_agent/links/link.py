@@ -151,7 +151,6 @@ class LinkMonitor:
 
     __slots__ = (
         "_alarmed",
-        "_all_beats",
         "_buckets",
         "_burst_deadline",
         "_burst_left",
@@ -179,7 +178,6 @@ class LinkMonitor:
         "_transit",
         "_transport",
         "_up_since",
-        "beats",
         "black_hole",
         "blocked_ports",
         "burst_budget_charged",
@@ -203,7 +201,6 @@ class LinkMonitor:
         "peer_state",
         "peer_wants_s",
         "plain_interval",
-        "promised_at",
         "reason",
         "reordered",
         "rtt",
@@ -236,11 +233,6 @@ class LinkMonitor:
         self.peer_wants_s: float | None = None
         # Seconds between the peer's own probes.
         self.peer_every_s = inf
-        # On a stable link, most probes ask for no echo. Each probe then announces when the next one will be sent, so
-        # that the peer notices a missing probe. `promised_at` is the time that this node has announced. `beats` counts
-        # the probes without echo since the last ordinary probe.
-        self.promised_at = inf
-        self.beats = 0
         self.state = UNKNOWN
         self.since = start
         self.reason = "not probed yet"
@@ -311,8 +303,6 @@ class LinkMonitor:
         # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
-        # How many of the probes counted in `sent` and `heard` asked for no echo.
-        self._all_beats = 0
         # When the next full-size probe is due, and how many of them were lost in a row.
         self.wide_due = start
         self.wide_lost = 0
@@ -345,7 +335,7 @@ class LinkMonitor:
     def deadline(self) -> float:
         """Return the time at which `poll` must be called next. The `Prober` tracks probe timeouts separately."""
         if self._burst_deadline is None or self._burst_left:
-            return self.next_send if self.next_send < self.promised_at else self.promised_at
+            return self.next_send
         return min(self.next_send, self._verdict_at)
 
     def poll(self, now: float, early: float = 0.0) -> bool:
@@ -370,9 +360,7 @@ class LinkMonitor:
                 )
                 self._apply(LinkSignal.LOST, now, unanswered + detail)
         if now < (self.next_send if self._burst_left else self.next_send - early):
-            # No probe is due by the schedule. But if the previous probe announced the next one for now, send one
-            # anyway. Otherwise the peer would suspect the link.
-            return now >= self.promised_at - early
+            return False
         self._count_skipped_probes(now)
         self.last_sent = now
         if self._burst_left:
@@ -441,12 +429,7 @@ class LinkMonitor:
         """Return the seconds after which a probe counts as missed (RFC 6298)."""
         if self.rtt is None:
             return _INITIAL_TIMEOUT_S
-        return min(self.rtt + self.margin, self._settings.timeout_cap_s)
-
-    @property
-    def margin(self) -> float:
-        """Return the seconds by which a packet may arrive later than usual."""
-        return max(_K * self.rttvar, self._settings.timeout_floor_s)
+        return min(self.rtt + max(_K * self.rttvar, self._settings.timeout_floor_s), self._settings.timeout_cap_s)
 
     @property
     def _confirm_wait(self) -> float:
@@ -612,8 +595,8 @@ class LinkMonitor:
         self.probe_soon(now)
         return True
 
-    def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False, promised: bool = False) -> bool:
-        """Record that a probe got no reply in time. If `promised` is True, record that the peer's probe is overdue.
+    def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> bool:
+        """Record that a probe got no reply in time.
 
         Return True if this timeout confirms a failure that only the peer had seen so far. The caller should then notify
         the peer at once.
@@ -629,8 +612,7 @@ class LinkMonitor:
             self._alarmed = False
             return True
         if self.state in (UP, DEGRADED) and (idle or alarm):
-            overdue = f"the peer's probe is {_format_ms(self.margin)} overdue"
-            self._suspect(LinkSignal.MISS, now, overdue if promised else f"no reply within {_format_ms(self.timeout)}")
+            self._suspect(LinkSignal.MISS, now, f"no reply within {_format_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
         return False
@@ -659,25 +641,6 @@ class LinkMonitor:
         else:
             self._counts_from = max(now + min(now - sent, self._confirm_wait), self._confirm_deadline)
         return True
-
-    def on_beat_sent(self, now: float) -> None:
-        """Record that a beat (a probe that asks for no echo) was sent, and assume that it will arrive.
-
-        If the beat is lost, the peer notices and reports the link as suspect. All probes then ask for echoes for a
-        while, so further losses are counted.
-        """
-        self._count_probe(now, lost=False)
-        self._all_beats += 1
-
-    def on_beat_received(self, now: float) -> None:
-        """Record a beat (a probe that asks for no echo) from the peer, and treat it like a reply.
-
-        A beat shows that both directions work, because the peer sends beats only while it receives all of this node's
-        probes.
-        """
-        self._all_beats += 1
-        if self.state is UP:
-            self.last_reply = now
 
     def on_lost(self, sent: float) -> None:
         """Record that a routine probe was never answered."""
@@ -734,7 +697,7 @@ class LinkMonitor:
     @property
     def packets(self) -> int:
         """Return the total number of probes and echoes so far, in both directions."""
-        return 2 * (self.sent + self.heard) - self._all_beats
+        return 2 * (self.sent + self.heard)
 
     def is_flawless(self, now: float) -> bool:
         """Return whether no probe was lost or delayed in the last minute. Probes lost during an outage do not count."""

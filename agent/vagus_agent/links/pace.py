@@ -22,10 +22,6 @@ return to the plain intervals while they are not steady, because measuring loss 
 decides this by itself, and its echoes always carry the plain interval. An end that sends no copies thus keeps probing
 quickly, and warns the other end of a failure.
 
-If both ends watch a stable link, most probes are *beats*: probes that ask for no echo. As in BFD, each end notices when
-a beat from the other end is overdue. Beats detect a failure as fast as echoes do, with little more than half the
-packets.
-
 Slow probing does little harm, because a failure triggers extra probes. A node that suspects the current path probes the
 peer's standby paths at once. When a link goes down, `Prober` also probes all other peers on that path at once. A node's
 probe rate therefore grows only with its traffic, and not with the size of the fleet.
@@ -62,11 +58,6 @@ QUIET_STANDBY_FACTOR: Final = 3
 _MAX_INTERVAL_S: Final = 60.0
 # A pair counts as in use for this many seconds after its last traffic.
 IN_USE_S: Final = 60.0
-# To save packets, a stable link sends `BEATS` probes that ask for no echo after each ordinary probe. A link is stable
-# once it has been up for `_BEATS_AFTER_S` without a missed probe. The ordinary probes are still needed to measure the
-# round trip time and the loss.
-BEATS: Final = 7
-_BEATS_AFTER_S: Final = 10.0
 
 
 def probe_interval(
@@ -98,19 +89,6 @@ def protected_interval(plain_s: float, quiet_s: float) -> float:
 def is_busy_at_peer(carrier: LinkMonitor, base_s: float, quiet_s: float) -> bool:
     busy = probe_interval(base_s, quiet_s, watched=False, carries=True, down=False, busy=True)
     return carrier.peer_wants_s == round(busy, 3)
-
-
-def can_use_beats(link: LinkMonitor, now: float) -> bool:
-    """Return whether the link may use beats (probes that ask for no echo).
-
-    Without echoes, only the receiver notices a failure, so the peer must probe at the same rate as this node.
-    """
-    return (
-        link.idle_interval <= BUSY_S
-        and link.peer_every_s == round(link.idle_interval, 3)
-        and link.state is link.peer_state is LinkState.UP
-        and now - link.since >= _BEATS_AFTER_S
-    )
 
 
 def needs_comparison(standby: LinkMonitor, carrier: LinkMonitor) -> bool:

@@ -48,7 +48,6 @@ from vagus_protocol.probe import (
     name_hash,
     pack,
     path_hash,
-    supports_beats,
     unpack,
 )
 from vagus_protocol.usability import ALIVE
@@ -114,11 +113,7 @@ def is_cpu_starved(system: System) -> bool:
 
 
 class _Outstanding(Struct):
-    """A packet that this node is waiting for.
-
-    Normally this is the echo to one of this node's probes. If `promised` is True, it is the next probe that the peer
-    has announced.
-    """
+    """A probe whose echo this node is waiting for."""
 
     link: LinkMonitor
     sent: float
@@ -129,7 +124,6 @@ class _Outstanding(Struct):
     missed: bool = False
     # True once the timeout has been extended because this node's event loop was late.
     extended: bool = False
-    promised: bool = False
 
 
 class ProbeDatagram(Struct, frozen=True):
@@ -268,9 +262,8 @@ class Prober:
         self._settings = config.probe
         self._peers: dict[str, _ProbedPeer] = {}
         self._by_hash: dict[int, _ProbedPeer] = {}
-        # The packets that this node is waiting for. An expected echo is stored under its probe's sequence number. A
-        # probe that the peer has announced is stored under its link.
-        self._outstanding: dict[int | LinkMonitor, _Outstanding] = {}
+        # The unanswered probes, by sequence number.
+        self._outstanding: dict[int, _Outstanding] = {}
         self._verifications: dict[str, _RunningVerification] = {}
         self._measurements: dict[str, _GapMeasurement] = {}
         # `wide_bytes` maps each path to the payload size of a full-size probe over IPv6. The peers in `ipv4_peers` are
@@ -484,7 +477,7 @@ class Prober:
                 and self._within_burst_budget(link, now)
                 and link.poll(now, _COALESCE_S)
             ):
-                sends.append(self._scheduled_probe(link, now))
+                sends.append(self._probe(link, now))
                 if link.burst_just_started:
                     sends += self._notify_peer(link, now)
                 if now >= link.wide_due and link.state in ALIVE:
@@ -521,11 +514,8 @@ class Prober:
         link.burst_budget_charged, link.next_send = True, next_slot
         return False
 
-    def _expire(self, seq: int | LinkMonitor, now: float) -> list[ProbeDatagram]:
+    def _expire(self, seq: int, now: float) -> list[ProbeDatagram]:
         probe = self._outstanding[seq]
-        if probe.promised:
-            del self._outstanding[seq]
-            return self._notify_peer(probe.link, now) if probe.link.on_timeout(now, promised=True) else []
         if probe.missed:
             del self._outstanding[seq]
             if probe.idle:
@@ -728,7 +718,7 @@ class Prober:
                 link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
                 if same_boot and not late:
                     link.record_transit(packet.sent_us / 1e6, arrived)
-                    self._expect_next(link, packet, arrived)
+                    link.peer_every_s = packet.interval_ms / 1000
                 if link.state in (DOWN, UNKNOWN):
                     link.probe_soon(now)
                     self.stale |= link.state is UNKNOWN
@@ -755,17 +745,6 @@ class Prober:
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
-
-    def _expect_next(self, link: LinkMonitor, packet: Packet, arrived: float) -> None:
-        link.peer_every_s = packet.interval_ms / 1000
-        if packet.kind is Kind.BEAT:
-            link.on_beat_received(arrived)
-        if packet.hold_us > ANSWERS_WIDE:
-            deadline = arrived + packet.hold_us / 1e6 + link.margin
-            self._outstanding[link] = _Outstanding(link, arrived, 0, deadline, True, False, promised=True)
-            self.stale = True
-        elif self._outstanding.pop(link, None) is not None:
-            self.stale = True
 
     def enclose(self, peer: str, path: str, message: bytes) -> list[ProbeDatagram]:
         """Return a packet that carries `message` to the peer's agent.
@@ -903,30 +882,12 @@ class Prober:
                     link.align(moment, now)
                     self.stale = True
 
-    def _scheduled_probe(self, link: LinkMonitor, now: float) -> ProbeDatagram:
-        if not (pace.can_use_beats(link, now) and supports_beats(self._peers[link.peer].boot)):
-            return self._probe(link, now)
-        # Send a beat (a probe that asks for no echo) only if both ends have announced when their next probe is due.
-        # Without echoes, an overdue probe is the only sign of a failure. Each end therefore needs the other end's
-        # announcement.
-        beat = link.promised_at < inf and link in self._outstanding and link.beats < pace.BEATS
-        return self._probe(link, now, promise=True, beat=beat)
-
-    def _probe(
-        self, link: LinkMonitor, now: float, *, alarm: bool = False, promise: bool = False, beat: bool = False
-    ) -> ProbeDatagram:
+    def _probe(self, link: LinkMonitor, now: float, *, alarm: bool = False) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
-        if beat:
-            link.on_beat_sent(now)
-        else:
-            idle = not link.in_burst
-            self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, idle, alarm)
+        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, not link.in_burst, alarm)
         link.sent += 1
-        link.promised_at, link.beats = link.next_send if promise else inf, link.beats + 1 if beat else 0
-        hold_us = max(int((link.next_send - now) * 1e6), ANSWERS_WIDE + 1) if promise else ANSWERS_WIDE
-        kind = Kind.BEAT if beat else Kind.PROBE
-        return self._packet(kind, link.peer, link.path, self._seq, sent_us, hold_us, link.idle_interval)
+        return self._packet(Kind.PROBE, link.peer, link.path, self._seq, sent_us, ANSWERS_WIDE, link.idle_interval)
 
     def _wide_probe(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a full-size probe to send along with an ordinary probe.

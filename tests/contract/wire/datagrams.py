@@ -34,7 +34,8 @@ def encode_samples() -> dict[str, bytes]:
         "pong": Ping(sender, 4, pong=True, observed=ipv6, candidates=(ipv4,)),
     }
     views = ((probe.path_hash(PATH), LinkState.UP),)
-    beat = probe.Packet(probe.Kind.BEAT, sender, receiver, probe.make_boot(5), 6, 7, 8, 9, 10, views)
+    boot_of_0_3 = 0xBEA703 << 40 | 5
+    beat = probe.Packet(probe.Kind.BEAT, sender, receiver, boot_of_0_3, 6, 7, 8, 9, 10, views)
     firewall = ports.Firewall(kind="nftables", interface="wg-vagus", chain="inet filter input", explicit=True)
     enclosed = {
         "query": ports.Query(id=1, address="10.99.0.1", port=2380, blocked=(2380,)),

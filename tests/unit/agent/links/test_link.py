@@ -28,7 +28,7 @@ from vagus_agent.config import PathConfig
 from vagus_agent.links.link import TRANSITIONS
 from vagus_agent.links.prober import ProbeDatagram, Prober, VerificationResult, is_cpu_starved
 from vagus_protocol.messages import LinkState, Pressure, System
-from vagus_protocol.probe import MAX_PACKET, Kind, Packet, unpack
+from vagus_protocol.probe import MAX_PACKET, Kind, Packet, pack, unpack
 
 
 def exchange_probes(network: ProbeNetwork) -> list[tuple[str, bytes]]:
@@ -66,8 +66,8 @@ def test_links_come_up_and_probe_at_the_idle_interval() -> None:
     network.run(10)
     before = network.sent
     network.run(100)
-    # 2 nodes × 2 links × 4 probes per second, plus an echo for every eighth probe.
-    assert network.sent - before == pytest.approx(2 * 2 * 4 * 9 / 8 * 100, rel=0.02)
+    # 2 nodes × 2 links × 4 probes per second, plus an echo for each probe.
+    assert network.sent - before == pytest.approx(2 * 2 * 4 * 2 * 100, rel=0.02)
     assert network.changes == []
 
 
@@ -92,9 +92,8 @@ def test_metered_link_comes_up_quickly_and_is_then_probed_rarely(seed: int) -> N
     network.run(10)
     before = network.sent
     network.run(100)
-    # Each of the 2 nodes sends 4 overlay probes per second (every eighth is echoed) and 0.2 backup probes per second
-    # (all are echoed).
-    assert network.sent - before == pytest.approx(2 * (4 * 9 / 8 + 0.2 * 2) * 100, rel=0.02)
+    # Each of the 2 nodes sends 4 overlay probes and 0.2 backup probes per second, and each probe gets an echo.
+    assert network.sent - before == pytest.approx(2 * (4 + 0.2) * 2 * 100, rel=0.02)
     assert network.changes == []
 
 
@@ -367,6 +366,26 @@ def test_an_echo_is_never_larger_than_its_probe() -> None:
         assert len(echo.data) <= len(probe.data)
         packet = unpack(echo.data, KEY)
         assert packet.kind is Kind.ECHO  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize("copies", [False, True])
+def test_node_never_asks_release_0_3_for_probes_without_an_echo(copies: bool) -> None:
+    """Release 0.3 sends such probes ("beats") to a peer whose `boot` field starts with 0xBEA703."""
+    prober = Prober(config("a", ("b",)), KEY, 0xBEA703 << 40, 0.0, 0.0)
+    prober.announce_copies(copies)
+    packet = unpack(prober.poll(0.0)[0].data, KEY)
+    assert isinstance(packet, Packet)
+    assert packet.boot >> 40 != 0xBEA703
+
+
+def test_beat_of_release_0_3_is_accepted_and_gets_no_echo() -> None:
+    network = healthy_network()
+    probe = network.probers["b"].poll(network.now + 1)[0]
+    packet = unpack(probe.data, KEY)
+    assert isinstance(packet, Packet)
+    beat = pack(packet._replace(kind=Kind.BEAT, hold_us=250_000), KEY)
+    assert network.probers["a"].on_datagram(beat, "b", probe.path, network.now, network.now, 0.0) == []
+    assert network.probers["a"].rejected == 0
 
 
 def test_every_link_state_can_be_entered_and_left() -> None:

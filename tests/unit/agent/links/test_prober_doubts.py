@@ -171,6 +171,15 @@ def test_pair_returns_to_the_full_rate_when_copies_stop() -> None:
     assert pair.changes == []
 
 
+@pytest.mark.parametrize("seed", share(range(6)))
+def test_changing_the_probe_rate_causes_no_false_alarm(seed: int) -> None:
+    pair = ProtectedPair(seed, 0.04).settle()
+    for _ in range(60):
+        pair.copying, pair.watching, pair.busy = pair.random.choices(["ab", "a", "b", ""], k=3)
+        pair.run(pair.random.uniform(0, 5))
+    assert pair.changes == []
+
+
 def test_one_lost_probe_brings_back_the_full_rate_for_a_minute_and_counts_as_little_loss() -> None:
     pair = ProtectedPair().settle()
     pair.run(60)

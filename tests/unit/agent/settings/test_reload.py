@@ -230,12 +230,12 @@ def test_longer_or_shorter_probe_interval_applies_right_after_reload() -> None:
     network = ProberNetwork(node_config("a", "b"), node_config("b", "a"))
     network.run(3)
     slow = (replace(PATHS[0], idle_interval_s=2.0), replace(PATHS[1], idle_interval_s=2.0))
-    for paths, min_probes, max_probes in ((slow, 8, 14), (PATHS, 44, 50)):
+    for paths, min_probes, max_probes in ((slow, 8, 14), (PATHS, 78, 84)):
         for name, peer in (("a", "b"), ("b", "a")):
             network.probers[name].reconfigure(node_config(name, peer, paths=paths), network.now, 0.7)
         network.sent.clear()
         network.run(10)
-        # Halve the count, since about half of the packets are echoes.
+        # Halve the count, since half of the packets are echoes.
         probes = sum(source == "a" for source, _ in network.sent) / 2
         assert min_probes <= probes <= max_probes
         assert set(network.states("a").values()) == {LinkState.UP}
