@@ -125,8 +125,8 @@ class ProbeConfig(Section, frozen=True, kw_only=True):
     # The minimum time to wait for a reply to the last probe of a burst. A higher value tolerates larger jumps in RTT,
     # but delays failure detection by the same amount.
     confirm_floor_s: float = 0.08
-    # Seconds between probes while this node exchanges no traffic with a peer. The two nodes take turns to probe, so
-    # they detect a failure in about half this time. If TCP starts to retransmit to the peer, the agent probes at once.
+    # Seconds between probes while this node exchanges no traffic with a peer. If TCP starts to retransmit to the peer,
+    # the agent probes at once.
     quiet_interval_s: float = 18.0
     # The number of consecutive successful probes that bring a down link back up.
     up_after: int = 5

@@ -23,9 +23,9 @@ from sim.world import World
 from vagus_agent.links.pace import PROTECTED_S
 
 _FLEETS: Final = 20
-# Seconds allowed for a failover: 0.295 to detect the failure with default settings, and 0.055 for the broker, the
+# Seconds allowed for a failover: 0.385 to detect the failure with default settings, and 0.055 for the broker, the
 # controller and the kernels.
-_BOUND_S: Final = 0.295 + 0.055
+_BOUND_S: Final = 0.385 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
 _SETTLED_S: Final = 5.0

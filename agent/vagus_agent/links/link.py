@@ -119,13 +119,8 @@ _WINDOW_S: Final = 60
 # A link counts as steady only this many seconds after it came up or was last suspect. That is long enough to learn a
 # new round trip time, and to know whether a missed probe was lost or only late.
 _STEADY_AFTER_S: Final = 8.0
-# All links send their probes at shared times, called slots, so that the process wakes up less often. Each probe
-# interval has `_SLOTS` slots, or more if the slots would be over `_SLOT_S` apart. A probe moves to another slot only if
-# its ideal send time is more than `_SLOT_TOLERANCE` slots away. The tolerance is a little over half a slot, so that a
-# probe does not jump back and forth between two slots.
-_SLOTS: Final = 4
-_SLOT_S: Final = 1.0
-_SLOT_TOLERANCE: Final = 0.6
+# A routine probe that is sent less than this many seconds before a scheduled probe replaces that probe.
+_EARLY_S: Final = 0.01
 # Full-size ("wide") probes test whether large packets pass. The first one is sent when a link comes up, and then one
 # after every `_WIDE_EVERY` × `plain_interval`. An unanswered wide probe is repeated every `_WIDE_RETRY_S`. After
 # `_WIDE_LOSS_THRESHOLD` losses in a row, the agent concludes that the link drops large packets. It then retries every
@@ -172,7 +167,6 @@ class LinkMonitor:
         "_sendable",
         "_settings",
         "_settle_paid_at",
-        "_settling",
         "_silent",
         "_streak",
         "_transit",
@@ -274,7 +268,7 @@ class LinkMonitor:
         self._previous_reason = ""
         self._alarmed = False
         self._streak = 0
-        self._settling, self._settle_paid_at = False, start
+        self._settle_paid_at = start
         self._burst_left = 0
         self._burst_started_at = start
         self._burst_deadline: float | None = None
@@ -368,9 +362,7 @@ class LinkMonitor:
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
             self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
         else:
-            # Count the interval from the scheduled time, so that the schedule does not drift. If this probe is more
-            # than half an interval late, send the next one half an interval from now.
-            self.next_send = max(self.next_send + self.idle_interval, now + self.idle_interval / 2)
+            self.next_send = self._next_idle(now + _EARLY_S)
         if self.state is UNKNOWN:
             self.next_send = min(self.next_send, now + FIRST_PROBE_WITHIN_S)
         return True
@@ -502,53 +494,20 @@ class LinkMonitor:
             self.next_send = min(self.next_send, max(self.last_sent + gap_s, now))
 
     def retune(
-        self,
-        idle_interval: float,
-        settings: ProbeConfig,
-        now: float,
-        *,
-        plain_interval: float | None = None,
-        odd: bool = False,
+        self, idle_interval: float, settings: ProbeConfig, now: float, *, plain_interval: float | None = None
     ) -> None:
-        """Apply a new probe interval and new settings. The link keeps its state and any running burst of probes.
-
-        The two ends of a link send their probes alternately, half an interval apart. To keep that offset when the
-        interval grows, the end with `odd` set waits only half an interval. Set `odd` at exactly one end.
-        """
+        """Apply new probe intervals and new settings. The link keeps its state and any running burst of probes."""
         self._settings, self.plain_interval = settings, plain_interval or idle_interval
         self.wide_due = min(self.wide_due, self.last_sent + _WIDE_EVERY * self.plain_interval)
         if idle_interval == self.idle_interval:
             return
         slower, self.idle_interval = idle_interval > self.idle_interval, idle_interval
         if not self.in_burst and slower and self.state is not UNKNOWN:
-            self.next_send = self.last_sent + idle_interval / (2 if odd else 1)
+            self.next_send = self._next_idle(now)
         elif not self._burst_left:
             # Never schedule the probe in the past. `Prober` would conclude that the event loop is running late.
             self.next_send = min(self.next_send, max(self.last_sent + idle_interval, now))
         self._settle(now)
-
-    def next_midpoint(self, heard_at: float) -> float:
-        """Return when to send the next routine probe: about midway between two of the peer's probes.
-
-        When the two ends take turns, the link is tested twice as often at no extra cost. The result is rounded to one
-        of the send times that all links share, because waking up the process costs more CPU than sending a probe.
-        """
-        # The peer sent its probe half a round trip before it arrived here.
-        midway = heard_at + (self.idle_interval - (self.rtt or 0.0)) / 2 % self.idle_interval
-        slot = min(self.idle_interval / _SLOTS, _SLOT_S)
-        if abs(self.next_send - midway) <= _SLOT_TOLERANCE * slot:
-            return self.next_send
-        return self._phase + round((midway - self._phase) / slot) * slot
-
-    def align(self, moment: float, now: float) -> None:
-        """Schedule the next routine probe for `moment`, so that this node and the peer take turns.
-
-        Do nothing if `moment` is over 1.5 intervals after the last probe. Without this limit, a peer that sends many
-        probes in a row could postpone this node's probes indefinitely.
-        """
-        settled = self._burst_deadline is None and self.state is not UNKNOWN and not self._settling
-        if settled and now < moment <= self.last_sent + 1.5 * self.idle_interval:
-            self.next_send = moment
 
     # --- events ------------------------------------------------------------------------------------------------------
 
@@ -823,8 +782,8 @@ class LinkMonitor:
 
     def _settle(self, now: float) -> None:
         allowed = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
-        self._settling = allowed and self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
-        if self._settling and self.next_send > now + _SETTLE_S:
+        jittery = self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
+        if allowed and jittery and self.next_send > now + _SETTLE_S:
             self.next_send = now + _SETTLE_S
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 

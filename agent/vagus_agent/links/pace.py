@@ -41,8 +41,7 @@ MAX_WATCHED: Final = 4
 # When all `MAX_WATCHED` places are taken, a peer replaces another only if it has this many times as much traffic. This
 # keeps peers with similar traffic from swapping places all the time.
 _DISPLACE_FACTOR: Final = 2.0
-# Seconds between probes of a peer that has traffic, but is not one of the `MAX_WATCHED` most important peers. The two
-# ends take turns, so a failure is detected within a second, even on a link with a long round trip.
+# Seconds between probes of a peer that has traffic, but is not one of the `MAX_WATCHED` most important peers.
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
 PROTECTED_S: Final = 4.0

@@ -2,17 +2,16 @@
 
 A failed link is detected in three steps:
 
-  1. One end sends its next probe. The two ends take turns (see `LinkMonitor.next_midpoint`), so this happens within
-     about half a probe interval. Send times are rounded, which makes the worst case 0.65 intervals.
+  1. One end sends its next probe, which happens within one probe interval.
   2. The probe times out. Its sender starts a burst (a quick series of probes) and notifies the other end over every
      other path. The other end starts its own burst at once.
   3. Neither burst gets a reply, and both ends declare the link down at the same time.
 
 The longest detection time is therefore:
 
-      0.65 × idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
+      idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
 
-With the default settings and a short round trip, the result is 295 ms. With a long round trip, the last term is the
+With the default settings and a short round trip, the result is 385 ms. With a long round trip, the last term is the
 probe timeout instead of `confirm_floor_s`. If the link has lost or delayed a probe in the last minute, step 3 takes at
 least 2.5 round trips.
 
@@ -388,8 +387,7 @@ class Prober:
                 relaxed = link.peer in protected and link.is_steady(now) and carrier.is_steady(now)
                 interval = pace.protected_interval(plain, quiet) if relaxed else plain
             if interval != link.idle_interval or plain != link.plain_interval:
-                odd = self._own_hash < self._peers[link.peer].hash
-                link.retune(interval, self._settings, now, plain_interval=plain, odd=odd)
+                link.retune(interval, self._settings, now, plain_interval=plain)
                 self.stale = True
 
     def on_doubt(self, peer: str, path: str, now: float) -> None:
@@ -603,7 +601,7 @@ class Prober:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         sent[self._seq] = now, sent_us
-        # Send an interval of 0, so that the peer does not align its probe schedule to these probes.
+        # Send an interval of 0, so that the peer does not count these probes for the link.
         data = self._packet(Kind.PROBE, peer, path, self._seq, sent_us, 0, 0.0)
         return msgspec.structs.replace(data, pinned=False)
 
@@ -734,7 +732,6 @@ class Prober:
                     link.probe_soon(now)
             if same_boot and _is_newer(packet.seq, peer.last_seq):
                 peer.answers_wide, peer.last_seq = answers_wide, packet.seq
-                self._align(peer, packet.interval_ms, arrived, now)
                 for alarmed in self._apply_peer_views(peer, packet, now):
                     if packet.interval_ms and alarmed.path != path:
                         alarmed.expect_burst(peer.links[path], arrived)
@@ -867,20 +864,6 @@ class Prober:
             viewed_link.peer_state = state
             self.peer_changed = self.stale = True
         return alarmed
-
-    def _align(self, peer: _ProbedPeer, interval_ms: int, heard: float, now: float) -> None:
-        """Schedule this node's probes midway between the peer's probes, so that the two ends take turns.
-
-        Only the end whose name has the higher hash adjusts its schedule. If both ends adjusted, each change would
-        trigger another change at the other end.
-        """
-        same_rate = [link for link in peer.links.values() if interval_ms == round(link.idle_interval * 1000)]
-        if same_rate and self._own_hash > peer.hash:
-            moment = same_rate[0].next_midpoint(heard)
-            for link in same_rate:
-                if link.next_send != moment:
-                    link.align(moment, now)
-                    self.stale = True
 
     def _probe(self, link: LinkMonitor, now: float, *, alarm: bool = False) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF

@@ -124,10 +124,9 @@ def test_both_ends_detect_a_cut_link_within_the_documented_time(seed: int, momen
     network.run(1)
     delays = {node: change.at - cut for node, change in network.down_changes()}
     assert set(delays) == {"a", "b"}
-    # The limit applies to a round trip of 2 ms. Its four terms are, in order: the wait for the next probe (0.65 × the
-    # probe interval); that probe's timeout; the four pauses between five quick follow-up probes; a final wait for a
-    # late reply.
-    assert max(delays.values()) <= 0.1625 + 0.022 + 0.048 + 0.08 + 1e-6
+    # The limit applies to a round trip of 2 ms. Its four terms are, in order: the wait for the next probe; that probe's
+    # timeout; the four pauses between five quick follow-up probes; a final wait for a late reply.
+    assert max(delays.values()) <= 0.25 + 0.022 + 0.032 + 0.08 + 1e-6
     assert abs(delays["a"] - delays["b"]) < 0.02
     assert network.state("a", "b", "backup") is UP
 
@@ -253,7 +252,7 @@ def test_node_that_is_short_of_cpu_detects_a_dead_path_400_ms_later(seed: int) -
     network.run(2)
     downs = network.down_changes()
     assert {node for node, _ in downs} == {"a", "b"}
-    assert max(change.at for _, change in downs) - cut <= 0.295 + 0.4 + 1e-6
+    assert max(change.at for _, change in downs) - cut <= 0.385 + 0.4 + 1e-6
     reasons = {node: change.reason for node, change in downs}
     assert reasons["b"].endswith(", waited 400 ms longer because this node was late")
     assert reasons["a"].endswith(", waited 400 ms longer because the peer was late")

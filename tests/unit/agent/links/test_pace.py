@@ -63,12 +63,12 @@ def test_eighteen_idle_nodes_come_up_quickly_and_use_little_bandwidth() -> None:
 
 
 @pytest.mark.parametrize("seed", share(range(6)))
-def test_idle_pair_detects_dead_path_in_about_ten_seconds(seed: int) -> None:
+def test_idle_pair_detects_dead_path_within_one_quiet_interval(seed: int) -> None:
     network = running_network(names=NAMES[:2], seed=seed)
     network.run(seed * 1.7)
     since = cut(network, NAMES[0], "overlay")
     network.run(30)
-    assert detection_times(network, since, NAMES[0])[NAMES[1]] < 10.5
+    assert detection_times(network, since, NAMES[0])[NAMES[1]] < 18.5
     network.lost = lambda *_: False
     set_pace(network)
     network.run(7)
@@ -82,6 +82,14 @@ def test_failed_link_to_one_peer_makes_the_node_probe_its_idle_peers_too() -> No
     delays = detection_times(network, since, NAMES[0])
     assert delays.keys() == set(NAMES[1:])
     assert max(delays.values()) < 0.6
+
+
+def test_links_return_to_shared_send_times_so_that_the_agent_wakes_up_rarely() -> None:
+    network = running_network(names=NAMES[:5])
+    for peer in NAMES[1:5]:
+        network.doubt(NAMES[0], peer, "overlay")
+        network.run(0.7)
+    assert len({link.next_send for link in network.probers[NAMES[0]].links if link.path == "overlay"}) == 1
 
 
 def test_pair_is_probed_immediately_when_it_gets_traffic() -> None:

@@ -51,9 +51,9 @@ def test_late_event_loop_does_not_mark_a_working_path_down(seconds: float, nodes
 def test_late_event_loop_still_detects_a_dead_path(seed: int, seconds: float, nodes: str) -> None:
     network = late_network(seed, seconds, *nodes)
     network.lost = lambda sender, to, path: path == "overlay" and {sender, to} == {"a", "b"}
-    # Allow the normal detection time of 0.295 s, plus the loop's delay for each step of the detection: noticing the
+    # Allow the normal detection time of 0.385 s, plus the loop's delay for each step of the detection: noticing the
     # cut, two missed probes, five quick follow-up probes, and the final wait for a late reply.
-    network.run(0.295 + 10 * seconds + min(seconds, 0.5))
+    network.run(0.385 + 10 * seconds + min(seconds, 0.5))
     assert network.state("a", "b", "overlay") is network.state("b", "a", "overlay") is DOWN
 
 

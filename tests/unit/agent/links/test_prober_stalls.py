@@ -17,7 +17,7 @@ from seed_share import examples, share
 from unit.agent.links.network_harness import DEGRADED, DOWN, SUSPECT, UP, ProbeNetwork
 from vagus_agent.failover import reflex
 
-BOUND_S = 0.295
+BOUND_S = 0.385
 # When a stall ends, one path's packets are released this many seconds after the other's.
 SKEW_S = 0.02
 
