@@ -239,7 +239,6 @@ class CoarseLinks:
         process = self._processes[node]
         if state is SUSPECT:
             link._previous_state, link._previous_reason = link.state, link.reason
-            link.was_flawless = link.state is UP
         change = LinkChange(link, link.state, state, reason, process.now)
         link.state, link.since, link.reason = state, process.now, reason
         self._scheduler.after(self._rng.uniform(0.005, 0.15), self._learn, peer, node)

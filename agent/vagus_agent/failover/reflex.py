@@ -88,14 +88,12 @@ def decide(
 def _is_urgent(link: LinkMonitor) -> bool:
     """Return whether the link is certainly dead and carries traffic, so that a failover should not wait.
 
-    The link is certainly dead if this node finds it down, and one of these conditions also holds:
-
-    - The peer reports the link as down too. A report of "suspect" is not enough, because lossy links are often suspect.
-    - No probe was lost or delayed in the minute before the failure.
+    The link is certainly dead if both ends find it down. A report of "suspect" from the peer is not enough, because
+    lossy links are often suspect.
 
     It is enough that one of the two nodes sees traffic, because the other node may notice new traffic later.
     """
-    certain = link.state is LinkState.DOWN and (link.peer_state is LinkState.DOWN or link.was_flawless)
+    certain = link.state is LinkState.DOWN and link.peer_state is LinkState.DOWN
     return certain and (link.in_use or link.peer_every_s <= BUSY_S)
 
 
@@ -129,10 +127,10 @@ def remaining_moves(
 
 
 def _answered_since(link: LinkMonitor, dead: LinkMonitor) -> bool:
-    """Return whether the peer has sent anything over `link` since its last packet over `dead`.
+    """Return whether the peer has answered over `link` since its last answer over `dead`.
 
     If so, the peer is still alive, and only the path has failed.
     """
     if link.last_reply is None or dead.last_reply is None:
         return link.last_reply is not None
-    return link.last_reply > dead.last_reply or (link.on_time and link.heard_at > max(dead.last_reply, dead.heard_at))
+    return link.last_reply > dead.last_reply

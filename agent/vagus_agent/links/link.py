@@ -12,16 +12,12 @@ When a probe is missed or an alarm arrives, the link becomes `suspect` and this 
 the previous state. Without a reply, the link goes `down` until several probes in a row are answered again.
 `TRANSITIONS` lists all state changes.
 
-Three situations change how long this node waits before it declares a link down:
+Two situations change how long this node waits before it declares a link down:
 
 All paths to the peer may go silent together. Then no single path is at fault: a radio or a busy machine is delaying all
 packets, or the peer is gone. An unanswered burst therefore counts only if the peer has answered on another path in the
 meantime. Otherwise the link stays `suspect`, and goes down after `_SILENCE_S`. When the peer answers again on any path,
 the link returns to `suspect` and is tested again.
-
-A link is *flawless* if no probe was lost or delayed in the last minute. Such a link can go down in less than a full
-round trip. An alarm that arrives on time shows that the peer has started its own burst. If no probe of the peer's burst
-arrives, the link is down (see `expect_burst`).
 
 A link that has never answered may still be starting. Its tunnel needs an endpoint and a handshake, and the peer's agent
 must be running and know this node. The link therefore stays `unknown` for `_STARTUP_S`. The wait is shorter if a
@@ -111,8 +107,6 @@ _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
 # If all paths to a peer go silent together, they count as down after this many seconds. The wait is long because Wi-Fi
 # can delay packets by up to 2 s.
 _SILENCE_S: Final = 3.0
-# A reply that arrives this many seconds later than usual counts as delayed. Anything less is ordinary jitter.
-DELAYED_S: Final = 0.1
 # The minimum number of probes needed to judge packet loss.
 _MIN_LOSS_SAMPLES: Final = 50
 _WINDOW_S: Final = 60
@@ -153,13 +147,10 @@ class LinkMonitor:
         "_counts_from",
         "_endpoint",
         "_endpoint_since",
-        "_flawed_at",
         "_handshakes",
         "_lost_at",
-        "_overdue_at",
         "_overtaken",
         "_peer_seen",
-        "_peer_sent",
         "_phase",
         "_previous_reason",
         "_previous_state",
@@ -169,7 +160,6 @@ class LinkMonitor:
         "_settle_paid_at",
         "_silent",
         "_streak",
-        "_transit",
         "_transport",
         "_up_since",
         "black_hole",
@@ -179,14 +169,12 @@ class LinkMonitor:
         "changes",
         "doubted_at",
         "heard",
-        "heard_at",
         "heard_seq",
         "idle_interval",
         "in_use",
         "last_reply",
         "last_sent",
         "next_send",
-        "on_time",
         "own_lag",
         "path",
         "peer",
@@ -203,7 +191,6 @@ class LinkMonitor:
         "since",
         "state",
         "wants_s",
-        "was_flawless",
         "wide_bytes",
         "wide_due",
         "wide_lost",
@@ -275,24 +262,12 @@ class LinkMonitor:
         # A suspect link cannot go down for missing replies before this time. The value is None until the peer has
         # answered on another path, which shows that this link has failed and not the peer.
         self._counts_from: float | None = None
-        # When the peer suspects this link, the peer sends a quick series of probes over it. This is the time by which
-        # one of those probes must arrive here. See `expect_burst`.
-        self._overdue_at = inf
-        # These fields describe the peer's newest probe. `heard_at` is its arrival time, and `_peer_sent` is its send
-        # time on the peer's clock. `_transit` is the difference between the two times. `on_time` is True if `_transit`
-        # is about the same as for the previous probe.
-        self.heard_at = self._peer_sent = -inf
-        self._transit = inf
-        self.on_time = False
         # True if the link is down because all paths to the peer went silent.
         self._silent = False
         self._sendable = True
         self._up_since = start
-        self._flawed_at = -inf
         # The send time of the last routine probe that was lost while the link worked.
         self._lost_at = -inf
-        # True if no probe had been lost or delayed in the minute before the link last became suspect.
-        self.was_flawless = False
         # Counts of probes sent to the peer, received from it, and received out of order. `heard_seq` is the sequence
         # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
@@ -338,12 +313,8 @@ class LinkMonitor:
         A routine probe may be sent up to `early` seconds ahead of schedule.
         """
         if self._burst_deadline is not None and not self._burst_left and now >= self._verdict_at:
-            overdue = now >= self._overdue_at
             self._end_burst()
-            if overdue:
-                detail = f"({self.reason}){self._lag_allowance_text()}"
-                self._apply(LinkSignal.LOST, now, f"none of the peer's burst probes arrived {detail}")
-            elif self.state is SUSPECT and self._counts_from is None:
+            if self.state is SUSPECT and self._counts_from is None:
                 self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
             elif self.state in (SUSPECT, UNKNOWN):
                 unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
@@ -360,7 +331,7 @@ class LinkMonitor:
         if self._burst_left:
             self._burst_left -= 1
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
-            self._burst_deadline = max(self._first_overdue, now + self._last_wait - self._head_start)
+            self._burst_deadline = max(self._confirm_deadline, now + self._last_wait - self._head_start)
         else:
             self.next_send = self._next_idle(now + _EARLY_S)
         if self.state is UNKNOWN:
@@ -377,7 +348,7 @@ class LinkMonitor:
         elif self.state is UNKNOWN and self.peer_state is not DOWN:
             wait = _INITIAL_TIMEOUT_S + self._handshakes * _FIRST_WAIT_S if self._delays_failover else _STARTUP_S
             deadline = max(deadline, (self.since if self._peer_seen is None else self._peer_seen) + wait)
-        return min(deadline, self._overdue_at) + self._lag_allowance
+        return deadline + self._lag_allowance
 
     @property
     def _delays_failover(self) -> bool:
@@ -442,26 +413,12 @@ class LinkMonitor:
         return self._burst_started_at + self._confirm_wait - self._head_start
 
     @property
-    def _first_overdue(self) -> float:
-        """Return the time until which to wait for replies to the first of the quick probes that confirm a failure.
-
-        A link without recent loss or delay is judged sooner: the wait ends when the third probe times out, at the
-        latest.
-        """
-        if self.state is not SUSPECT or not self.was_flawless:
-            return self._confirm_deadline
-        return min(self._confirm_deadline, self._burst_started_at + 2 * self._settings.burst_interval_s + self.timeout)
-
-    @property
     def _last_wait(self) -> float:
         """Return the seconds to wait for a reply after the last of the quick probes that confirm a failure.
 
-        The usual timeout is enough, because the earlier probes have already had more time. If the link had no recent
-        loss or delay, wait only until the third probe has timed out.
+        The usual timeout is enough, because the earlier probes have already had more time.
         """
-        settings, flawless = self._settings, self.state is SUSPECT and self.was_flawless
-        usual = self.timeout - (max(settings.burst - 3, 0) * settings.burst_interval_s if flawless else 0.0)
-        return min(max(usual, settings.confirm_floor_s), settings.timeout_cap_s)
+        return min(max(self.timeout, self._settings.confirm_floor_s), self._settings.timeout_cap_s)
 
     @property
     def _head_start(self) -> float:
@@ -513,8 +470,6 @@ class LinkMonitor:
 
     def on_reply(self, rtt: float, sent: float, now: float, *, idle: bool) -> None:
         """Record the reply to a probe. `rtt` is the round trip in seconds, without the time the peer took to answer."""
-        if self.rtt is not None and rtt - self.rtt >= DELAYED_S:
-            self._flawed_at = now
         if self.rtt is None or rtt < self.rtt / 2:
             # Start a new estimate, as RFC 6298 does for the first sample. Do the same when the round trip time drops
             # sharply, because the old estimate may have included a wait for a handshake.
@@ -554,11 +509,8 @@ class LinkMonitor:
         self.probe_soon(now)
         return True
 
-    def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> bool:
+    def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> None:
         """Record that a probe got no reply in time.
-
-        Return True if this timeout confirms a failure that only the peer had seen so far. The caller should then notify
-        the peer at once.
 
         Two kinds of missed probe make the link suspect and start a burst of probes. One is a routine probe (`idle`).
         The other is a probe that reported another link's failure to the peer (`alarm`).
@@ -567,16 +519,12 @@ class LinkMonitor:
         burst has ended. On a lossy link, each burst would then cause several more bursts.
         """
         self._streak = 0
-        if idle and self.state is SUSPECT and self._alarmed and self.was_flawless:
-            self._alarmed = False
-            return True
         if self.state in (UP, DEGRADED) and (idle or alarm):
             self._suspect(LinkSignal.MISS, now, f"no reply within {_format_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
-        return False
 
-    def on_other_path_reply(self, other: LinkMonitor, sent: float, now: float) -> bool:
+    def on_other_path_reply(self, sent: float, now: float) -> bool:
         """Record that another path to the peer answered a probe that was sent at the time `sent`.
 
         Return whether this changes the time at which this link would be declared down.
@@ -594,40 +542,19 @@ class LinkMonitor:
             # unreachable on all paths until then, so the missing replies prove nothing. Test this link again.
             self._start_burst(now)
         # If the other path's packets were delayed, allow this path's replies to be a little later too.
-        if self._is_outlived_by(other, now) and other.rtt is not None:
-            delay, longer = max(now - sent - other.rtt, 0.0), max(self.timeout - other.rtt, 0.0)
-            self._counts_from = now + min(2 * delay + longer + self._settings.timeout_floor_s, self._confirm_wait)
-        else:
-            self._counts_from = max(now + min(now - sent, self._confirm_wait), self._confirm_deadline)
+        self._counts_from = max(now + min(now - sent, self._confirm_wait), self._confirm_deadline)
         return True
 
     def on_lost(self, sent: float) -> None:
         """Record that a routine probe was never answered."""
         self._count_probe(sent, lost=True)
         if self.state is not DOWN and sent >= self._up_since:
-            self._flawed_at = max(self._flawed_at, sent)
             self._lost_at = max(self._lost_at, sent)
 
     def on_alarm(self, now: float) -> None:
         """Start probing quickly to confirm a failure, because the peer suspects this link."""
         if self.state in (UP, DEGRADED):
             self._suspect(LinkSignal.ALARM, now, "the peer had no reply")
-
-    def expect_burst(self, other: LinkMonitor, now: float) -> None:
-        """Set the time at which this link goes down unless one of the peer's probes arrives on it.
-
-        Call this when the peer reports over the link `other` that this link is suspect. The peer starts a burst of
-        probes on this link when it sends the report, so the probes should arrive soon. The wait equals the peer's own
-        wait for replies minus one round trip. That round trip is the travel time of the report plus the travel time of
-        the replies.
-        """
-        if self.state is not SUSPECT or self.rtt is None or other.rtt is None:
-            return
-        # Shorten the wait only if this link alone has failed, and in both directions. The last condition checks the
-        # directions: the peer's probes must have stopped arriving well before the peer sent its report.
-        if self._is_outlived_by(other, now) and other.on_time and self._peer_sent < other._peer_sent - self.rtt / 2:
-            burst_duration = (self._settings.burst - 1) * self._settings.burst_interval_s + self._last_wait
-            self._overdue_at = min(self._overdue_at, now + burst_duration - min(other.rtt, self.rtt))
 
     def on_send_refused(self, reason: str, now: float, *, unconfigured: bool = False) -> None:
         """Record that the kernel refused to send a probe on this path.
@@ -658,10 +585,6 @@ class LinkMonitor:
         """Return the total number of probes and echoes so far, in both directions."""
         return 2 * (self.sent + self.heard)
 
-    def is_flawless(self, now: float) -> bool:
-        """Return whether no probe was lost or delayed in the last minute. Probes lost during an outage do not count."""
-        return now - self._flawed_at >= _WINDOW_S
-
     def is_steady(self, now: float) -> bool:
         """Return whether the link has been up for a while, and has lost no probe in the last minute."""
         settled = self.state is UP and now - self.since >= _STEADY_AFTER_S
@@ -677,22 +600,12 @@ class LinkMonitor:
 
     # --- peer probes, wide probes and usability ----------------------------------------------------------------------
 
-    def record_transit(self, sent: float, arrived: float) -> None:
-        """Record how long a probe from the peer took to arrive. `sent` is on the peer's clock.
-
-        The caller must have ruled out that the probe is a replay.
-        """
-        transit, self._transit = self._transit, arrived - sent
-        self.on_time = abs(self._transit - transit) < self._settings.timeout_floor_s
-        self.heard_at, self._peer_sent = arrived, sent
-
     def on_peer_probe(self, *, late: bool, seq: int | None) -> None:
         """Count a probe from the peer on this path.
 
         `late` means that it arrived out of order. `seq` is the newest sequence number received.
         """
         self.heard += 1
-        self._overdue_at = inf
         if not late:
             self.heard_seq = seq
         elif not self._overtaken and self.state not in (UNKNOWN, DOWN):
@@ -787,13 +700,6 @@ class LinkMonitor:
             self.next_send = now + _SETTLE_S
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 
-    def _is_outlived_by(self, other: LinkMonitor, now: float) -> bool:
-        """Return whether the failure affects only this link.
-
-        This is the case if `other` has stayed up, and neither link was losing or delaying probes before the failure.
-        """
-        return self.was_flawless and other.is_flawless(now) and other.state is UP and other.since < self.since
-
     def _lag_allowance_text(self) -> str:
         late = "this node" if self.own_lag >= self.peer_lag else "the peer"
         return (
@@ -821,20 +727,19 @@ class LinkMonitor:
     def _suspect(self, signal: LinkSignal, now: float, reason: str) -> None:
         self._previous_state, self._previous_reason = self.state, self.reason
         self._alarmed = signal is LinkSignal.ALARM
-        self.was_flawless = self.state is UP and self.is_flawless(now)
         self._apply(signal, now, reason)
         self._start_burst(now)
 
     def _start_burst(self, now: float) -> None:
         self._burst_left = self._settings.burst
-        self._burst_started_at, self._counts_from, self._overdue_at = now, None, inf
+        self._burst_started_at, self._counts_from = now, None
         self._burst_deadline = now + self._settings.burst * self._settings.burst_interval_s + self._confirm_wait
         self.next_send = now
 
     def _end_burst(self) -> None:
         if self._burst_left:
             self.next_send = self._next_idle(self.last_sent)
-        self._burst_left, self._burst_deadline, self._overdue_at = 0, None, inf
+        self._burst_left, self._burst_deadline = 0, None
 
     def _next_idle(self, now: float) -> float:
         """Return when to send the next routine probe, so that the link returns to the schedule that it started with.

@@ -11,9 +11,8 @@ The longest detection time is therefore:
 
       idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
 
-With the default settings and a short round trip, the result is 385 ms. With a long round trip, the last term is the
-probe timeout instead of `confirm_floor_s`. If the link has lost or delayed a probe in the last minute, step 3 takes at
-least 2.5 round trips.
+With the default settings and a short round trip, the result is 385 ms. With a long round trip, step 3 takes 2.5 round
+trips instead.
 
 A pair that packet copies protect is probed rarely. Step 1 then begins when the kernel reports that traffic gets no
 answer; see `Prober.on_doubt`.
@@ -31,7 +30,7 @@ from msgspec import Struct
 
 from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.links import pace
-from vagus_agent.links.link import DELAYED_S, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
+from vagus_agent.links.link import DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
 from vagus_agent.links.route_check import RouteChecks
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
@@ -79,6 +78,8 @@ _QUEUED_PSI: Final = 0.3
 _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
+# A reply that arrives this many seconds later than usual counts as delayed. Anything less is ordinary jitter.
+_DELAYED_S: Final = 0.1
 _STALL_WINDOW_S: Final = 60.0
 # The rate limit for bursts (the quick probes that confirm a failure). A node may send `_BURST_PROBES` such probes at
 # once, and then `_BURST_PROBES_PER_S` per second. The first number is enough for 18 peers with 5 probes each, which a
@@ -468,7 +469,7 @@ class Prober:
         if self.deadline > now + _COALESCE_S:
             return sends
         for seq in [seq for seq, probe in self._outstanding.items() if probe.deadline <= now]:
-            sends += self._expire(seq, now)
+            self._expire(seq, now)
         for link in self.links:
             if (
                 link.deadline <= now + _COALESCE_S
@@ -512,18 +513,15 @@ class Prober:
         link.burst_budget_charged, link.next_send = True, next_slot
         return False
 
-    def _expire(self, seq: int, now: float) -> list[ProbeDatagram]:
+    def _expire(self, seq: int, now: float) -> None:
         probe = self._outstanding[seq]
         if probe.missed:
             del self._outstanding[seq]
             if probe.idle:
                 probe.link.on_lost(probe.sent)
-            return []
-        probe.missed = True
-        probe.deadline = probe.sent + _FORGET_S
-        return (
-            self._notify_peer(probe.link, now) if probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm) else []
-        )
+        else:
+            probe.missed, probe.deadline = True, probe.sent + _FORGET_S
+            probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm)
 
     def _track_lag(self, now: float) -> None:
         # Measure how late the event loop is. The timer was set for `_due`, but `deadline` may have become earlier since
@@ -715,7 +713,6 @@ class Prober:
                 late = same_boot and not _is_newer(packet.seq, link.heard_seq)
                 link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
                 if same_boot and not late:
-                    link.record_transit(packet.sent_us / 1e6, arrived)
                     link.peer_every_s = packet.interval_ms / 1000
                 if link.state in (DOWN, UNKNOWN):
                     link.probe_soon(now)
@@ -732,9 +729,7 @@ class Prober:
                     link.probe_soon(now)
             if same_boot and _is_newer(packet.seq, peer.last_seq):
                 peer.answers_wide, peer.last_seq = answers_wide, packet.seq
-                for alarmed in self._apply_peer_views(peer, packet, now):
-                    if packet.interval_ms and alarmed.path != path:
-                        alarmed.expect_burst(peer.links[path], arrived)
+                self._apply_peer_views(peer, packet, now)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
         # Avoid recomputing the next deadline for every echo. If this echo changed nothing and more echoes are expected,
@@ -806,7 +801,7 @@ class Prober:
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
         for link in peer.links.values():
             if link is not probe.link:
-                self.stale |= link.on_other_path_reply(probe.link, probe.sent, now)
+                self.stale |= link.on_other_path_reply(probe.sent, now)
         self._apply_peer_views(peer, packet, now)
 
     def _record_stall(self, peer: _ProbedPeer, link: LinkMonitor, rtt: float, peer_lag: float, now: float) -> None:
@@ -821,7 +816,7 @@ class Prober:
         # When the network stops holding packets back, several delayed replies arrive together. Check all of them,
         # because the first one may answer a recent probe and show hardly any delay.
         started, ended = peer.silence
-        if delay < DELAYED_S or now - ended > DELAYED_S or only_path or link.own_lag or peer_lag:
+        if delay < _DELAYED_S or now - ended > _DELAYED_S or only_path or link.own_lag or peer_lag:
             return
         # A probe that was sent in the middle of the outage was delayed for only part of it. Use the time for which the
         # peer was silent, if that is longer than the probe's delay.
@@ -841,29 +836,25 @@ class Prober:
             Stalls(peer=peer, count=len(delays), longest_s=max(delays)) for peer, delays in delays_by_peer.items()
         )
 
-    def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> Sequence[LinkMonitor]:
+    def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> None:
         """Record the link states that the peer reports in `packet`.
 
-        If the peer newly reports a link as suspect or down, this node starts a burst of probes on that link. Return the
-        links that the peer has just begun to suspect.
+        If the peer newly reports a link as suspect or down, this node starts a burst of probes on that link.
         """
         lag = min(packet.lag_ms / 1000, _LAG_CAP_S)
         for link in peer.links.values():
             link.peer_lag = lag
         if packet.views == peer.views:
-            return ()
-        peer.views, alarmed = packet.views, []
+            return
+        peer.views = packet.views
         for digest, state in packet.views:
             viewed_link = peer.links.get(self._path_names.get(digest, ""))
             if viewed_link is None or viewed_link.peer_state is state:
                 continue
             if state in (SUSPECT, DOWN) and viewed_link.peer_state not in (SUSPECT, DOWN):
                 viewed_link.on_alarm(now)
-                if state is SUSPECT:
-                    alarmed.append(viewed_link)
             viewed_link.peer_state = state
             self.peer_changed = self.stale = True
-        return alarmed
 
     def _probe(self, link: LinkMonitor, now: float, *, alarm: bool = False) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF

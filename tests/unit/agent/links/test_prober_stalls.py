@@ -134,12 +134,15 @@ def test_stall_marks_no_link_down_when_the_backup_is_the_faster_path() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_dead_link_is_detected_sooner_when_the_peer_reports_it_too(seed: int) -> None:
+def test_both_ends_of_a_distant_link_confirm_a_failure_in_two_and_a_half_round_trips(seed: int) -> None:
     network = stalling_network(seed, one_way_s=0.14)
     network.run(5 + network.random.random())
     measure_detection_s(network)
     suspected = next(change.at for _, change in network.changes if change.new is SUSPECT)
-    assert max(change.at for _, change in network.down_changes()) - suspected < 0.28 + 0.05
+    first, second = (change.at for _, change in network.down_changes())
+    assert first - suspected == pytest.approx(2.5 * 0.28, abs=0.05)
+    # The other end starts its burst with its own missed probe, or at the latest when the warning arrives.
+    assert second - first <= 0.14
     assert network.reflex_moves() == ["a → b", "b → a"]
 
 
@@ -164,21 +167,6 @@ def test_probe_rate_on_distant_lossy_link_stays_bounded() -> None:
     network.run(60)
     assert link.sent - before < 3 * 60 / link.idle_interval
     assert link.loss(network.now, 60) > 0.2
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_distant_link_gets_longer_timeout_for_a_minute_after_stall(seed: int) -> None:
-    def suspect_s(idle_s: float) -> float:
-        network = stalling_network(seed, one_way_s=0.08)
-        network.start_stall("a", 0.5, "in out")
-        network.run(idle_s)
-        measure_detection_s(network)
-        return network.down_changes()[0][1].at - next(
-            change.at for _, change in network.changes if change.new is SUSPECT
-        )
-
-    assert suspect_s(62) < 1.5 * 0.16
-    assert suspect_s(30) >= 2.5 * 0.16 - 0.001
 
 
 @pytest.mark.parametrize("seed", share(range(10)))

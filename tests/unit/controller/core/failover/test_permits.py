@@ -214,21 +214,21 @@ def test_permission_to_fail_over_survives_agent_restart_and_broker_disconnect() 
 
 
 @pytest.mark.parametrize(
-    ("peer", "flawless", "blocked", "path"),
+    ("peer", "blocked", "path"),
     [
-        (LinkState.SUSPECT, True, (), "backup"),
-        (LinkState.SUSPECT, False, (), "overlay"),
-        (LinkState.UP, True, (), "overlay"),
-        (LinkState.DOWN, True, (2380,), "overlay"),
+        (LinkState.DOWN, (), "backup"),
+        (LinkState.SUSPECT, (), "overlay"),
+        (LinkState.UP, (), "overlay"),
+        (LinkState.DOWN, (2380,), "overlay"),
     ],
 )
-def test_agent_fails_over_only_if_its_peer_agrees_and_the_standby_path_works(peer, flawless, blocked, path) -> None:
+def test_agent_fails_over_only_if_its_peer_agrees_and_the_standby_path_works(peer, blocked, path) -> None:
     harness = SelectorHarness()
     harness.set_leader(True)
     harness.assign((1, 1), b=PERMIT)
     for standby in harness.links["b"][1:]:
         standby.blocked_ports = blocked
     link = harness.link("b", "overlay")
-    link.state, link.peer_state, link.was_flawless = LinkState.DOWN, peer, flawless
+    link.state, link.peer_state = LinkState.DOWN, peer
     harness.run(3)
     assert harness.paths["b"] == path
