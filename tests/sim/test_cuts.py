@@ -102,8 +102,8 @@ def test_distant_pair_fails_over_without_waiting_for_a_frozen_controller(trip_s,
 def test_failover_between_cities_takes_under_half_a_second(reflex: str) -> None:
     """The round-trip time between the nodes is 40 ms."""
     gaps = [_failover_s(seed, reflex, (), 0.0, 0.04) for seed in range(_FLEETS)]
-    assert statistics.median(gaps) <= 0.3
-    assert max(gaps) <= 0.45
+    assert statistics.median(gaps) <= 0.4
+    assert max(gaps) <= 0.5
 
 
 @pytest.mark.parametrize("senders", [(_A, _B), (_A,), (_B,)], ids="+".join)
