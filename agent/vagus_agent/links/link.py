@@ -104,6 +104,9 @@ _REPROBE_WITHIN_S: Final = 0.25
 # later ones are `_SETTLE_COST_S` apart.
 _JITTER_S: Final = 0.025
 _SETTLE_S, _SETTLE_PROBES, _SETTLE_COST_S = 2.0, 32, 20.0
+# A burst waits at most this many seconds longer than the usual round trip, not counting jitter and lag. Queues and
+# retransmissions add about the same delay to every path, so a very long path needs no more than this.
+_MAX_RISE_S: Final = 0.3
 # If all paths to a peer go silent together, they count as down after this many seconds. The wait is long because Wi-Fi
 # can delay packets by up to 2 s.
 _SILENCE_S: Final = 3.0
@@ -398,14 +401,13 @@ class LinkMonitor:
     def _confirm_wait(self) -> float:
         """Return the seconds to wait for a reply to the first of the quick probes that confirm a failure.
 
-        The wait is about 2.5 round trips, not counting `_lag_allowance`. One routine probe has already timed out by
-        then, so the total wait is nearly four round trips. A sudden rise in the round trip time therefore does not look
-        like an outage.
+        The wait is about 2.5 round trips, and less on a very long path. One routine probe has already timed out by
+        then. A sudden rise in the round trip time therefore does not look like an outage.
         """
         if self.rtt is None:
             return _FIRST_WAIT_S
         settings = self._settings
-        wait_s = 2.5 * self.rtt + _K * self.rttvar
+        wait_s = min(2.5 * self.rtt, self.rtt + _MAX_RISE_S) + _K * self.rttvar
         return min(max(wait_s, settings.confirm_floor_s), settings.timeout_cap_s)
 
     @property
@@ -542,7 +544,8 @@ class LinkMonitor:
             # unreachable on all paths until then, so the missing replies prove nothing. Test this link again.
             self._start_burst(now)
         # If the other path's packets were delayed, allow this path's replies to be a little later too.
-        self._counts_from = max(now + min(now - sent, self._confirm_wait), self._confirm_deadline)
+        extra_s = min(now - sent, self._confirm_wait) - self._head_start
+        self._counts_from = max(now + extra_s, self._confirm_deadline)
         return True
 
     def on_lost(self, sent: float) -> None:

@@ -11,8 +11,8 @@ The longest detection time is therefore:
 
       idle_interval_s + timeout + (burst - 1) × burst_interval_s + confirm_floor_s
 
-With the default settings and a short round trip, the result is 385 ms. With a long round trip, step 3 takes 2.5 round
-trips instead.
+With the default settings and a short round trip, the result is 385 ms. With a long round trip, step 3 takes up to
+2.5 round trips instead.
 
 A pair that packet copies protect is probed rarely. Step 1 then begins when the kernel reports that traffic gets no
 answer; see `Prober.on_doubt`.

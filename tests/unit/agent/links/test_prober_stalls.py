@@ -7,6 +7,7 @@ the usual time.
 from __future__ import annotations
 
 import random
+from collections import Counter
 from dataclasses import dataclass, field
 
 import pytest
@@ -134,13 +135,13 @@ def test_stall_marks_no_link_down_when_the_backup_is_the_faster_path() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_both_ends_of_a_distant_link_confirm_a_failure_in_two_and_a_half_round_trips(seed: int) -> None:
+def test_both_ends_of_a_distant_link_confirm_a_failure_in_about_two_round_trips(seed: int) -> None:
     network = stalling_network(seed, one_way_s=0.14)
     network.run(5 + network.random.random())
     measure_detection_s(network)
     suspected = next(change.at for _, change in network.changes if change.new is SUSPECT)
     first, second = (change.at for _, change in network.down_changes())
-    assert first - suspected == pytest.approx(2.5 * 0.28, abs=0.05)
+    assert first - suspected == pytest.approx(0.28 + 0.3, abs=0.05)
     # The other end starts its burst with its own missed probe, or at the latest when the warning arrives.
     assert second - first <= 0.14
     assert network.reflex_moves() == ["a → b", "b → a"]
@@ -156,6 +157,23 @@ def test_one_lost_packet_does_not_mark_a_healthy_link_down(seed: int, backup_ext
     network.run(2)
     assert any(change.new is SUSPECT for _, change in network.changes)
     assert network.down_changes() == []
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    ("one_way_s", "rise_s", "max_ends"), [(0.08, 0.15, 0), (0.14, 0.15, 0), (0.08, 0.35, 1), (0.14, 0.5, 1)]
+)
+def test_sudden_rise_of_the_round_trip_never_marks_a_distant_link_down_at_both_ends(
+    seed: int, one_way_s: float, rise_s: float, max_ends: int
+) -> None:
+    """After a large rise, the end that was warned may give up before its replies arrive. A move needs both ends."""
+    network = stalling_network(seed, one_way_s=one_way_s)
+    network.run(5 + network.random.random())
+    network.delay = lambda sender, to, path: one_way_s + (rise_s / 2 if path == "overlay" else 0.0)
+    network.may_move = True
+    network.run(10)
+    ends = Counter(frozenset((node, change.link.peer)) for node, change in network.down_changes())
+    assert max(ends.values(), default=0) <= max_ends
 
 
 def test_probe_rate_on_distant_lossy_link_stays_bounded() -> None:
