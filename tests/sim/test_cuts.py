@@ -29,7 +29,7 @@ _BOUND_S: Final = 0.385 + 0.055
 _A, _B = settings.NODES[:2]
 _OVERLAY, _BACKUP = settings.PATHS
 _SETTLED_S: Final = 5.0
-# By this time, a pair that packet copies protect is probed rarely.
+# By this time, a pair that packet copies protect is usually probed rarely.
 _RELAXED_S: Final = 15.0
 _TIMEOUT_S: Final = 3.0
 _STALLS: Final = ((), ("a",), ("a", "b"), ("controller",), ("a", "b", "c", "controller"))
@@ -66,6 +66,10 @@ def _stall(world: World, stalled: tuple[str, ...], lasts_s: float) -> None:
 
 def _both_use(world: World, path: str) -> bool:
     return all(world.agents[node].paths()[peer] == path for node, peer in ((_A, _B), (_B, _A)))
+
+
+def _both_probe_rarely(world: World) -> bool:
+    return all(world.agents[node]._links[peer][0].idle_interval == PROTECTED_S for node, peer in ((_A, _B), (_B, _A)))
 
 
 def _failover_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float, trip_s: float = 0.002) -> float:
@@ -115,10 +119,11 @@ def test_rarely_probed_pair_fails_over_when_the_kernel_reports_unanswered_traffi
     monkeypatch.setattr(links, "can_copy", lambda *_: True)
     for seed in sixth(range(_FLEETS)):
         world = _fleet(seed, "orphaned", trip_s)
-        cut_at = _RELAXED_S + random.Random(seed).uniform(0.0, PROTECTED_S)
-        world.scheduler.run(cut_at)
-        for node, peer in ((_A, _B), (_B, _A)):
-            assert world.agents[node]._links[peer][0].idle_interval == PROTECTED_S, f"seed {seed}"
+        world.scheduler.run(_RELAXED_S + random.Random(seed).uniform(0.0, PROTECTED_S))
+        # Jitter can make a link suspect, which brings back the full rate for a few seconds.
+        world.scheduler.run(4 * _RELAXED_S, partial(_both_probe_rarely, world))
+        assert _both_probe_rarely(world), f"seed {seed}"
+        cut_at = world.scheduler.now
         for sender in senders:
             world.network.change((sender, _B if sender == _A else _A, _OVERLAY), cut=True)
         world.scheduler.run(cut_at + _TIMEOUT_S, partial(_both_use, world, _BACKUP))

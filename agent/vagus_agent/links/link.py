@@ -154,7 +154,6 @@ class LinkMonitor:
         "_lost_at",
         "_overtaken",
         "_peer_seen",
-        "_phase",
         "_previous_reason",
         "_previous_state",
         "_relearn_from",
@@ -185,6 +184,7 @@ class LinkMonitor:
         "peer_lag",
         "peer_state",
         "peer_wants_s",
+        "phase",
         "plain_interval",
         "reason",
         "reordered",
@@ -225,7 +225,8 @@ class LinkMonitor:
         self.last_reply: float | None = None
         self.last_sent = start
         self.next_send = start
-        self._phase = start
+        # Routine probes are sent a whole number of intervals before or after this time.
+        self.phase = start
         self.peer_state: LinkState | None = None
         # How many seconds this node and the peer are running late. The delay is in the agent's event loop or, on a
         # machine that is short of CPU, in the tunnel daemon.
@@ -745,12 +746,12 @@ class LinkMonitor:
         self._burst_left, self._burst_deadline = 0, None
 
     def _next_idle(self, now: float) -> float:
-        """Return when to send the next routine probe, so that the link returns to the schedule that it started with.
+        """Return when to send the next routine probe, so that the link returns to its schedule.
 
-        The result is at most one interval after `now`. Links that keep their original schedule send together, so the
-        node wakes up less often.
+        The result is at most one interval after `now`. Links with the same `phase` send together, so the node wakes
+        up less often.
         """
-        return self._phase + (now + self.idle_interval - self._phase) // self.idle_interval * self.idle_interval
+        return self.phase + (now + self.idle_interval - self.phase) // self.idle_interval * self.idle_interval
 
     def _end_burst_if_unknown(self) -> None:
         if self.state is UNKNOWN:

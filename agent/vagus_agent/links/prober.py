@@ -272,6 +272,9 @@ class Prober:
         self.ipv4_peers: Collection[str] = ()
         # Maps each (peer, path) to the sequence number and send time of the full-size probe that is in flight.
         self._wide: dict[tuple[str, str], tuple[int, int]] = {}
+        # All links share one schedule. It differs between nodes, even if they start together, so that a failure of many
+        # rarely probed links is noticed by some node soon.
+        self._phase = now + phase * config.probe.quiet_interval_s
         self._seq = 0
         self._lag = 0.0
         self._lag_at = now
@@ -304,7 +307,7 @@ class Prober:
             if link is None:
                 start = now + phase * min(path.idle_interval_s, FIRST_PROBE_WITHIN_S)
                 link = LinkMonitor(peer.name, path.name, path.idle_interval_s, self._settings, start, self.changes)
-                link.carries = path is paths[0]
+                link.carries, link.phase = path is paths[0], self._phase
             else:
                 link.retune(path.idle_interval_s, self._settings, now)
             entry.links[path.name] = link
