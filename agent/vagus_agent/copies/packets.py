@@ -51,6 +51,8 @@ class PacketFields:
         self.heard = TimedSet("heard", self.incoming, _HEARD_MS)
         # The addresses that have not answered on an interface since a packet was sent to them.
         self.waiting = TimedSet("waiting", self.incoming, _HOUR_MS)
+        # The waiting addresses to which another packet was sent after the time for an answer had passed.
+        self.doubted = TimedSet("doubted", self.incoming, _HOUR_MS)
         # The addresses that have asked for copies.
         self.asked = TimedSet("asked", (self.source,), _ASKED_MS)
         # The position of the DSCP field in the first two bytes of the IP header.

@@ -67,8 +67,9 @@ class ReceivingRules:
         self._working = TimedSet("working", (nft_sets.constant(0),), _WORKING_MS)
         self._originals = TimedSet("seen-originals", twin, _TWIN_MS)
         self._copies = TimedSet("seen-copies", twin, _TWIN_MS)
+        self._either = TimedSet("seen-either", twin, _TWIN_MS)
         flow_sets = (*self._admitted.values(), self._bridged, self._in_grace)
-        self.sets = (*flow_sets, self._working, self._originals, self._copies)
+        self.sets = (*flow_sets, self._working, self._originals, self._copies, self._either)
 
     def chains(self) -> Iterator[ChainRules]:
         fields = self._fields
@@ -79,10 +80,10 @@ class ReceivingRules:
         yield ENTRY_CHAIN, [*by_peer, fields.is_copy() + nft.verdict(nft.DROP)]
         for number, peer in enumerate(self._layout.peers):
             yield from self._peer_chains(peer, number)
-        stop_waiting = fields.waiting.has(fields.incoming) + fields.waiting.remove(fields.incoming)
-        yield "note-answer", [fields.heard.renew(fields.incoming), stop_waiting]
+        key = fields.incoming
+        stop_waiting = fields.waiting.has(key) + fields.waiting.remove(key) + fields.doubted.remove(key)
+        yield "note-answer", [fields.heard.renew(key), stop_waiting]
         yield "note-original", list(self._note_original())
-        yield "note-twin", [*self._for_twins(self._originals.renew), fields.set_dscp(0)]
         yield "check-copy", list(self._check_copy())
         for admitted in self._admitted.values():
             yield from self._admission_chains(admitted)
@@ -99,7 +100,8 @@ class ReceivingRules:
                 nft.verdict(nft.JUMP, "note-original"),
                 fields.has_dscp(packets.ORIGINAL, negated=True) + nft.verdict(nft.ACCEPT),
                 *self._for_twins(lambda twin: self._copies.has(twin) + drop_late),
-                nft.verdict(nft.GOTO, "note-twin"),
+                *self._record_twin(self._originals, self._copies, drop_late),
+                fields.set_dscp(0),
             ],
         )
         revoke = (
@@ -148,8 +150,15 @@ class ReceivingRules:
 
         yield f"admit/{admitted.name}", self._for_flows(admit)
         yield f"revoke/{admitted.name}", self._for_flows(revoke)
-        note_copy = self._for_twins(self._copies.renew)
+        note_copy = self._record_twin(self._copies, self._originals, nft.verdict(nft.DROP))
         yield f"pass/{admitted.name}", [*self._for_flows(start_grace), *self._for_flows(prolong), *note_copy]
+
+    def _record_twin(self, own: TimedSet, other: TimedSet, drop: bytes) -> list[bytes]:
+        """Return the rules that record a twin in `own`, after a check has found that `other` does not have it.
+
+        Two CPUs can run that check for both twins at the same moment. These rules then drop exactly one of them.
+        """
+        return self._for_twins(lambda twin: own.renew(twin) + self._either.is_repeated(twin) + other.has(twin) + drop)
 
     def _for_flows(self, rule: Callable[[Key], bytes]) -> list[bytes]:
         return [condition + rule(key) for condition, key in self._flow_keys]

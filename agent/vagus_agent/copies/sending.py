@@ -31,9 +31,10 @@ PORTS_CHAIN: Final = "check-ports"
 # The first packet to a silent destination gets this many milliseconds for an answer. Together with the 20 ms of the set
 # `heard`, this gives the 50 ms after which a steady stream is copied.
 _ANSWER_MS: Final = 30
-# The kernel notifies the agent when a destination has not answered for `_NOTIFY_AFTER_MS`, and then repeats the
-# notification every `_NOTIFY_EVERY_MS`. Shorter doubts are common on long paths, and are not worth waking the agent.
-_NOTIFY_AFTER_MS, _NOTIFY_EVERY_MS = 150, 500
+# The kernel notifies the agent when a doubt has lasted for `_NOTIFY_AFTER_MS`, and then every `_NOTIFY_EVERY_MS`.
+# The time counts from the first packet that is sent in doubt. Many TCP exchanges end with an ACK that needs no answer,
+# so the next exchange begins in doubt, and that is not worth waking the agent.
+_NOTIFY_AFTER_MS, _NOTIFY_EVERY_MS = 120, 500
 _MAX_NOTIFICATIONS_PER_S: Final = 10
 # The kernel also notifies the agent this often while it copies IPv6 packets; see `CopyService._read_notifications`.
 _NOTIFY_IPV6_EVERY_MS: Final = 1000
@@ -121,8 +122,8 @@ class SendingRules:
     def _route_rules(self, peer: str, route: CopyRoute) -> Iterator[bytes]:
         fields, key = self._fields, self._fields.outgoing
         silent = fields.heard.lacks(key)
-        start_waiting = fields.waiting.add(key) + self._muted.renew(key, _NOTIFY_AFTER_MS)
-        yield silent + fields.waiting.lacks(key) + start_waiting + fields.heard.renew(key, _ANSWER_MS)
+        yield silent + fields.waiting.lacks(key) + fields.waiting.add(key) + fields.heard.renew(key, _ANSWER_MS)
+        yield silent + fields.doubted.lacks(key) + fields.doubted.add(key) + self._muted.renew(key, _NOTIFY_AFTER_MS)
         yield (
             silent + self._muted.lacks(key) + self._muted.add(key) + self._notify(Notification(DOUBT, peer, route.path))
         )

@@ -91,7 +91,7 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
     table = attribute(1, TABLE)
     sender, receiver = sending.SendingRules(layout, fields), receiving.ReceivingRules(layout, fields)
     yield from nft.recreate_table(TABLE)
-    for timed_set in (fields.heard, fields.waiting, fields.asked, *sender.sets, *receiver.sets):
+    for timed_set in (fields.heard, fields.waiting, fields.doubted, fields.asked, *sender.sets, *receiver.sets):
         yield timed_set.create(TABLE)
     for peer in layout.peers:
         for name in _counters(peer):

@@ -23,6 +23,7 @@ _TIMEOUT_FLAG, _DYNAMIC_FLAG = 0x10, 0x20
 _ADD, _UPDATE, _DELETE = 0, 1, 2
 # A key is loaded into consecutive registers of 4 bytes each, starting with this one (NFT_REG32_00).
 _FIRST_REGISTER: Final = 8
+_HOUR_S: Final = 3600
 
 
 class KeyField(NamedTuple):
@@ -102,9 +103,16 @@ class TimedSet(NamedTuple):
 
     def exceeds(self, key: Key, bytes_per_s: int, burst_bytes: int) -> bytes:
         """Match a packet if the token bucket of `key` is empty. Otherwise take the packet's size from the bucket."""
-        by_bytes, inverted = nft.u32(4, 1), nft.u32(5, 1)
-        bucket = nested(2, nft.u64(1, bytes_per_s), nft.u64(2, 1), nft.u32(3, burst_bytes), by_bytes, inverted)
-        return self._change(_UPDATE, key, nested(7, attribute(1, "limit"), bucket))
+        by_bytes = nft.u32(4, 1)
+        return self._change(_UPDATE, key, _over_limit(bytes_per_s, 1, burst_bytes, by_bytes))
+
+    def is_repeated(self, key: Key) -> bytes:
+        """Add `key`, and match every packet except the one that added it.
+
+        Unlike `has` followed by `add`, this is atomic when two CPUs handle the same key at once. Each element gets a
+        token bucket that holds a single packet.
+        """
+        return self._change(_ADD, key, _over_limit(1, _HOUR_S, 1))
 
     def _look_up(self, key: Key, *, negated: bool) -> bytes:
         parts = attribute(1, self.name), nft.u32(2, _FIRST_REGISTER), nft.u32(5, negated)
@@ -113,6 +121,13 @@ class TimedSet(NamedTuple):
     def _change(self, operation: int, key: Key, options: bytes = b"") -> bytes:
         parts = attribute(1, self.name), nft.u32(3, operation), nft.u32(4, _FIRST_REGISTER), options
         return _load(key) + nft.expression("dynset", *parts)
+
+
+def _over_limit(rate: int, per_s: int, burst: int, unit: bytes = b"") -> bytes:
+    """Return the option that gives each new element a token bucket. The rule continues only if the bucket is empty."""
+    inverted = nft.u32(5, 1)
+    bucket = nested(2, nft.u64(1, rate), nft.u64(2, per_s), nft.u32(3, burst), unit, inverted)
+    return nested(7, attribute(1, "limit"), bucket)
 
 
 def _number_type() -> bytes:

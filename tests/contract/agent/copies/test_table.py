@@ -209,6 +209,23 @@ def test_always_copied_port_loses_and_repeats_no_datagram(nodes, version):
     assert (after.first - before.first) - (after.late - before.late) == 20
 
 
+def test_only_one_twin_is_delivered_when_two_cpus_check_both_at_once(nodes):
+    a, b = nodes
+    sender, receiver = open_flow(a, b, ALWAYS_PORT)
+    # Remove the first check for an earlier twin. In a race, that check finds nothing on either CPU.
+    for chain in ("from/a", "check-copy"):
+        listing = b.netns.run("nft", "--handle", f"list chain ip vagus-copies {chain}").splitlines()
+        checks = [line.split()[-1] for line in listing if "@seen-" in line and "@seen-either" not in line]
+        assert len(checks) == 2
+        for handle in checks:
+            b.netns.run("nft", f"delete rule ip vagus-copies {chain} handle {handle}")
+    datagrams = [bytes([number]) for number in range(5)]
+    for datagram in datagrams:
+        sender.send(datagram)
+        assert receiver.recv(100) == datagram
+    assert received(receiver) == []
+
+
 def test_copy_that_arrives_after_its_original_is_dropped(nodes):
     a, b = nodes
     sender, receiver = open_flow(a, b, ALWAYS_PORT)
@@ -384,6 +401,16 @@ def test_kernel_reports_which_peer_does_not_answer_on_which_path(nodes):
         assert until(lambda: sender.send(b"data") and list(doubts.read())) == [(DOUBT, "b", "first")]
         with pytest.raises(OSError, match="NFLOG group 5180"):
             NotificationSocket(PROBE_PORT)
+
+
+def test_first_packet_after_an_unanswered_one_is_copied_without_waking_the_agent(nodes):
+    a, b = nodes
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as doubts:
+        sender, _ = a.udp(PORT), b.udp(PORT)
+        sender.send(b"needs no answer")
+        time.sleep(0.3)
+        sender.send(b"next request")
+        assert (a.counts().sent, list(doubts.read())) == (1, [])
 
 
 def test_kernel_reports_that_it_copies_ipv6_packets(nodes):
