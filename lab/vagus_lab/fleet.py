@@ -298,7 +298,7 @@ def failback(lab: Lab, a: str, b: str) -> None:
         lambda: next(entry["proven"] for entry in pair(lab, a, b)["paths"] if entry["path"] == "overlay"),
         "overlay proven",
     )
-    lab.api("/api/v1/failback", method="POST", body={"pair": name})
+    start_operation(lab, "failback", {"pair": name})
     until_settled(lab, "overlay", [(a, b)])
 
 
@@ -307,7 +307,8 @@ def heal(lab: Lab) -> None:
     lab.restore("overlay")
     lab.restore("backup")
     for entry in fleet(lab)["pairs"]:
-        if entry["status"] == "held":
+        # The status is "waiting" instead of "held" while the controller has doubts about the pair's paths.
+        if entry["origin"] == "operator" and entry["status"] != "moving":
             failback(lab, *entry["nodes"])
     until_healthy(lab)
 
