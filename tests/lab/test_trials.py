@@ -5,6 +5,7 @@ A trial is a provisional move: both ends verify the new path, and roll back unle
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator
 
@@ -171,8 +172,21 @@ def test_move_to_a_dead_path_fails_its_verification(shared: Lab, leader: FakeLea
     until(lambda: both_ends_use(shared, "overlay", [PAIR]), "the trial is rolled back")
 
 
+def until_both_ends_report_down(lab: Lab, path: PathName) -> None:
+    with LabMqttClient(lab, "controller", *(topics.node(FLEET, name, "report") for name in PAIR)) as client:
+
+        def states() -> list[str]:
+            latest = {message.topic: message.payload for message in client.received}
+            links = [link for payload in latest.values() for link in json.loads(payload)["links"]]
+            return [link["state"] for link in links if link["peer"] in PAIR and link["path"] == path]
+
+        until(lambda: states() == ["down", "down"], lambda: f"{path} is down at both ends: {states()}")
+
+
 def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead(shared: Lab, leader: FakeLeader) -> None:
     shared.cut("overlay", *PAIR)
+    # A controller orders a failover only after the agents have reported the failure.
+    until_both_ends_report_down(shared, "overlay")
     leader.assign("backup", trial=True)
     leader.until("verified")
     until(
