@@ -269,9 +269,13 @@ def test_forecast_names_the_firewall_rule_that_would_drop_lan_traffic_on_the_bac
 
 
 def test_api_reports_metered_path_with_its_longer_probe_interval(three: FleetWithLan) -> None:
-    paths = {path["path"]: path for path in pair(three.lab, *PAIR)["paths"]}
-    assert (paths["lte"]["metered"], paths["lte"]["idle_interval_s"]) == (True, 5.0)
-    assert not paths["backup"]["metered"]
+    def paths() -> dict[str, Any]:
+        return {path["path"]: path for path in pair(three.lab, *PAIR)["paths"]}
+
+    # Without traffic, all standby paths are probed even less often.
+    with three.tcp(*PAIR):
+        until(lambda: paths()["lte"]["idle_interval_s"] == 5.0, paths)
+    assert [name for name, path in paths().items() if path["metered"]] == ["lte"]
 
 
 def test_node_reports_less_often_over_a_metered_path_without_being_considered_late(
