@@ -114,7 +114,14 @@ def test_running_udp_flow_stops_when_the_acl_is_tightened(lab: TailscaleLab, por
         UdpStream(lab, *PAIR, interval_s=0.05, port=port, ipv6=True) as udp6,
     ):
         lab.refuse_ports(lab[RECEIVER], port)
-        until(lambda: max(last_sent(udp), last_sent(udp6)) < time.monotonic() - 3.0, "both flows stop")
+
+        def have_stopped() -> bool:
+            # Silence alone could also mean that the sender gets no CPU time.
+            before = last_sent(udp), last_sent(udp6)
+            until_copies_reach_receiver(lab)
+            return (last_sent(udp), last_sent(udp6)) == before and max(before) < time.monotonic() - 3.0
+
+        until(have_stopped, "both flows stop")
         last_delivered = last_sent(udp), last_sent(udp6)
         until_copies_reach_receiver(lab)
         # A later failure of the overlay must not revive the flows.
