@@ -3,6 +3,9 @@
 The streams send every 10 ms from a1 to b1 (80 ms round trip) in the five-node reference fleet, which uses Tailscale's
 own addresses and flannel's three kinds of pod network. Settings are the defaults, except for a shorter failback hold.
 Each result is the longest gap between the failure and the pair's return to Tailscale.
+
+Each stream has a counterpart in the other direction, which is not measured. A stream that gets no answers would be
+copied to the backup before the failure, and the result would depend on how much of the budget for copies is left.
 """
 
 from __future__ import annotations
@@ -28,15 +31,19 @@ _ALLOWED_S = 0.1
 
 
 class PodStream(UdpStream):
-    def __init__(self, lab: ClusterLab, kind: str) -> None:
-        super().__init__(lab, A, B, interval_s=_INTERVAL_S)
+    def __init__(self, lab: ClusterLab, kind: str, a: str, b: str) -> None:
+        super().__init__(lab, a, b, interval_s=_INTERVAL_S)
         self._kind = kind
-        self._addresses = pod_address(kind, lab[A]), pod_address(kind, lab[B])
+        self._addresses = pod_address(kind, lab[a]), pod_address(kind, lab[b])
 
     def _run(self, host: LabHost, *args: object) -> LabProcess:
         argv = ["ip", "netns", "exec", self._kind, sys.executable, "-I", "-S", HERE / "stream.py", *args]
         self._processes.append(host.spawn([str(arg) for arg in argv], name=f"{args[0]}-{self._kind}"))
         return self._processes[-1]
+
+
+def streams_between(lab: ClusterLab, a: str, b: str) -> list[UdpStream]:
+    return [UdpStream(lab, a, b, interval_s=_INTERVAL_S), *(PodStream(lab, kind, a, b) for kind in KINDS)]
 
 
 def inject_failure(lab: ClusterLab, failure: str) -> None:
@@ -69,8 +76,8 @@ def main() -> int:
         lab.start_cluster()
         lab.install()
         until_healthy(lab)
-        streams = [UdpStream(lab, A, B, interval_s=_INTERVAL_S), *(PodStream(lab, kind) for kind in KINDS)]
-        for stream in streams:
+        streams = streams_between(lab, A, B)
+        for stream in (*streams, *streams_between(lab, B, A)):
             stack.enter_context(stream)
         lab.until_pods_are_proven()
         for failure in FAILURES * rounds:
