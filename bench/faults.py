@@ -33,7 +33,7 @@ from typing import Any
 
 import table
 from until import until
-from vagus_lab.harness import HostSpec, Lab, services
+from vagus_lab.harness import HostSpec, Lab, TcpStream, services
 from vagus_lab.harness.hosts import HERE
 
 _HOOK_PORT = 8300
@@ -68,7 +68,7 @@ class Case:
 
     `title` is a pattern for the titles of the incident and the first notification, or "" if nothing may be reported.
     `also` is a pattern for a consequence that the incident's title must mention. `within_s` is how long to wait for the
-    incident.
+    incident. `traffic` keeps pi1 and pi2 talking, for a fault that the rare probes of an idle pair would find too late.
     """
 
     name: str
@@ -78,6 +78,7 @@ class Case:
     also: str = ""
     etcd: bool = False
     within_s: float = 45.0
+    traffic: bool = False
 
 
 @dataclasses.dataclass(frozen=True)
@@ -268,6 +269,7 @@ CASES = (
         _restore_paths,
         r"^overlay between pi1 and pi2 loses packets one way",
         within_s=60.0,
+        traffic=True,
     ),
     Case(
         "overlay loses 20 % both ways",
@@ -275,6 +277,7 @@ CASES = (
         _restore_paths,
         r"^overlay between pi1 and pi2 is degraded",
         within_s=60.0,
+        traffic=True,
     ),
     Case(
         "overlay of a pair by a relay, 86 ms more",
@@ -288,6 +291,7 @@ CASES = (
         _restore_paths,
         r"^overlay between pi1 and pi2 drops large packets",
         within_s=60.0,
+        traffic=True,
     ),
     Case(
         "overlay's interface gone on one node",
@@ -301,7 +305,13 @@ CASES = (
         _restore_paths,
         r"^overlay between pi1, pi2 and pi3, vps is dead",
     ),
-    Case("backup dead everywhere", lambda lab: lab.cut("backup"), _restore_paths, r"^backup is dead everywhere"),
+    Case(
+        "backup dead everywhere",
+        lambda lab: lab.cut("backup"),
+        _restore_paths,
+        r"^backup is dead everywhere",
+        traffic=True,
+    ),
     Case(
         "both paths of a pair dead",
         lambda lab: _cut_both(lab, "pi1", "pi2"),
@@ -518,7 +528,11 @@ def run(cases: Sequence[Case | Scenario], quiet_s: float, end: float) -> Iterato
                     break
                 try:
                     _reset_controller(lab, etcd)
-                    yield _run_case(lab, case) if isinstance(case, Case) else _run_scenario(lab, case)
+                    if isinstance(case, Scenario):
+                        yield _run_scenario(lab, case)
+                    else:
+                        with TcpStream(lab, "pi1", "pi2") if case.traffic else contextlib.nullcontext():
+                            yield _run_case(lab, case)
                     _wait_until_healthy(lab, etcd, 1.0)
                 except TimeoutError as error:
                     # The fleet did not recover. Inject no more faults here, because the remaining damage would be
