@@ -73,9 +73,10 @@ def _collect_figures(lab: Lab, started_wall: float, seconds: float, load1: float
     for event in _fetch_all(lab, "events", started_wall):
         if event["kind"] == "link" and event["source"] != "controller" and " is down" in event["text"]:
             downs[event["subject"]] += 1
-    # Estimate the number of missed probes. Both ends send 5 probes per second. With 5 % loss in each direction, a probe
-    # or its echo is lost with probability 1 - 0.95².
-    suspicions = round(len(links) * 2 * 5 * seconds * (1 - 0.95**2))
+    # Estimate the number of missed probes. Both ends probe each link at about the interval that it has now. With 5 %
+    # loss in each direction, a probe or its echo is lost with probability 1 - 0.95².
+    probes = sum(2 * seconds / link["idle_interval_s"] for link in links if link["idle_interval_s"])
+    suspicions = round(probes * (1 - 0.95**2))
     return {
         "minutes": round(seconds / 60, 1),
         "load1": load1,
