@@ -274,7 +274,7 @@ class Prober:
         self._wide: dict[tuple[str, str], tuple[int, int]] = {}
         # All links share one schedule. It differs between nodes, even if they start together, so that a failure of many
         # rarely probed links is noticed by some node soon.
-        self._phase = now + phase * config.probe.quiet_interval_s
+        self._phase = now + phase * pace.QUIET_STANDBY_FACTOR * config.probe.quiet_interval_s
         self._seq = 0
         self._lag = 0.0
         self._lag_at = now
