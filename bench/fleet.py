@@ -138,8 +138,9 @@ def measure_gap(lab: Lab, a: str, b: str, interval_s: float, rng: random.Random)
     """Cut the overlay between two nodes, and return how many seconds a UDP stream is interrupted.
 
     The stream starts only seconds before the cut, as a user's might. A stream that never resumes counts as `CUT_S`.
+    A TCP stream runs beside it, because a stream that gets no answers would be copied even before the cut.
     """
-    with UdpStream(lab, a, b, interval_s=interval_s) as stream:
+    with UdpStream(lab, a, b, interval_s=interval_s) as stream, TcpStream(lab, a, b, interval_s=interval_s):
         time.sleep(rng.uniform(5.0, 6.0))
         with overlay_cut(lab, a, b) as at:
             time.sleep(CUT_S)
