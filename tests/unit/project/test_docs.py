@@ -265,7 +265,8 @@ def commands() -> Iterator[tuple[str, list[str]]]:
     """Yield (document name, arguments) for every vagus command in the docs' code blocks and inline code."""
     for document in DOCUMENTS:
         text = document.read_text()
-        blocks = re.findall(r"^```(?:sh)?\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+        fenced = re.findall(r"^```(\w*)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+        blocks = [block for language, block in fenced if language in ("", "sh")]
         lines = [line for block in blocks for line in block.replace("\\\n", " ").splitlines()]
         inline = re.findall(r"`([^`\n]+)`", re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL))
         for line in (*lines, *inline):
