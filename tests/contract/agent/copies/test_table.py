@@ -235,7 +235,8 @@ def test_copy_that_arrives_after_its_original_is_dropped(nodes):
     for datagram in datagrams:
         sender.send(datagram)
     until(lambda: "backlog 0b" in a.netns.run("tc", "-s", "qdisc", "show", "dev", "standby"))
-    assert received(receiver) == datagrams
+    assert [receiver.recv(2000) for _ in datagrams] == datagrams
+    assert received(receiver) == []
 
 
 @pytest.mark.parametrize(("version", "level", "option"), [(4, 0, socket.IP_RECVTOS), (6, 41, socket.IPV6_RECVTCLASS)])
@@ -322,9 +323,11 @@ def test_running_flow_stops_when_the_working_primary_starts_to_refuse_it(nodes, 
     send_until_copied(a, sender, 10)
     assert received(receiver) == []
     b.netns.run("nft", "flush chain inet host input")
-    assert gets_through(sender, receiver)
+    sender.send(b"allowed again")
+    assert receiver.recv(100) == b"allowed again"
     b.lose_incoming()
-    assert gets_through(sender, receiver)
+    sender.send(b"copied again")
+    assert receiver.recv(100) == b"copied again"
 
 
 def test_vxlan_packets_from_a_new_source_port_get_through_as_copies(nodes):
