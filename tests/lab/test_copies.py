@@ -35,6 +35,9 @@ ALWAYS_PORT = 14000
 INTERVAL_S = 0.05
 # The receiver recognizes a packet's second arrival for one second, and kernel timers are slightly coarse.
 DUPLICATE_WINDOW_S = 0.9
+# wireguard-go merges datagrams that it receives in one batch, and the receiver cannot match a merged packet with its
+# twins (see docs/limits.md). It does not merge datagrams with different TTLs.
+UNMERGEABLE_TTLS = (64, 63)
 
 
 @pytest.fixture(scope="module")
@@ -99,8 +102,8 @@ def assert_each_datagram_arrives_once(stream: UdpStream, first: int) -> None:
 def test_port_that_is_always_copied_neither_loses_nor_duplicates_datagrams(lab: Lab) -> None:
     with (
         frozen(lab),
-        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT) as udp4,
-        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT, ipv6=True) as udp6,
+        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT, ttls=UNMERGEABLE_TTLS) as udp4,
+        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT, ttls=UNMERGEABLE_TTLS, ipv6=True) as udp6,
     ):
         first = {stream: stream.arrivals()[-1].seq for stream in (udp4, udp6)}
         assert_arrives(udp4, udp6)
