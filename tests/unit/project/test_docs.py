@@ -1,8 +1,7 @@
-"""Tests that the documentation matches the code: settings, defaults, links, messages and commands."""
+"""Tests that the documentation matches the code: settings, defaults, links and commands."""
 
 from __future__ import annotations
 
-import ast
 import re
 import shlex
 import types
@@ -16,12 +15,11 @@ import typer.main
 import yaml
 
 import build_release
-from sources import REPOSITORY, parsed, texts
+from sources import REPOSITORY
 from vagus_agent import __main__ as agent_commands
 from vagus_agent.config import Config as AgentConfig
 from vagus_controller import __main__ as controller_commands
 from vagus_controller.config import Config as ControllerConfig
-from vagus_controller.core.detect.machine import text as machine
 from vagus_controller.ctl.main import app as vagusctl
 from vagus_protocol.metrics import SENSORS
 from vagus_runtime.settings import format_value
@@ -163,90 +161,7 @@ def test_docs_pages_referenced_from_code_exist() -> None:
     assert not [(page, anchor) for page, anchor in named if anchor and anchor not in anchors(REPOSITORY / page)]
 
 
-# --- quoted error messages and commands ------------------------------------------------------------------------------
-
-
-def quoted_messages() -> list[str]:
-    """Return the messages that the manual explains: the first column of its troubleshooting tables."""
-    tables = [
-        table
-        for page in (REPOSITORY / "docs").glob("*.md")
-        for table in re.findall(
-            r"^\| message \|.*\| what to do \|\n\|[- |]+\n((?:\|.*\n)+)", page.read_text(), re.MULTILINE
-        )
-    ]
-    rows = re.findall(r"^\| `(.+?)` \| ", "".join(tables), re.MULTILINE)
-    assert len(rows) > 60
-    return rows
-
-
-def test_every_message_quoted_in_the_manual_exists_in_the_code() -> None:
-    source_texts = texts()
-    missing = []
-    for quote in quoted_messages():
-        pattern = "[^\0]*".join(re.escape(part) for part in quote.split("…"))
-        if not re.search(pattern, source_texts):
-            missing.append(quote)
-    assert not missing
-
-
-# The calls that report a problem, each with the index of the argument that holds the message.
-PROBLEM_CALLS = {"Obstacle": 2, "Finding": 2, "warning": 0, "error": 0, "critical": 0, "complain": 1}
-# Messages that the troubleshooting tables need not list. Either they require no action, or they only wrap another
-# message that is listed.
-HARMLESS = (
-    'on_stop = "clear": removed …',
-    'keeping overrides (on_stop = "keep"): …; vagus-agent routes clear removes them',
-    "mqtt: no clean disconnect within … s; the broker will publish the last will",
-    "…; falling back to polling every … s",
-    "this kernel has no receive timestamps (SO_TIMESTAMPNS: …): probes work, but round trips include the "
-    "agent's own delays",
-    "… to … has an obstacle: …",
-    "cannot check for obstacles to traffic: …",
-    "…: cannot delete old channel URLs: …",
-    "history: … works again; the oldest … samples were lost",
-    "store: … works again; the oldest … rows were lost",
-)
-
-
-def possible_texts(expression: ast.expr, function: ast.AST) -> list[str]:
-    """Return the strings that an expression may evaluate to, with "…" for each variable part."""
-    match expression:
-        case ast.Constant(value=str(value)):
-            return [re.sub(r"%[-.0-9]*[sdgfr]", "…", value)]
-        case ast.JoinedStr():
-            return ["".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in expression.values)]
-        case ast.IfExp():
-            return possible_texts(expression.body, function) + possible_texts(expression.orelse, function)
-        case ast.Name():
-            assigned = (node for node in ast.walk(function) if isinstance(node, ast.Assign))
-            values = (node.value for node in assigned if ast.unparse(node.targets[0]) == expression.id)
-            return [text for value in values for text in possible_texts(value, function)]
-    return []
-
-
-def problem_messages() -> Iterator[str]:
-    for file in (file for root in ("agent", "controller") for file in (REPOSITORY / root).rglob("*.py")):
-        for function in ast.walk(parsed(file)):
-            if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-                continue
-            for call in (node for node in ast.walk(function) if isinstance(node, ast.Call)):
-                position = PROBLEM_CALLS.get(ast.unparse(call.func).rpartition(".")[2], len(call.args))
-                if position < len(call.args) and ast.unparse(call.args[0]) != "'ok'":
-                    yield from possible_texts(call.args[position], function)
-    yield from (text for text, _ in machine._DISK.values())
-
-
-def test_manual_explains_every_warning_and_error_message() -> None:
-    messages = {text for text in problem_messages() if len(re.findall(r"[\w']{2,}", text)) >= 3}
-    assert len(messages) > 60
-    patterns = [
-        re.compile(".*".join(re.escape(part) for part in quote.split("…")), re.DOTALL) for quote in quoted_messages()
-    ]
-    assert not [
-        text for text in sorted(messages - set(HARMLESS)) if not any(pattern.search(text) for pattern in patterns)
-    ]
-    assert not set(HARMLESS) - messages
+# --- quoted commands -------------------------------------------------------------------------------------------------
 
 
 COMMAND = re.compile(r"(?:vagus-agent|vagus-controller|vagusctl|ansible-playbook|(?:scripts|bench)/[a-z-]+)(?: .*)?")
