@@ -23,7 +23,7 @@ from sim.broker import SimBroker
 from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
-from sim.links import CoarseLinks
+from sim.links import CoarseLinks, ProbedLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
 from vagus_agent import config as agent
@@ -71,7 +71,7 @@ class _NullInvariants:
         return lambda *arguments: None
 
 
-class _MetricsController(SimController):
+class MetricsController(SimController):
     """A simulated controller that adds machine metrics to incoming reports.
 
     To simulate a load spike, set a node's number of running tasks in `tasks`.
@@ -83,9 +83,12 @@ class _MetricsController(SimController):
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None:
         if topic.endswith("/report") and isinstance(report := decode(payload, Report), Report):
-            system = _machine_metrics(report.node, self.process.now, self.tasks.get(report.node))
-            payload = encode(replace(report, system=system, tailscale=Tailscale(backend_state="Running")))
+            payload = encode(self._complete(report))
         super().received(topic, payload, retained)
+
+    def _complete(self, report: Report) -> Report:
+        system = _machine_metrics(report.node, self.process.now, self.tasks.get(report.node))
+        return replace(report, system=system, tailscale=Tailscale(backend_state="Running"))
 
 
 def _machine_metrics(node: str, now: float, tasks: int | None) -> System:
@@ -112,10 +115,13 @@ def _machine_metrics(node: str, now: float, tasks: int | None) -> System:
 class SimulatedFleet(Faults):
     """A simulated fleet that starts healthy. Break it with the methods of `Faults`, then call `run`.
 
-    Its wall clock starts `history_s` seconds in the past.
+    Its wall clock starts `history_s` seconds in the past. With `probed`, the agents run their real probers, which is
+    affordable only for a few nodes.
     """
 
-    def __init__(self, sites: Sites = REFERENCE, *, history_s: float = 0.0, **failover: Any) -> None:
+    def __init__(
+        self, sites: Sites = REFERENCE, *, history_s: float = 0.0, probed: bool = False, **failover: Any
+    ) -> None:
         super().__init__()
         self.sites = sites
         self._site_of = {node: site for site, nodes in sites.items() for node in nodes}
@@ -125,7 +131,7 @@ class SimulatedFleet(Faults):
         self.scheduler = Scheduler()
         self.network = SimNetwork(nodes, settings.PATHS, rng)
         self.broker = SimBroker(self.scheduler, rng, self.trace)
-        links = CoarseLinks(self.scheduler, self.network, rng)
+        links = (ProbedLinks if probed else CoarseLinks)(self.scheduler, self.network, rng)
         voters = tuple(node for node in MEMBERS if node in nodes)
         self.etcd = SimEtcd(self.scheduler, self.network, voters, lambda a, b: self.agents[a].paths()[b], rng)
         self.agents = {
@@ -153,9 +159,7 @@ class SimulatedFleet(Faults):
             # practice none runs.
             drill=controller.DrillConfig(schedule="0 4 29 2 *"),
         )
-        self.controller = _MetricsController(
-            "controller", self.scheduler, self.broker, config, rng, invariants, self.trace
-        )
+        self.controller = self._make_controller(config, rng, invariants)
         self.controllers = {"controller": self.controller}
         self.availability, self._meter = Availability(), AvailabilityMeter()
         self.ledger: dict[int, LedgerEntry] = {}
@@ -163,9 +167,15 @@ class SimulatedFleet(Faults):
         self._set_clock()
         self.controller.start()
         self._record_ledger()
+        self._start_agents()
+        self.run(20)
+
+    def _make_controller(self, config: controller.Config, rng: random.Random, observer: Any) -> MetricsController:
+        return MetricsController("controller", self.scheduler, self.broker, config, rng, observer, self.trace)
+
+    def _start_agents(self) -> None:
         for member in self.agents.values():
             member.start()
-        self.run(20)
 
     def _peers(self, node: str) -> list[str]:
         """Return a node's peers, which in a small fleet are all other nodes.

@@ -124,7 +124,7 @@ class SimController:
         session = f"{self._rng.getrandbits(32):08x}"
         now = self.process.now
         self._schedule = DrillSchedule(self._config.drill.schedule)
-        self.engine = Engine(self._config, settings.FLEET_KEY, session, _SimOutbox(self), now, version="sim")
+        self.engine = Engine(self._config, settings.FLEET_KEY, session, self._make_outbox(), now, version="sim")
         self.unsent = []
         self._incident_id = self._incident_id_at_save = self.disk.incident_id
         if self.disk.incidents:
@@ -147,6 +147,9 @@ class SimController:
         self._client.start()
         self._trace(self.name, f"starts, session {session}")
         self.process.after(self._rng.uniform(0.0, TICK_S), self._tick)
+
+    def _make_outbox(self) -> SimOutbox:
+        return SimOutbox(self)
 
     def crash(self, silent: bool = False) -> None:
         self.output_fuse.left = None
@@ -357,7 +360,7 @@ class SimController:
             self._deliver_next(now, wall)
 
 
-class _SimOutbox:
+class SimOutbox:
     def __init__(self, controller: SimController) -> None:
         self._controller = controller
         self._entries = 0

@@ -88,13 +88,13 @@ def _reuses_epoch(patch: pytest.MonkeyPatch) -> None:
 
 
 def _publishes_to_one_end(patch: pytest.MonkeyPatch) -> None:
-    publish = controller._SimOutbox.publish
+    publish = controller.SimOutbox.publish
 
     def mutant(self: Any, topic: str, payload: bytes) -> None:
         if not topic.endswith("/b/desired"):
             publish(self, topic, payload)
 
-    patch.setattr(controller._SimOutbox, "publish", mutant)
+    patch.setattr(controller.SimOutbox, "publish", mutant)
 
 
 def _misses_dead_paths(patch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,1 @@
+"""The gallery: everything that vagus shows in typical situations. Run it with scripts/gallery."""

@@ -1,0 +1,114 @@
+"""Serves the real API and web pages for a simulated fleet, and runs vagusctl against them."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import shlex
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from functools import cache
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+from accounts_under_test import make_access
+from browser.fake_charts import FakeCharts
+from browser.gallery.fleet import GalleryFleet
+from settings_under_test import make_settings_store
+from vagus_controller.api.app import create_app, serve
+from vagus_controller.api.operator import LiveOperator
+from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.ctl import main as vagusctl
+from vagus_controller.notify.service import NotificationService
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
+from vagus_lab.ports import free_port, is_listening
+
+TOKEN = "a-token-for-the-gallery"
+COLUMNS = 80
+_POLL_S = 0.5
+
+
+def run_vagusctl(command: str, url: str = "") -> str:
+    """Run a vagusctl command in this process, in a terminal of 80 columns, and return its output."""
+    output = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")
+    environment = {"VAGUS_URL": url, "VAGUS_TOKEN": TOKEN, "COLUMNS": str(COLUMNS), "NO_COLOR": "1"}
+    with (
+        mock.patch.dict(os.environ, environment),
+        mock.patch.object(sys, "argv", ["vagusctl", *shlex.split(command)]),
+        mock.patch.object(sys.modules["__main__"], "__package__", None),
+        redirect_stdout(output),
+        redirect_stderr(output),
+        suppress(SystemExit),
+    ):
+        vagusctl()
+    output.seek(0)
+    return output.read()
+
+
+class GallerySite:
+    """The web application of `fleet`. `transcript` holds each command that `type` ran, with its output."""
+
+    def __init__(self, fleet: GalleryFleet, directory: Path) -> None:
+        self.fleet = fleet
+        self.transcript: list[tuple[str, str]] = []
+        self._directory = directory
+        self._port = free_port()
+        self.url = f"http://127.0.0.1:{self._port}"
+        # The server's thread reads the engine only while this is set, or while it answers a request.
+        self._streaming = False
+        self._stopping = False
+        controller = fleet.controller
+        assert controller.engine is not None
+        notifications = NotificationService(
+            fleet.config.notify, controller.engine.incidents, controller.event_log, lambda _timeout_s: None
+        )
+        broker = SimpleNamespace(broker="127.0.0.1:8883")
+        self.operator = LiveOperator(controller.engine, notifications, broker, lambda: fleet.at)
+
+    def type(self, command: str) -> None:
+        """Run `vagusctl COMMAND`."""
+        self.transcript.append((command, run_vagusctl(command, self.url)))
+
+    def stream(self) -> None:
+        """Start sending the fleet's state to web pages. The simulation must not run afterwards."""
+        self._streaming = True
+
+    @contextmanager
+    def running(self) -> Iterator[GallerySite]:
+        thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
+        with mock.patch("vagus_controller.api.operator.monotonic", lambda: self.fleet.controller.process.now):
+            thread.start()
+            try:
+                until(lambda: is_listening(self._port) or not thread.is_alive(), "the gallery's web server listens")
+                yield self
+            finally:
+                self._stopping = True
+                thread.join(DEFAULT_TIMEOUT_S)
+
+    async def _serve(self) -> None:
+        fleet, feed = self.fleet, ChangeFeed()
+        access, http = make_access(self._directory, TOKEN, host="127.0.0.1", port=self._port)
+        app = create_app(
+            self.operator,
+            fleet.store,
+            feed,
+            access,
+            list,
+            FakeCharts(cache(self.operator.fleet)),
+            http,
+            clock=lambda: fleet.at,
+            settings=make_settings_store(self._directory, file_config=fleet.config),
+            availability=fleet.availability,
+        )
+        server = asyncio.create_task(serve(app, http))
+        while not self._stopping and not server.done():
+            if self._streaming:
+                feed.schedule_poll(self.operator.snapshot)
+            await asyncio.sleep(_POLL_S if self._streaming else 0.05)
+        server.cancel()
+        with suppress(asyncio.CancelledError):
+            await server
