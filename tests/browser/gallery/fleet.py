@@ -71,6 +71,8 @@ class GalleryFleet(SimulatedFleet):
         return make(self.config, rng, observer, self.trace)
 
     def _start_agents(self) -> None:
+        # etcd ran before vagus was installed, so it already has a leader.
+        self.etcd.leader = self.etcd.members[0]
         for node, agent in self.agents.items():
             if node not in self._absent:
                 agent.start()

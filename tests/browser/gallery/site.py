@@ -80,7 +80,8 @@ class GallerySite:
     @contextmanager
     def running(self) -> Iterator[GallerySite]:
         thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
-        with mock.patch("vagus_controller.api.operator.monotonic", lambda: self.fleet.controller.process.now):
+        process = self.fleet.controller.process
+        with mock.patch("vagus_controller.api.operator.monotonic", side_effect=lambda: process.now):
             thread.start()
             try:
                 until(lambda: is_listening(self._port) or not thread.is_alive(), "the gallery's web server listens")
