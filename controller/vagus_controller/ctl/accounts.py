@@ -49,8 +49,8 @@ class CreatedToken(Struct):
     secret: str
 
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Username, from `users list`.")]
-NewRole = Annotated[Role, typer.Option("--role", help="Viewers can only read; operators can make changes.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The username.")]
+NewRole = Annotated[Role, typer.Option("--role", help="A viewer can only read. An operator can make changes.")]
 
 users = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
 tokens = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
@@ -78,7 +78,7 @@ def users_list(context: typer.Context, json: Json = False) -> None:
 def users_add(context: typer.Context, name: Name, role: NewRole, json: Json = False) -> None:
     """Add a user.
 
-    The password is prompted for, or read from standard input.
+    The command asks for the password, or reads it from standard input.
     """
     body = {"name": name, "role": role.value, "password": _prompt_new_password(name)}
     show(
@@ -100,7 +100,7 @@ def users_set_role(context: typer.Context, name: Name, role: NewRole, json: Json
 def users_set_password(context: typer.Context, name: Name, json: Json = False) -> None:
     """Set a new password, which ends the user's sessions.
 
-    It is prompted for, or read from standard input.
+    The command asks for the password, or reads it from standard input.
     """
     data = _client(context).request("PUT", f"/users/{quote(name, safe='')}", {"password": _prompt_new_password(name)})
     show(json, data, UserRow, lambda console, user: _print_users(console, [user]))
@@ -132,11 +132,11 @@ def tokens_create(
     name: Annotated[str, typer.Argument(metavar="NAME", help="A name for the token.")],
     role: NewRole = Role.VIEWER,
     expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="Lifetime, such as 90d (default: no expiry).")
+        str, typer.Option("--expires", metavar="DURATION", help="Lifetime, such as 90d. By default, it never expires.")
     ] = "",
     json: Json = False,
 ) -> None:
-    """Create a token; it is shown only once."""
+    """Create a token and print it. It cannot be shown again."""
     body = {"name": name, "role": role.value, "expires_in_s": parse_duration(expires, "--expires") if expires else None}
     data = _client(context).request("POST", "/tokens", body)
     typer.echo(data.decode() if json else decode(data, CreatedToken).secret)
@@ -147,7 +147,7 @@ def tokens_revoke(
     context: typer.Context,
     token_id: Annotated[str, typer.Argument(metavar="ID", help="Token id, from `tokens list`.")],
 ) -> None:
-    """Revoke a token: it stops working at once."""
+    """Revoke a token. It stops working at once."""
     _client(context).request("DELETE", f"/tokens/{quote(token_id, safe='')}")
     typer.echo(f"token {token_id} revoked")
 

@@ -26,7 +26,7 @@ heartbeat = typer.Typer(rich_markup_mode=None, context_settings={"help_option_na
 def heartbeat_show(context: typer.Context, json: Json = False) -> None:
     """Manage the heartbeat to an outside monitor.
 
-    Without a subcommand, shows the last result.
+    The monitor alerts you when the controller itself fails. Without a command, this shows the last result.
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).request("GET", "/heartbeat"), HeartbeatView, _print_heartbeat)
@@ -41,7 +41,7 @@ def heartbeat_set(
 ) -> None:
     """Set the heartbeat's URL.
 
-    It is prompted for, or read from standard input. An empty line keeps the current URL.
+    The command asks for the URL, or reads it from standard input. An empty line keeps the current URL.
     """
     body: dict[str, object] = {} if every is None else {"interval_s": parse_duration(every, "--every")}
     if url := read_secret("URL"):

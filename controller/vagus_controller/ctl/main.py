@@ -1,7 +1,4 @@
-"""The commands of vagusctl.
-
-`_EPILOG` lists the exit codes.
-"""
+"""The commands of vagusctl. A new command also needs a place in `help_text.COMMAND_GROUPS`."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from urllib.parse import quote
 import typer
 from rich.console import Console
 
-from vagus_controller.ctl import complete, incident_tables, move_warnings, survival_tables, tables
+from vagus_controller.ctl import complete, help_pages, incident_tables, move_warnings, survival_tables, tables
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, decode
@@ -66,10 +63,6 @@ T = TypeVar("T")
 
 DEFAULT_URL: Final = "http://127.0.0.1:8118"
 DEFAULT_TOKEN_FILE: Final = Path("/var/lib/vagus-controller/token")
-_EPILOG: Final = (
-    "Exit status: 0 success, 1 refused or failed, 2 usage error, 3 controller unreachable, 4 missing token or "
-    "permission, 130 interrupted by Ctrl-C."
-)
 _PAUSE_RANGE: Final = f"{MIN_PAUSE_S:.0f} s to {MAX_PAUSE_S / 86_400:.0f} days"
 _CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
@@ -78,16 +71,17 @@ _USAGE_ERROR: Final = typer.BadParameter.__mro__[1]
 
 app = typer.Typer(
     name="vagusctl",
-    help="Shows a fleet and moves its traffic, through the controller's API.",
+    help="Show the state of a vagus fleet, and move its traffic between the overlay and the backup.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
     context_settings=_CONTEXT_SETTINGS,
-    epilog=_EPILOG,
 )
 
-Limit = Annotated[int, typer.Option("--limit", "-n", min=1, max=1000, help="Maximum number, newest first.")]
-FleetOption = Annotated[bool, typer.Option("--fleet", help="The whole fleet.")]
+Limit = Annotated[
+    int, typer.Option("--limit", "-n", metavar="N", min=1, max=1000, help="How many to show, up to 1000.")
+]
+FleetOption = Annotated[bool, typer.Option("--fleet", help="All pairs.")]
 
 
 class _LazyClient:
@@ -143,11 +137,26 @@ def _check_pair(context: typer.Context, parameter: typer.CallbackParam, value: s
 
 
 _completions = complete.Completions(_completion_client)
-Reason = Annotated[str, typer.Option("--reason", help="Reason, kept in the ledger.", callback=_check_length)]
-SiteOption = Annotated[str | None, typer.Option("--site", help="One site.", autocompletion=_completions.sites)]
-NodeOption = Annotated[str | None, typer.Option("--node", help="One node.", autocompletion=_completions.nodes)]
+Reason = Annotated[
+    str,
+    typer.Option(
+        "--reason", metavar="TEXT", help="Why you do this. It is saved with the command.", callback=_check_length
+    ),
+]
+SiteOption = Annotated[
+    str | None, typer.Option("--site", help="All pairs with a node at this site.", autocompletion=_completions.sites)
+]
+NodeOption = Annotated[
+    str | None, typer.Option("--node", help="All pairs of this node.", autocompletion=_completions.nodes)
+]
 PairArgument = Annotated[
-    str, typer.Argument(metavar="PAIR", help="Two nodes: a--b", callback=_check_pair, autocompletion=_completions.pairs)
+    str,
+    typer.Argument(
+        metavar="PAIR",
+        help="Two nodes, such as berlin--tokyo.",
+        callback=_check_pair,
+        autocompletion=_completions.pairs,
+    ),
 ]
 
 
@@ -217,11 +226,16 @@ def _common(
     _shown: Annotated[
         bool, typer.Option("--version", is_eager=True, callback=_print_version, help="Print the version.")
     ] = False,
-    url: Annotated[str, typer.Option("--url", envvar="VAGUS_URL", help="Address of the controller.")] = DEFAULT_URL,
+    url: Annotated[
+        str, typer.Option("--url", envvar="VAGUS_URL", help="The controller's address, also read from VAGUS_URL.")
+    ] = DEFAULT_URL,
     token_file: Annotated[
         Path | None,
         typer.Option(
-            "--token-file", help=f"File with the API token, unless VAGUS_TOKEN is set. Default: {DEFAULT_TOKEN_FILE}"
+            "--token-file",
+            metavar="FILE",
+            help=f"Read the API token from this file. Without this option, the token comes from "
+            f"VAGUS_TOKEN or {DEFAULT_TOKEN_FILE}.",
         ),
     ] = None,
 ) -> None:
@@ -230,14 +244,14 @@ def _common(
 
 @app.command()
 def status(context: typer.Context, json: Json = False) -> None:
-    """Show the fleet's health, problems and moved pairs."""
+    """Show what is wrong, and whether you have to act."""
     data = _client(context).request("GET", "/fleet")
     show(json, data, FleetView, tables.print_status)
 
 
 @app.command()
 def links(context: typer.Context, json: Json = False) -> None:
-    """List all pairs, their paths and the path in use."""
+    """Show which path each pair uses, and if its standby is proven."""
     client = _client(context)
 
     def render(console: Console, pairs: tuple[PairView, ...]) -> None:
@@ -251,14 +265,14 @@ def links(context: typer.Context, json: Json = False) -> None:
 
 @app.command()
 def quorum(context: typer.Context, json: Json = False) -> None:
-    """Show etcd's quorum as each member sees it."""
+    """Show whether etcd has quorum, and the state of its members."""
     data = _client(context).request("GET", "/quorum")
     show(json, data, QuorumView, tables.print_quorum)
 
 
 @app.command()
 def survival(context: typer.Context, json: Json = False) -> None:
-    """Predict the effect of losing Tailscale, a VPS or a site."""
+    """Show what would happen if Tailscale, a VPS or a site failed."""
     show(json, _client(context).request("GET", "/survival"), SurvivalView, survival_tables.print_survival)
 
 
@@ -274,7 +288,7 @@ def events(
     subject: Annotated[
         str | None,
         typer.Argument(
-            help="Only for this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
+            help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
         ),
     ] = None,
     limit: Limit = 30,
@@ -292,17 +306,14 @@ def why(
         str,
         typer.Argument(
             metavar="SUBJECT",
-            help="A node, a--b, a--b/path, quorum or fleet.",
+            help="A node, a pair (berlin--tokyo), a link (berlin--tokyo/overlay), 'quorum' or 'fleet'.",
             callback=_check_not_empty,
             autocompletion=_completions.why_subjects,
         ),
     ],
     json: Json = False,
 ) -> None:
-    """Explain a state: findings, decisions, events.
-
-    Includes decisions not to act.
-    """
+    """Explain the state of a node or pair, and what happens next."""
     data = _client(context).request("GET", f"/why/{quote(subject, safe='/')}")
     show(json, data, WhyView, tables.print_why)
 
@@ -312,24 +323,29 @@ def switchover(
     context: typer.Context,
     pairs: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[PAIR]...", help="Two nodes: a--b", autocompletion=_completions.pairs),
+        typer.Argument(metavar="PAIR", help="Two nodes, such as berlin--tokyo.", autocompletion=_completions.pairs),
     ] = None,
     to: Annotated[
-        str, typer.Option("--to", metavar="PATH", help="The path to move to.", autocompletion=_completions.paths)
+        str,
+        typer.Option(
+            "--to", metavar="PATH", help="The path to move to, such as backup.", autocompletion=_completions.paths
+        ),
     ] = "",
-    home: Annotated[bool, typer.Option("--home", help="Move each pair to its primary path instead.")] = False,
+    home: Annotated[bool, typer.Option("--home", help="Move each pair back to its primary path.")] = False,
     fleet: FleetOption = False,
     site: SiteOption = None,
     node: NodeOption = None,
     reason: Reason = "",
-    force: Annotated[bool, typer.Option("--force", help="Move even if PATH is not proven; requires a reason.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done and what would stop it.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Move even if the path is not proven. Needs --reason.")
+    ] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")] = False,
     json: Json = False,
 ) -> None:
-    """Move traffic of pairs, a node, a site or the fleet.
+    """Move pairs, a node, a site or the fleet to another path.
 
-    It stays there until failback. Many pairs move in stages: first one alone, then the rest once both its ends have
-    verified the path. Pairs on a dead path do not wait.
+    The traffic stays there until you move it back with `failback` or --home. If you select several pairs, one moves
+    first, and the others follow when its new path works. Pairs whose path is down move at once.
     """
     if bool(to) == home:
         raise CtlError("specify a destination: --to PATH or --home", 2)
@@ -352,7 +368,7 @@ def switchover(
 
 @app.command()
 def plans(context: typer.Context, json: Json = False) -> None:
-    """List running and recent plans (moves of many pairs)."""
+    """Show the progress of moves of several pairs."""
     data = _client(context).request("GET", "/plans")
     show(json, data, tuple[PlanView, ...], tables.print_plans)
 
@@ -361,7 +377,8 @@ def plans(context: typer.Context, json: Json = False) -> None:
 def drill(
     context: typer.Context,
     pair: Annotated[
-        str | None, typer.Argument(metavar="[PAIR]", help="Two nodes: a--b", autocompletion=_completions.pairs)
+        str | None,
+        typer.Argument(metavar="PAIR", help="Two nodes, such as berlin--tokyo.", autocompletion=_completions.pairs),
     ] = None,
     site: SiteOption = None,
     fleet: FleetOption = False,
@@ -370,8 +387,8 @@ def drill(
 ) -> None:
     """Rehearse failover and failback, one pair at a time.
 
-    Each pair moves to its backup, is verified and measured, and moves back. A drill starts only in a healthy fleet, and
-    stops at the first problem with the pair back on its primary path.
+    Each pair moves to the backup and back, and vagus measures how long its traffic was interrupted. A drill starts only
+    in a healthy fleet. At the first problem, it moves the pair back and stops.
     """
     scopes = {"pair": pair, "site": site, "fleet": "" if fleet else None}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
@@ -387,14 +404,14 @@ def drill(
 
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
-    """List drills and how long each interrupted traffic."""
+    """Show the progress and results of drills."""
     data = _client(context).request("GET", "/drills")
     show(json, data, tuple[DrillView, ...], tables.print_drills)
 
 
 @app.command()
 def approve(context: typer.Context, pair: PairArgument, reason: Reason = "", json: Json = False) -> None:
-    """Approve the move that is recommended for a pair."""
+    """Approve the move that vagus recommends for a pair."""
     move_warnings.warn(_client(context), "pair", [pair], may_prompt=not json)
     _post_command(context, f"/pairs/{quote(pair, safe='')}/approve", {"reason": reason}, json)
 
@@ -409,7 +426,9 @@ def failback(context: typer.Context, pair: PairArgument, reason: Reason = "", js
 @app.command()
 def pause(
     context: typer.Context,
-    for_: Annotated[str, typer.Option("--for", metavar="DURATION", help="45s, 30m, 2h, 1d or 1h30m")],
+    for_: Annotated[
+        str, typer.Option("--for", metavar="DURATION", help="How long, such as 45s, 30m, 2h, 1d or 1h30m.")
+    ],
     fleet: FleetOption = False,
     site: SiteOption = None,
     node: NodeOption = None,
@@ -418,7 +437,7 @@ def pause(
 ) -> None:
     """Stop automatic moves for a while.
 
-    A plan that is running there stops too. Operators can still move traffic.
+    This also stops a switchover of several pairs that is in progress. You can still move traffic yourself.
     """
     scopes = {"fleet": "" if fleet else None, "site": site, "node": node}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
@@ -435,7 +454,12 @@ def resume(
     context: typer.Context,
     pause_id: Annotated[
         int | None,
-        typer.Argument(metavar="ID", min=1, help="Pause id, from `status`.", autocompletion=_completions.pauses),
+        typer.Argument(
+            metavar="ID",
+            min=1,
+            help="The pause's number, as `vagusctl status` shows it.",
+            autocompletion=_completions.pauses,
+        ),
     ] = None,
     every: Annotated[bool, typer.Option("--all", help="End all pauses.")] = False,
     json: Json = False,
@@ -467,7 +491,7 @@ def incidents(
     subject: Annotated[
         str | None,
         typer.Argument(
-            help="Only for this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
+            help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
         ),
     ] = None,
     limit: Limit = 30,
@@ -482,7 +506,7 @@ def incidents(
 
 IncidentArgument = Annotated[
     int,
-    typer.Argument(metavar="ID", min=0, help="Incident id, from `incidents`.", autocompletion=_completions.incidents),
+    typer.Argument(metavar="ID", min=0, help="The incident's number.", autocompletion=_completions.incidents),
 ]
 
 
@@ -496,7 +520,7 @@ def incident(context: typer.Context, incident_id: IncidentArgument, json: Json =
 
 @app.command()
 def ack(context: typer.Context, incident_id: IncidentArgument, json: Json = False) -> None:
-    """Acknowledge an incident: you are working on it."""
+    """Acknowledge an incident, to show that you are working on it."""
     data = _client(context).request("POST", f"/incidents/{incident_id}/acknowledge")
     show(json, data, IncidentView, incident_tables.print_incident)
 
@@ -517,12 +541,12 @@ def note(
 def resolve(
     context: typer.Context,
     incident_id: IncidentArgument,
-    why: Annotated[str, typer.Option("--note", help="Why it is resolved.", callback=_check_not_empty)],
+    why: Annotated[str, typer.Option("--note", metavar="TEXT", help="Why it is resolved.", callback=_check_not_empty)],
     json: Json = False,
 ) -> None:
     """Close an incident.
 
-    Its findings may persist. A new or worse one reopens it.
+    You can close an incident whose problems remain. A new or worse problem reopens it.
     """
     data = _client(context).request("POST", f"/incidents/{incident_id}/resolve", {"note": why})
     show(json, data, IncidentView, incident_tables.print_incident)
@@ -576,7 +600,7 @@ def notify_add(
 ) -> None:
     """Add a channel.
 
-    Its Apprise URL, such as tgram://BOT_TOKEN/CHAT_ID, is prompted for, or read from standard input.
+    The command asks for the channel's Apprise URL, such as tgram://BOT_TOKEN/CHAT_ID, or reads it from standard input.
     """
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
     _client(context).request("POST", "/notifications", {"name": name, "url": read_secret("URL"), **body})
@@ -588,9 +612,7 @@ def notify_add(
 def notify_change(
     context: typer.Context,
     channel: ChannelArgument,
-    url: Annotated[
-        bool, typer.Option("--url", help="Change the URL; prompts for it, or reads standard input.")
-    ] = False,
+    url: Annotated[bool, typer.Option("--url", help="Ask for a new URL, or read it from standard input.")] = False,
     severities: Severities = None,
     kinds: Kinds = None,
     sites: Sites = None,
@@ -598,7 +620,7 @@ def notify_change(
     repeat: Repeat = None,
     recovery: Recovery = None,
 ) -> None:
-    """Change a channel. Omitted options are kept."""
+    """Change a channel. Options that you omit keep their values."""
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
     if url:
         body["url"] = read_secret("URL")
@@ -635,14 +657,17 @@ def watch(
 ) -> None:
     """Watch the fleet live in the terminal, until Ctrl-C.
 
-    In a pipe or file, or with --lines, prints events and decisions as they happen, one per line. With --json, prints
-    one object per line, with topic and data.
+    In a pipe or file, or with --lines, it prints events and decisions as they happen, one per line. With --json, it
+    prints one object per line, with the keys `topic` and `data`.
     """
     client, console = _client(context), new_console()
     if json or by_line or not console.is_terminal or console.is_dumb_terminal:
         watching.watch_lines(client, console, json=json)
     else:
         watching.watch_screen(client, console)
+
+
+help_pages.install(app)
 
 
 def _client(context: typer.Context) -> ApiClient:

@@ -15,7 +15,6 @@ from vagus_controller.models.views import AddedView, JoiningView, LineView, Node
 
 # The `vagusctl nodes` command group. Without a subcommand it lists the nodes.
 nodes = typer.Typer(
-    help="List nodes with their state and load; add or remove a node.",
     invoke_without_command=True,
     rich_markup_mode=None,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -29,7 +28,7 @@ def _client(context: typer.Context) -> ApiClient:
 
 @nodes.callback()
 def nodes_list(context: typer.Context, json: Json = False) -> None:
-    """List nodes with their state and load; add or remove a node."""
+    """List the nodes with their state and load, or add or remove one."""
     if context.invoked_subcommand is None:
         show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], print_nodes)
 
@@ -54,7 +53,7 @@ def nodes_add(
 ) -> None:
     """Print the join line for a new node.
 
-    Run it on that machine. It is valid once, for an hour.
+    Run the line on the new node to install vagus there. It works once, and expires after an hour.
     """
     data = _client(context).request(
         "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again}
@@ -69,7 +68,7 @@ def nodes_remove(
 ) -> None:
     """Remove a node and revoke its broker password.
 
-    The controller restarts to apply this; no traffic moves.
+    The controller restarts to apply this. No traffic moves.
     """
     _client(context).request("DELETE", f"/joining/{quote(name, safe='')}")
     typer.echo(f"{name} removed")

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 _UNITS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
-Json = Annotated[bool, typer.Option("--json", help="Print the API's JSON.")]
+Json = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
 
 
 def show(json: bool, data: bytes, kind: type[T], render: Callable[[Console, T], None]) -> None:

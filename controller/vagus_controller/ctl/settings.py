@@ -45,40 +45,40 @@ class ThresholdRow(with_limits(_ScopedRow), frozen=True, kw_only=True):  # type:
 
 
 windows = typer.Typer(
-    help="Maintenance windows, during which automatic moves are blocked.",
     rich_markup_mode=None,
     context_settings=_CONTEXT_SETTINGS,
 )
-thresholds = typer.Typer(
-    help="Warning thresholds for nodes and links.", rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS
-)
+thresholds = typer.Typer(rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
 settings = typer.Typer(
-    help="Settings changed on the page or with vagusctl.",
+    help="List, undo or export changes to the settings.",
     no_args_is_help=True,
     rich_markup_mode=None,
     context_settings=_CONTEXT_SETTINGS,
 )
 
-SiteOption = Annotated[str | None, typer.Option("--site", help="One site.")]
-NodeOption = Annotated[str | None, typer.Option("--node", help="One node.")]
+SiteOption = Annotated[str | None, typer.Option("--site", help="Apply to this site only.")]
+NodeOption = Annotated[str | None, typer.Option("--node", help="Apply to this node only.")]
 
 
 Severities = Annotated[
-    list[str] | None, typer.Option("--severity", help="critical, warning or unknown; may be repeated.")
+    list[str] | None,
+    typer.Option("--severity", help="Only incidents of this severity: critical, warning or unknown. Repeatable."),
 ]
 Kinds = Annotated[
-    list[str] | None, typer.Option("--kind", help="Only incidents of this kind, such as quorum; may be repeated.")
+    list[str] | None, typer.Option("--kind", help="Only incidents of this kind, such as quorum. Repeatable.")
 ]
-Sites = Annotated[list[str] | None, typer.Option("--site", help="Only incidents at this site; may be repeated.")]
+Sites = Annotated[list[str] | None, typer.Option("--site", help="Only incidents at this site. Repeatable.")]
 Quiet = Annotated[
     list[str] | None,
     typer.Option(
-        "--quiet", help="Quiet hours: '* 22:00-06:00 Asia/Tokyo' (UTC without a zone). Repeatable; '' for none."
+        "--quiet",
+        metavar="HOURS",
+        help="Quiet hours, such as '* 22:00-06:00 Asia/Tokyo'. The default zone is UTC. Repeatable. Use '' for none.",
     ),
 ]
 Repeat = Annotated[
     str | None,
-    typer.Option("--repeat", metavar="DURATION", help="Reminder interval for open incidents, such as 4h; 0s for none."),
+    typer.Option("--repeat", metavar="DURATION", help="Time between reminders, such as 4h. Use 0s for none."),
 ]
 Recovery = Annotated[
     bool | None, typer.Option("--recovery/--no-recovery", help="Also notify when an incident is resolved.")
@@ -117,9 +117,9 @@ def warn_unmatched(context: typer.Context) -> None:
 
 @windows.callback(invoke_without_command=True)
 def windows_list(context: typer.Context, json: Json = False) -> None:
-    """Maintenance windows, which block automatic moves.
+    """Manage maintenance windows, which block automatic moves.
 
-    Without a subcommand, lists them. To change one that is in the settings file, edit that file.
+    Without a command, this lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).request("GET", "/windows"), tuple[WindowView, ...], tables.print_windows)
@@ -133,10 +133,11 @@ def windows_add(
         str,
         typer.Argument(
             metavar="TIMES",
-            help="'2026-12-24 22:00-02:00' (UTC), or weekly and in a zone: 'mon-fri 22:00-06:00 Europe/Berlin'.",
+            help="A date or weekdays, hours, and optionally a time zone (the default is UTC), such as "
+            "'mon-fri 22:00-06:00 Europe/Berlin'.",
         ),
     ],
-    reason: Annotated[str, typer.Option("--reason", help="Shown while the window is open.")],
+    reason: Annotated[str, typer.Option("--reason", metavar="TEXT", help="Shown while the window is open.")],
     site: SiteOption = None,
     node: NodeOption = None,
     json: Json = False,
@@ -158,9 +159,9 @@ def windows_remove(
 
 @thresholds.callback(invoke_without_command=True)
 def thresholds_list(context: typer.Context, json: Json = False) -> None:
-    """Warning thresholds for nodes and links.
+    """Manage the warning thresholds for nodes and links.
 
-    Without a subcommand, lists them. To change one that is in the settings file, edit that file.
+    Without a command, this lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
         show(json, _client(context).request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
@@ -194,8 +195,8 @@ def thresholds_set(
 ) -> None:
     """Set thresholds for the fleet, a site or a node.
 
-    Replaces all thresholds of that scope; with no values, removes them. Node thresholds override site thresholds,
-    which override the fleet's.
+    This replaces all thresholds of that fleet, site or node. Give no values to remove them. A node's thresholds
+    override its site's, which override the fleet's.
     """
     body: dict[str, Any] = _scope_body(site, node)
     for limit in LIMITS:
@@ -225,9 +226,7 @@ def settings_restore(
     context: typer.Context,
     version: Annotated[
         int,
-        typer.Argument(
-            metavar="VERSION", min=0, help="Version number, from `settings versions`; 0 keeps only the settings file."
-        ),
+        typer.Argument(metavar="VERSION", min=0, help="A number from `settings versions`. 0 undoes all changes."),
     ],
     json: Json = False,
 ) -> None:

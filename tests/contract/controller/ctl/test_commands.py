@@ -371,9 +371,10 @@ def test_running_without_a_command_prints_usage(ctl: CtlRunner) -> None:
 
 
 def test_help_does_not_truncate_command_summaries(ctl: CtlRunner) -> None:
-    result = ctl("--help", COLUMNS="80")
+    result = ctl("--help", COLUMNS="60")
     assert result.returncode == 0
-    assert "..." not in result.stdout.partition("Commands:")[2]
+    assert "Show what is wrong, and whether you have to act." in " ".join(result.stdout.split())
+    assert "..." not in result.stdout
 
 
 def test_events_and_incidents_commands_print_a_message_when_nothing_matches_the_name(ctl: CtlRunner) -> None:

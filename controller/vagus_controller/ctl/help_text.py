@@ -1,0 +1,67 @@
+"""The command groups, examples and closing paragraphs of vagusctl's help pages."""
+
+from __future__ import annotations
+
+from typing import Final
+
+COMMAND_GROUPS: Final = {
+    "See what is happening": ("status", "watch", "nodes", "links", "quorum", "why", "events"),
+    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve"),
+    "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
+    "Prepare for a failure": ("survival", "kubernetes", "drill", "drills"),
+    "Set up and maintain": ("notify", "heartbeat", "windows", "thresholds", "settings", "users", "tokens", "upgrade"),
+}
+
+# Maps a command to its examples, each a purpose and the arguments of vagusctl. "" is the main page.
+EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
+    "": (
+        ("Is anything wrong, and do I have to act?", "status"),
+        ("Why is the traffic between two nodes on the backup?", "why berlin--tokyo"),
+        ("Add a node", "nodes add tokyo --site tokyo"),
+        ("Test the failover of one pair", "drill berlin--tokyo"),
+        ("Stop automatic moves while you work on a router", "pause --site tokyo --for 1h"),
+    ),
+    "why": (
+        ("Why is this pair on the backup, and when does it move back?", "why berlin--tokyo"),
+        ("What is wrong with this node?", "why tokyo"),
+    ),
+    "events": (("What happened to this node lately?", "events tokyo -n 10"),),
+    "incidents": (("Which incidents has this node had?", "incidents tokyo --all"),),
+    "note": (("Tell the others what you know", "note 12 'The provider is repairing the line'"),),
+    "resolve": (("Close an incident that needs no more work", "resolve 12 --note 'The node is retired'"),),
+    "switchover": (
+        ("Move one pair to the backup", "switchover berlin--tokyo --to backup"),
+        ("See what moving a whole site would do", "switchover --site tokyo --to backup --dry-run"),
+        ("Move everything back", "switchover --fleet --home"),
+    ),
+    "failback": (("Move a pair back without waiting", "failback berlin--tokyo"),),
+    "drill": (("Test one pair", "drill berlin--tokyo"), ("Test all pairs, one after the other", "drill --fleet")),
+    "pause": (("Leave a site's traffic alone for an hour", "pause --site tokyo --for 1h --reason 'new router'"),),
+    "resume": (("End every pause", "resume --all"),),
+    "nodes": (("List the nodes", "nodes"), ("Add a node", "nodes add tokyo --site tokyo")),
+    "nodes add": (
+        ("Add a node behind a home router", "nodes add tokyo --site tokyo"),
+        ("Get a new line after replacing the node's SD card", "nodes add tokyo --again"),
+    ),
+    "notify": (("Add a channel", "notify add phone"), ("Check that messages arrive", "notify test phone")),
+    "notify add": (
+        ("Add a channel that receives every incident", "notify add phone"),
+        ("Add a channel for one site", "notify add family --site tokyo"),
+    ),
+    "notify change": (("Set quiet hours", "notify change phone --quiet '* 23:00-07:00 Europe/Berlin'"),),
+    "heartbeat set": (("Call the monitor once a minute", "heartbeat set --every 1m"),),
+    "windows add": (
+        ("Every Sunday night, for one site", "windows add 'sun 02:00-04:00' --site tokyo --reason updates"),
+        ("Once, for the whole fleet", "windows add '2030-12-24 22:00-02:00' --reason 'new switch'"),
+    ),
+    "thresholds set": (("Let one node run hotter", "thresholds set --node tokyo --temperature 85"),),
+    "users add": (("Add a user who can give commands", "users add ines --role operator"),),
+    "tokens create": (("Create a read-only token for Prometheus", "tokens create prometheus --expires 90d"),),
+    "upgrade": (("See which nodes would be upgraded", "upgrade --dry-run"), ("Upgrade one node", "upgrade tokyo")),
+}
+
+FOOTER: Final = (
+    "Run `vagusctl COMMAND --help` for a command's options and examples.",
+    "Exit status: 0 success, 1 refused or failed, 2 usage error, 3 controller unreachable, 4 missing token or "
+    "permission, 130 interrupted by Ctrl-C.",
+)
