@@ -1,7 +1,8 @@
 """Splits the API's lists into pages. A Link header (RFC 8288) points to the next page.
 
 The query parameter `limit` sets the page size. History is listed newest first, and `before` selects the entries older
-than a given ID. Items with names are sorted by name, and `after` selects the items that follow a given name.
+than a given ID. Items with names are sorted by name, and `after` selects the items that follow a given name. The
+timeline is paged by time, with `until`.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from litestar.params import QueryParameter
 from litestar.response import Response
 
 from vagus_controller.api.auth import ApiRequest
+from vagus_controller.history.timeline import TimelinePage
 from vagus_controller.models.names import normalize_subject
-from vagus_controller.models.views import HistoryQuery
+from vagus_controller.models.views import HistoryQuery, TimelineEntry
 
 Limit = Annotated[int, QueryParameter(ge=1, le=1000, description="Maximum number of results, newest first.")]
 Before = Annotated[int | None, QueryParameter(ge=0, le=2**53, description="For paging: only ids below this one.")]
@@ -63,6 +65,11 @@ def paginate_history(request: ApiRequest, entries: list[E], limit: int) -> Respo
     return Response(entries, headers=_next_link(request, "before", entries[-1].id) if len(entries) >= limit else {})
 
 
+def paginate_timeline(request: ApiRequest, page: TimelinePage) -> Response[list[TimelineEntry]]:
+    has_next = page.has_more and page.entries
+    return Response(page.entries, headers=_next_link(request, "until", page.entries[-1].at) if has_next else {})
+
+
 V = TypeVar("V")
 
 
@@ -79,7 +86,7 @@ def paginate_by_name(
     )
 
 
-def _next_link(request: ApiRequest, key: str, value: int | str) -> dict[str, str]:
+def _next_link(request: ApiRequest, key: str, value: float | str) -> dict[str, str]:
     """Return a Link header that repeats the current request with the paging parameter `key` set to `value`."""
     query = [(name, param) for name, param in request.query_params.items() if name != key]
     return {"Link": f'<{request.url.path}?{urlencode([*query, (key, value)])}>; rel="next"'}

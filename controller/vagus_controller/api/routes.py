@@ -23,9 +23,14 @@ from vagus_controller.api.paging import (
     LINK_HEADER,
     After,
     HistoryFilterParam,
+    Limit,
     OptionalLimit,
+    Since,
+    Subject,
+    Until,
     paginate_by_name,
     paginate_history,
+    paginate_timeline,
 )
 from vagus_controller.api.stream import (
     ChangeFeed,
@@ -35,6 +40,7 @@ from vagus_controller.api.stream import (
     parse_marks,
     read_missed,
 )
+from vagus_controller.history.timeline import read_timeline
 from vagus_controller.models.names import name_key, normalize_subject, parse_pair, same_name
 from vagus_controller.models.records import (
     MAX_PAUSE_S,
@@ -64,6 +70,7 @@ from vagus_controller.models.views import (
     PairView,
     QuorumView,
     Snapshot,
+    TimelineEntry,
     VerdictView,
     WhyView,
     is_about,
@@ -228,6 +235,16 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         wanted = wanted._replace(accounts=can_see_accounts(request))
         return paginate_history(request, await asyncio.to_thread(history.ledger, wanted), wanted.limit)
 
+    @get("/timeline", response_headers=[LINK_HEADER], summary="Events and decisions, grouped by occurrence")
+    async def timeline(
+        request: ApiRequest, limit: Limit = 50, subject: Subject = None, since: Since = None, until: Until = None
+    ) -> Response[list[TimelineEntry]]:
+        wanted = HistoryQuery(
+            limit, None, subject and normalize_subject(subject), since, until, can_see_accounts(request)
+        )
+        page = await asyncio.to_thread(read_timeline, history, wanted, set(operator.snapshot().names))
+        return paginate_timeline(request, page)
+
     @get("/why/{subject:path}", summary="Explain the state of a node, pair, link, the quorum or the fleet")
     async def why(subject: FromPath[str]) -> WhyView:
         return await _explain(operator, history, normalize_subject(subject.strip("/ ").lower()))
@@ -388,6 +405,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
 
     return (
         *(fleet, nodes, node, agent, links, link, quorum, survival, kubernetes, pauses, events, ledger, why),
+        timeline,
         *(switchover, failback, approve, plans, plan, drills, drill, pause, resume, stream),
         *(incidents, incident, acknowledge, note, resolve),
     )
@@ -419,7 +437,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
     Raises `NotFoundException` if the subject is neither in the fleet nor in history.
     """
     snapshot = operator.snapshot()
-    fleet = snapshot.head
+    fleet, nodes = snapshot.head, set(snapshot.names)
     name, _, path = subject.partition("/")
     pairs: tuple[PairView, ...] = ()
     checks: tuple[CheckView, ...] = ()
@@ -458,6 +476,8 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         asyncio.to_thread(history.events, HistoryQuery(_WHY_HISTORY_LIMIT, subject=history_subject)),
     )
     ledger = [entry for entry in ledger if entry.action not in ACCOUNT_ACTIONS]
+    wanted = HistoryQuery(_WHY_HISTORY_LIMIT, subject=pairs[0].name if path else history_subject, accounts=False)
+    page = await asyncio.to_thread(read_timeline, history, wanted, nodes)
     return WhyView(
         subject=history_subject or subject,
         at=fleet.at,
@@ -469,6 +489,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         ),
         ledger=ledger,
         events=events,
+        timeline=tuple(page.entries),
     )
 
 

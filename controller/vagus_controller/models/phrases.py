@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Container, Iterable
 from typing import Final
 
 from vagus_controller.models.durations import seconds
@@ -11,6 +12,9 @@ from vagus_protocol.messages import Relay
 # Agents of releases 0.1 and 0.2 report only the kind of relay, not its name. These labels are shown in place of the
 # name.
 UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
+# An ordinary word at the start of a text. Settings, addresses and pairs such as "a--b" do not match.
+_FIRST_WORD: Final = re.compile(r"([a-z]+(?:-[a-z]+)*)(?:'s)?(?:[ ,:;]|$)")
+_LOWER_CASE_NAMES: Final = ("etcd", "vagus", "vagusctl", "tailscaled")
 
 
 def format_ms(value: float) -> str:
@@ -31,6 +35,29 @@ def join_limited(names: Iterable[str], limit: int = 3) -> str:
     """Join at most `limit` names with commas, followed by "and N more" if any were left out."""
     items = list(names)
     return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
+
+
+def join_and(names: Iterable[str]) -> str:
+    """Join names as in "a, b and c"."""
+    items = list(names)
+    return " and ".join(filter(None, (", ".join(items[:-1]), *items[-1:])))
+
+
+def path_name(path: str) -> str:
+    """Return a path's name as it is used in a sentence: "the overlay", "the backup" or "path lte"."""
+    return f"the {path}" if path in ("overlay", "backup") else f"path {path}"
+
+
+def pair_name(pair: Iterable[str]) -> str:
+    return " ↔ ".join(pair)
+
+
+def sentence(clause: str, names: Container[str] = ()) -> str:
+    """Turn a clause into a sentence. A first word that is in `names`, or is an identifier, keeps its case."""
+    word = _FIRST_WORD.match(clause)
+    if word and word[1] not in names and word[1] not in _LOWER_CASE_NAMES:
+        clause = clause[0].upper() + clause[1:]
+    return clause if not clause or clause.endswith((".", "!", "?", "…")) else f"{clause}."
 
 
 def rescued_packets(number: int) -> str:

@@ -239,6 +239,37 @@ class CopiesView(View, frozen=True, kw_only=True):
     ends: tuple[CopyEnd, CopyEnd]
 
 
+PairState = Literal[
+    "ok",
+    "unprotected",
+    "degraded",
+    "failed-over",
+    "held",
+    "moving",
+    "drill",
+    "blocked",
+    "approval",
+    "cut-off",
+    "unknown",
+]
+
+
+class SummaryView(View, frozen=True, kw_only=True):
+    """The present state of a pair in whole sentences.
+
+    `text` says what is happening. `advice` is what the operator should do, or "" if nothing is needed. `next` is what
+    vagus will do, or "". `brief` is a phrase for a table cell, or "" if all is well.
+
+    The `state` "unprotected" means that traffic flows, but has no proven path to fail over to.
+    """
+
+    state: PairState
+    text: str
+    advice: str = ""
+    next: str = ""
+    brief: str = ""
+
+
 class PairView(View, frozen=True, kw_only=True):
     """The current state of a pair of nodes.
 
@@ -271,6 +302,8 @@ class PairView(View, frozen=True, kw_only=True):
     network_severity: Severity | None = None
     # Controllers before release 0.4 leave this None.
     copies: CopiesView | None = None
+    # Controllers before release 0.4 leave this None.
+    summary: SummaryView | None = None
     drawn_s: float = 0.0
 
 
@@ -546,6 +579,27 @@ class EventEntry(View, frozen=True, kw_only=True):
 ACCOUNT_ACTIONS: Final = ("sign-in", "sign-out", "accounts")
 
 
+class TimelineEntry(View, frozen=True, kw_only=True):
+    """One occurrence, such as a failover, with all the events and ledger entries that belong to it.
+
+    `title` names what is affected, and `text` says what happened. `subject` is the node, pair or link that all the rows
+    concern, or "fleet". `kind` is the ledger action or the event kind. `who` is the operator who caused the entry, or
+    "". `at` is the time of the first row, and `key` identifies that row. The rows are ordered oldest first.
+    """
+
+    key: str
+    at: float
+    kind: str
+    subject: str
+    title: str
+    text: str
+    severity: Severity
+    who: str = ""
+    pairs: tuple[str, ...] = ()
+    ledger: tuple[LedgerEntry, ...] = ()
+    events: tuple[EventEntry, ...] = ()
+
+
 class CheckView(View, frozen=True, kw_only=True):
     """One check of the failover policy. A check with the result `info` neither allows nor blocks a move."""
 
@@ -569,6 +623,8 @@ class WhyView(View, frozen=True, kw_only=True):
     incidents: tuple[IncidentView, ...] = ()
     ledger: list[LedgerEntry]
     events: list[EventEntry]
+    # The recent history, with one entry per occurrence. Controllers before release 0.4 leave this empty.
+    timeline: tuple[TimelineEntry, ...] = ()
 
 
 def concerns(subject: str, target: str) -> bool:

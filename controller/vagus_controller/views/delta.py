@@ -270,6 +270,7 @@ def _pair_state_changed(sent: PairView, view: PairView, elapsed_s: float) -> boo
         or sent.assigned != view.assigned
         or sent.observed != view.observed
         or sent.origin != view.origin
+        or (sent.summary and sent.summary.state) != (view.summary and view.summary.state)
         or sent.drill != view.drill
         or sent.move_warnings != view.move_warnings
         or sent.since_s + elapsed_s - view.since_s > 1.0
@@ -304,7 +305,7 @@ def _end_state_changed(sent: Link | None, link: Link | None) -> bool:
 
 
 def _same_pair_details(sent: PairView, view: PairView) -> bool:
-    return (sent.reason, sent.copies) == (view.reason, view.copies) and all(
+    return (sent.reason, sent.copies, sent.summary) == (view.reason, view.copies, view.summary) and all(
         (before.unproven, before.metered, before.idle_interval_s) == (path.unproven, path.metered, path.idle_interval_s)
         and before.verdict.reason == path.verdict.reason
         and before.verdict.evidence == path.verdict.evidence

@@ -11,7 +11,7 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
-from vagus_controller.core.failover.decision import Candidate
+from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.policy import Pair
 from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import unprotected
@@ -38,6 +38,7 @@ from vagus_controller.models.views import (
 )
 from vagus_controller.views.copies import copies_view
 from vagus_controller.views.faults import find_faults, headline, is_silent
+from vagus_controller.views.pair_summary import summarize
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 
 
@@ -72,6 +73,10 @@ class EngineSnapshot:
     @cached_property
     def _faults_by_node(self) -> dict[str, list[FaultView]]:
         return faults_by_node(self._faults)
+
+    @cached_property
+    def _situation(self) -> Situation:
+        return self._engine.situation(self._now)
 
     @property
     def head(self) -> FleetView:
@@ -119,7 +124,7 @@ class EngineSnapshot:
         )
 
     def pair(self, pair: Pair) -> PairView:
-        return rate_pair(_pair_view(self._engine, pair, self._now, self._at))
+        return rate_pair(_pair_view(self._engine, self._situation, pair, self._now, self._at))
 
     def full_view(self) -> FleetView:
         return replace(self.head, nodes=tuple(map(self.node, self.names)), pairs=tuple(map(self.pair, self.pairs)))
@@ -254,7 +259,7 @@ def agent_view(fleet: Fleet, name: str) -> AgentView:
     )
 
 
-def _pair_view(engine: Engine, pair: Pair, now: float, at: float) -> PairView:
+def _pair_view(engine: Engine, situation: Situation, pair: Pair, now: float, at: float) -> PairView:
     failover, fleet = engine.failover, engine.fleet
     intent = failover.intent(fleet, pair)
     observed = []
@@ -269,6 +274,7 @@ def _pair_view(engine: Engine, pair: Pair, now: float, at: float) -> PairView:
         status = "moving"
     elif intent.origin == "operator":
         status = "held"
+    paths = failover.candidates(fleet, pair, now)
     return PairView(
         name="--".join(pair),
         nodes=pair,
@@ -278,13 +284,14 @@ def _pair_view(engine: Engine, pair: Pair, now: float, at: float) -> PairView:
         origin=intent.origin,
         reason=reason,
         since_s=max(now - intent.since, 0.0) if intent.since else now - engine.started,
-        paths=tuple(_path_view(engine, each, now) for each in failover.candidates(fleet, pair, now).values()),
+        paths=tuple(_path_view(engine, each, now) for each in paths.values()),
         drill=engine.drills.last.get(pair),
         move_warnings=tuple(
             MoveWarning(code=each.finding.code, text=describe(each))
             for each in unprotected.findings_for_pair(fleet, pair)
         ),
         copies=copies_view(engine, pair, now, at),
+        summary=summarize(engine, situation, pair, paths, now),
     )
 
 

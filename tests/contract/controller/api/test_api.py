@@ -126,6 +126,8 @@ def test_events_can_be_paginated_and_filtered_by_subject(api_server: ApiServer, 
     assert {entry["subject"] for entry in filtered} == {"pi-1"}
     decision = api_server.record_decision(PAIR)
     assert client.get("/api/v1/ledger").json()[0]["id"] == decision.id
+    timeline = client.get("/api/v1/timeline", params={"subject": "pi-1"}).json()
+    assert [row["text"] for entry in timeline for row in entry["events"]] == ["event 5", "event 3", "event 1"]
 
 
 @pytest.mark.parametrize(("path", "part"), [("nodes", "nodes"), ("links", "pairs")])

@@ -19,7 +19,7 @@ from vagus_controller.core.detect.link.status import (
 )
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import format_ms, join_limited
+from vagus_controller.models.phrases import format_ms, join_limited, path_name
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 from vagus_protocol.usability import Usability
@@ -47,13 +47,37 @@ _PROOF_GAPS: Final = {
     ProofGap.NO_REPLY: "{node} never had a reply from {peer} over {path}",
     ProofGap.OLD_REPLY: "{node} had its last reply over {path} {age} ago (limit {limit})",
 }
-# Phrases that follow a path's name to explain why it is unusable, as in "overlay is dead".
+# Phrases that follow a path's name to explain why it is unusable, as in "overlay is down".
 FAILURE: Final = {
-    Usability.DEAD: "is dead",
+    Usability.DEAD: "is down",
     Usability.DIVERTED: "is bypassed by another route",
     Usability.BLACK_HOLE: "drops large packets",
     Usability.BLOCKED: "blocks new connections",
 }
+_CONDITIONS: Final = {
+    Condition.UNKNOWN: "is in an unknown state",
+    Condition.UP: "is up",
+    Condition.OVER_THRESHOLD: "exceeds a configured threshold",
+    Condition.UNPROVEN: "has not answered yet",
+    Condition.RIDING_BACKUP: "runs over the backup network",
+    Condition.RELAYED: "goes through a relay",
+    Condition.OVERLOADED: "is slowed by an overloaded node",
+    Condition.REORDERING: "reorders packets",
+    Condition.SLOW: "is slower than usual",
+    Condition.DEGRADED: "is degraded",
+    Condition.ONE_WAY_LOSS: "loses packets in one direction",
+    Condition.BLOCKED: FAILURE[Usability.BLOCKED],
+    Condition.BLACK_HOLE: FAILURE[Usability.BLACK_HOLE],
+    Condition.DIVERTED: FAILURE[Usability.DIVERTED],
+    Condition.ONE_WAY: "is down in one direction",
+    Condition.DIRECT_BUT_DEAD: FAILURE[Usability.DEAD],
+    Condition.DOWN: FAILURE[Usability.DEAD],
+}
+
+
+def headline(link: LinkStatus) -> str:
+    """Describe the link's present state in a short clause, such as "the overlay is down"."""
+    return f"{path_name(link.path)} {FAILURE.get(link.usability) or _CONDITIONS[link.condition]}"
 
 
 def describe(link: LinkStatus) -> tuple[str, str]:

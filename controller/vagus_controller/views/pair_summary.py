@@ -1,0 +1,77 @@
+"""Summarises a pair for the operator: what is happening, whether to act, and what vagus does next.
+
+The summary depends only on the present state, so it never describes a fault that has cleared.
+"""
+
+from __future__ import annotations
+
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.failover.decision import Candidate, Intent, Situation
+from vagus_controller.core.failover.policy import Paths, preferred_paths
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import SummaryView
+from vagus_controller.views import pair_summary_text as text
+
+
+def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, now: float) -> SummaryView:
+    """Return the summary of `pair`. `paths` is the result of `FailoverPolicy.candidates`."""
+    intent = engine.failover.intent(engine.fleet, pair)
+    current = paths.get(intent.path)
+    if engine.observer.state == "blind":
+        return text.blind(pair)
+    if current is None:
+        return text.no_path(pair, intent.path)
+    silent = [node for node, end in zip(pair, current.link.ends, strict=True) if end is None]
+    if len(silent) == 2:
+        return text.unreported(pair)
+    if intent.trial_from:
+        return text.moving(pair, intent)
+    others = [candidate for candidate in paths.values() if candidate is not current]
+    waiting = engine.failover.waiting(pair)
+    if waiting is not None and waiting.kind == "recommend":
+        return text.needs_approval(current.link, waiting)
+    if waiting is not None and waiting.guard:
+        return text.blocked(current.link, waiting)
+    if current.link.unusable:
+        if silent and not any(candidate.proven for candidate in others):
+            return text.unreachable(pair, silent[0])
+        return text.cut_off(current.link, others, held=intent.origin == "operator")
+    if intent.path != next(iter(paths)):
+        return _off_primary(engine, situation, paths, current, intent, now)
+    return _on_primary(current, others)
+
+
+def _on_primary(current: Candidate, others: list[Candidate]) -> SummaryView:
+    if not _is_working(current):
+        return text.unconfirmed(current)
+    standby = next(filter(_is_working, others), None)
+    if current.link.severity in (Severity.WARNING, Severity.CRITICAL):
+        return text.degraded(current.link, standby)
+    if standby is None:
+        return text.unprotected(current.link, others)
+    return text.healthy(current.link, standby.link)
+
+
+def _is_working(candidate: Candidate) -> bool:
+    """Return whether the path is proven. An agent's brief suspicion is ignored, because it usually passes."""
+    return candidate.proven or (candidate.link.is_only_suspect and not candidate.backs_off)
+
+
+def _off_primary(
+    engine: Engine, situation: Situation, paths: Paths, current: Candidate, intent: Intent, now: float
+) -> SummaryView:
+    failover, pair = engine.failover, current.link.pair
+    if intent.origin == "operator":
+        return text.held(current.link)
+    preferred = [paths[path] for path in preferred_paths(list(paths), intent)]
+    recovered = [(each, s) for each in preferred if (s := failover.good_for_s(pair, each.link.path, now)) is not None]
+    hold_s = failover.damping.hold_s(pair)
+    guard = failover.blocking_guard(engine.fleet, situation, pair, now)
+    terms = text.Failback(hold_s, guard, needs_approval=failover.settings.mode == "recommend")
+    if recovered:
+        target, good_s = recovered[0]
+        left_s = max(hold_s - good_s, failover.damping.flaps(pair, now).left_s)
+        return text.recovering(current.link, target.link, left_s, terms)
+    primary = preferred[0]
+    return text.failed_over(current.link, primary, failover.failback_blocker(primary, current.link), terms)

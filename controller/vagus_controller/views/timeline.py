@@ -1,0 +1,202 @@
+"""Groups events and ledger entries into a timeline with one entry per occurrence.
+
+One failover leaves about nine rows per pair: each agent reports the link and its new route, and the controller records
+its verdict, its decision and the result. Grouping takes two steps:
+
+1. A pair's rows that follow each other closely form an episode. Its most telling row, the lead, provides the text.
+2. Episodes of different pairs are merged if they have the same kind of lead and begin at about the same time.
+
+The timeline is computed from the stored rows on each request, so it also covers the history of older releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Hashable, Iterable, Sequence
+from typing import Final
+
+from vagus_controller.models.phrases import count, pair_name, path_name, sentence
+from vagus_controller.models.records import LedgerEntry, Severity
+from vagus_controller.models.views import EventEntry, TimelineEntry
+
+Row = EventEntry | LedgerEntry
+
+# A longer silence between a pair's rows ends an episode. Episodes that begin within this time can share an entry.
+GAP_S: Final = 10.0
+# No episode lasts longer than this, so that a flapping link does not become one endless entry.
+MAX_EPISODE_S: Final = 30.0
+
+_MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert", "drill")
+_WAITS: Final = ("hold", "recommend")
+# The controller records an event of one of these kinds when a move or a drill ends.
+_RESULTS: Final = ("failover", "drill")
+_SYMPTOMS: Final = ("link", "steering", "reflex", "trial")
+_WARNING_ACTIONS: Final = (*_WAITS, "refuse")
+
+
+def build_timeline(
+    events: Iterable[EventEntry], ledger: Iterable[LedgerEntry], nodes: Container[str] = ()
+) -> list[TimelineEntry]:
+    """Return the timeline, newest first. Each row appears in exactly one entry.
+
+    `nodes` are the fleet's node names, which keep their case at the start of a sentence.
+    """
+    # Each group maps a pair to its episode.
+    groups: list[dict[str, list[Row]]] = []
+    newest: dict[Hashable, tuple[float, dict[str, list[Row]]]] = {}
+    for episode in _episodes(sorted((*events, *ledger), key=_order)):
+        key, first = _merge_key(episode), episode[0]
+        started, group = newest.get(key, (first.at, {}))
+        if not group or first.at - started > GAP_S or _pair(first) in group:
+            group = {}
+            newest[key] = (first.at, group)
+            groups.append(group)
+        group[_pair(first)] = episode
+    return [_entry(list(group.values()), nodes) for group in reversed(groups)]
+
+
+def _order(row: Row) -> tuple[float, bool, int]:
+    return row.at, isinstance(row, EventEntry), row.id
+
+
+def _pair(row: Row) -> str:
+    """Return the name of the pair that the row is about, or ""."""
+    name = row.subject.partition("/")[0]
+    return name if "--" in name else ""
+
+
+def _is_move(row: Row) -> bool:
+    return isinstance(row, LedgerEntry) and row.action in _MOVES
+
+
+def _is_result(row: Row) -> bool:
+    return isinstance(row, EventEntry) and row.source == "controller" and row.kind in _RESULTS
+
+
+def _is_about_traffic(row: Row) -> bool:
+    kind = row.action if isinstance(row, LedgerEntry) else row.kind
+    return bool(_pair(row)) and kind in (*_MOVES, *_WAITS, *_SYMPTOMS)
+
+
+def _episodes(rows: Iterable[Row]) -> list[list[Row]]:
+    """Split rows into episodes, in the order of their first rows. An episode has at most one move."""
+    episodes: list[list[Row]] = []
+    current: dict[str, list[Row]] = {}
+    for row in rows:
+        if not _is_about_traffic(row):
+            episodes.append([row])
+            continue
+        episode = current.get(_pair(row))
+        if episode is None or not _continues(episode, row):
+            episode = current[_pair(row)] = []
+            episodes.append(episode)
+        episode.append(row)
+    return episodes
+
+
+def _continues(episode: list[Row], row: Row) -> bool:
+    if row.at - episode[0].at > MAX_EPISODE_S:
+        return False
+    if _is_result(row):
+        return not any(map(_is_result, episode))
+    if row.at - episode[-1].at > GAP_S:
+        return False
+    if isinstance(row, LedgerEntry):
+        return not any(map(_is_move, episode))
+    # If a link changes its state again, for example by recovering, that is news and gets its own entry.
+    events = (each for each in reversed(episode) if isinstance(each, EventEntry))
+    earlier = next((each for each in events if _is_same_link_report(each, row)), None)
+    return earlier is None or (earlier.severity is not Severity.OK and row.severity is Severity.CRITICAL)
+
+
+def _is_same_link_report(earlier: EventEntry, row: EventEntry) -> bool:
+    """Return whether both events are the controller's verdicts on the same link."""
+    return earlier.subject == row.subject and all(
+        (each.source, each.kind) == ("controller", "link") for each in (earlier, row)
+    )
+
+
+def _lead(episode: Sequence[Row]) -> Row:
+    """Return the row that says most: a move's result, a decision, the controller's verdict, or an agent's move."""
+
+    def importance(row: Row) -> int:
+        if isinstance(row, LedgerEntry):
+            return 4
+        if row.source == "controller":
+            return 5 if _is_result(row) else 3 if row.severity is Severity.CRITICAL else 2
+        return int(row.kind != "link")
+
+    return max(reversed(episode), key=importance)
+
+
+def _merge_key(episode: Sequence[Row]) -> Hashable:
+    """Return a key that is equal for the episodes that can share an entry."""
+    lead = _lead(episode)
+    if not _is_about_traffic(lead):
+        return _key(lead)
+    if isinstance(lead, LedgerEntry):
+        return lead.action, lead.who, lead.reason
+    if _is_result(lead):
+        return lead.kind, lead.severity, lead.text
+    return lead.kind, lead.severity, lead.source == "controller", lead.subject.partition("/")[2]
+
+
+def _key(row: Row) -> str:
+    return f"{'ledger' if isinstance(row, LedgerEntry) else 'event'}-{row.id}"
+
+
+def _entry(group: Sequence[Sequence[Row]], nodes: Container[str]) -> TimelineEntry:
+    rows = sorted((row for episode in group for row in episode), key=_order)
+    leads = [_lead(episode) for episode in group]
+    lead, pairs = leads[0], sorted({_pair(row) for row in leads} - {""})
+    ledger = tuple(row for row in rows if isinstance(row, LedgerEntry))
+    who = next((row.who for row in ledger if row.who != "vagus"), "")
+    subject = lead.subject if len(pairs) < 2 else _common_node(pairs) or "fleet"
+    text = _text(lead)
+    first_word = text.partition(" ")[0].removesuffix("'s").rstrip(":,")
+    is_name = first_word in nodes or first_word in (who, *_pair(lead).split("--"), lead.subject)
+    shown = sentence(text, (first_word,) if is_name else ())
+    if any(_text(each) != text for each in leads):
+        shown += f" {count(len(leads) - 1, 'other pair')} changed at the same time."
+    if isinstance(lead, LedgerEntry):
+        kind, severity = lead.action, Severity.WARNING if lead.action in _WARNING_ACTIONS else Severity.INFO
+    else:
+        kind, severity = next((row.action for row in ledger if _is_move(row)), lead.kind), lead.severity
+    return TimelineEntry(
+        key=_key(rows[0]),
+        at=rows[0].at,
+        kind=kind,
+        subject=subject,
+        title=_title(subject, pairs, lead.subject.partition("/")[2]),
+        text=shown,
+        severity=severity,
+        who=who,
+        pairs=tuple(pairs),
+        ledger=ledger,
+        events=tuple(row for row in rows if isinstance(row, EventEntry)),
+    )
+
+
+def _common_node(pairs: Sequence[str]) -> str:
+    return min(set.intersection(*(set(pair.split("--")) for pair in pairs)), default="")
+
+
+def _title(subject: str, pairs: Sequence[str], path: str) -> str:
+    if not pairs:
+        return subject
+    title = pair_name(pairs[0].split("--")) if len(pairs) == 1 else f"{len(pairs)} pairs"
+    if len(pairs) > 1 and subject != "fleet":
+        title += f" of {subject}"
+    return f"{title} over {path_name(path)}" if path else title
+
+
+def _text(row: Row) -> str:
+    if isinstance(row, EventEntry):
+        return row.text
+    if row.action in _WARNING_ACTIONS:
+        return row.reason
+    if row.action == "pause":
+        return f"{row.who} paused automatic moves: {row.reason}"
+    if row.action == "resume":
+        return f"automatic moves resumed: {row.reason}"
+    text = f"{'failover' if row.action == 'adopt' else row.action}: {row.reason}"
+    return text if row.outcome in ("", "done") else f"{text}. {sentence(row.outcome, row.subject.split('--'))}"

@@ -1,0 +1,132 @@
+"""Tests how events and ledger entries are grouped into timeline entries, and how the timeline is paged."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from vagus_controller.history.timeline import read_timeline
+from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.views import EventEntry, HistoryQuery, TimelineEntry
+from vagus_controller.views.timeline import build_timeline
+
+MOVED = "traffic moved to the backup because the overlay went down"
+
+
+class History:
+    """An in-memory `HistoryReader`. Rows must be added oldest first."""
+
+    def __init__(self) -> None:
+        self.event_rows: list[EventEntry] = []
+        self.ledger_rows: list[LedgerEntry] = []
+
+    def event(self, at: float, source: str, kind: str, subject: str, text: str, severity: str = "info") -> None:
+        number = len(self.event_rows) + 1
+        self.event_rows.append(
+            EventEntry(
+                id=number, at=at, source=source, kind=kind, subject=subject, text=text, severity=Severity(severity)
+            )
+        )
+
+    def decision(self, at: float, action: str, subject: str, reason: str, who: str = "vagus") -> None:
+        number = len(self.ledger_rows) + 1
+        self.ledger_rows.append(
+            LedgerEntry(
+                id=number, at=at, who=who, action=action, subject=subject, reason=reason, evidence=(), outcome=""
+            )
+        )
+
+    def failover(self, at: float, pair: str, action: str = "failover", result: str = MOVED) -> None:
+        for node in pair.split("--"):
+            self.event(at, node, "link", f"{pair}/overlay", "overlay is down: 5 of 5 burst probes lost")
+            self.event(at, node, "reflex", pair, "reflex", "warning")
+            self.event(at, node, "steering", pair, "goes via backup (reflex)")
+        self.decision(at, action, pair, "the overlay went down")
+        self.event(at, "controller", "failover", pair, result)
+        self.event(at, "controller", "link", f"{pair}/overlay", "down: neither end gets replies", "critical")
+
+    def timeline(self) -> list[TimelineEntry]:
+        return build_timeline(self.event_rows, self.ledger_rows, {"berlin"})
+
+    def events(self, wanted: HistoryQuery) -> list[EventEntry]:
+        return list(filter(wanted.matches, reversed(self.event_rows)))[: wanted.limit]
+
+    def ledger(self, wanted: HistoryQuery) -> list[LedgerEntry]:
+        return list(filter(wanted.matches, reversed(self.ledger_rows)))[: wanted.limit]
+
+    def incidents(self, wanted: HistoryQuery) -> list[IncidentView]:
+        return []
+
+    def incident(self, incident_id: int) -> IncidentView | None:
+        return None
+
+
+def test_one_failover_is_one_entry_with_all_its_rows() -> None:
+    history = History()
+    history.failover(100, "berlin--tokyo")
+    (entry,) = history.timeline()
+    assert (entry.title, entry.subject, entry.kind) == ("berlin ↔ tokyo", "berlin--tokyo", "failover")
+    assert entry.text == "Traffic moved to the backup because the overlay went down."
+    assert (len(entry.events), len(entry.ledger)) == (8, 1)
+
+
+def test_pairs_that_move_together_share_an_entry() -> None:
+    history = History()
+    for number in range(17):
+        history.failover(100 + number / 10, f"pi{number}--tokyo", "adopt" if number % 2 else "failover")
+    (entry,) = history.timeline()
+    assert (entry.title, entry.subject, len(entry.pairs)) == ("17 pairs of tokyo", "tokyo", 17)
+
+
+def test_a_pair_with_another_result_keeps_its_own_entry() -> None:
+    history = History()
+    history.failover(100, "a--b")
+    history.failover(101, "a--c", result="the move to the backup was rolled back")
+    history.failover(102, "c--d")
+    assert [entry.pairs for entry in history.timeline()] == [("a--c",), ("a--b", "c--d")]
+
+
+def test_a_quick_recovery_and_a_second_move_are_not_hidden_in_the_failover() -> None:
+    history = History()
+    history.failover(100, "a--b")
+    history.event(103, "controller", "link", "a--b/overlay", "up: both ends see it up", "ok")
+    history.failover(120, "a--b")
+    history.decision(121, "failback", "a--b", "done", who="ann")
+    assert [(entry.kind, entry.who) for entry in history.timeline()] == [
+        ("failback", "ann"),
+        ("failover", ""),
+        ("link", ""),
+        ("failover", ""),
+    ]
+
+
+def test_node_names_keep_their_case() -> None:
+    history = History()
+    history.event(100, "controller", "quorum", "fleet", "berlin's member is slow")
+    history.event(101, "controller", "quorum", "fleet", "etcd has quorum")
+    history.event(102, "controller", "quorum", "fleet", "healthy: all answer")
+    texts = [entry.text for entry in history.timeline()]
+    assert texts == ["Healthy: all answer.", "etcd has quorum.", "berlin's member is slow."]
+
+
+@given(st.lists(st.tuples(st.sampled_from([0, 0.5, 8, 60]), st.sampled_from(["a--b", "a--c", "a"])), max_size=20))
+def test_every_row_is_in_exactly_one_entry(steps: list[tuple[float, str]]) -> None:
+    history, at = History(), 0.0
+    for wait, subject in steps:
+        at += wait
+        history.failover(at, subject)
+    entries = history.timeline()
+    assert sorted((row for entry in entries for row in entry.events), key=lambda row: row.id) == history.event_rows
+    assert sorted((row for entry in entries for row in entry.ledger), key=lambda row: row.id) == history.ledger_rows
+    assert len({entry.key for entry in entries}) == len(entries)
+
+
+def test_pages_cover_a_history_that_is_too_long_to_read_at_once() -> None:
+    history = History()
+    for number in range(500):
+        history.failover(number * 15.0, "a--b")
+    pages = [read_timeline(history, HistoryQuery(400), ())]
+    while pages[-1].has_more and len(pages) < 5:
+        pages.append(read_timeline(history, HistoryQuery(400, until=pages[-1].entries[-1].at), ()))
+    assert len(pages) == 2
+    assert [entry for page in pages for entry in page.entries] == history.timeline()
