@@ -31,6 +31,9 @@ _TEMPLATE_IS_ID: Final = {
 # A URL from the API must never make Apprise open a local file. The rule still applies after `vagusctl settings export`
 # has moved the channel to the settings file.
 _API_URL_FILE: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
+# The Apprise schemes that post JSON to a plain webhook.
+_WEBHOOK_SCHEMES: Final = {"http": "json", "https": "jsons"}
+_SERVICES_PAGE: Final = "https://github.com/caronc/apprise/wiki"
 _NOTIFY_TYPES: Final = {
     Severity.OK: "success",
     Severity.INFO: "info",
@@ -127,6 +130,13 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     example = "an Apprise URL such as tgram://BOT_TOKEN/CHAT_ID or mailto://USER:PASSWORD@example.org"
     if not separator:
         raise ConfigError([f"is not a URL: expected {example}"])
+    if webhook := _WEBHOOK_SCHEMES.get(scheme.lower()):
+        raise ConfigError(
+            [
+                f"is a web address, not an Apprise URL: to post JSON to a webhook, replace {scheme.lower()}:// with "
+                f"{webhook}://. For a service such as Slack, Discord or ntfy, use its URL from {_SERVICES_PAGE}"
+            ]
+        )
     if scheme.lower() not in manager.schemas():  # type: ignore[no-untyped-call]
         raise ConfigError([f"{scheme[:20]!r} is not a service that Apprise supports: expected {example}"])
     service = Apprise.instantiate(url, suppress_exceptions=True) if _plugin_arguments(url) else None

@@ -222,6 +222,8 @@ def test_error_does_not_reveal_a_channels_url_after_its_file_is_changed_or_delet
     ("url", "expected"),
     [
         ("hunter2-hunter2", "is not a URL"),
+        ("https://example.org/hunter2-hunter2", "replace https:// with jsons://"),
+        ("HTTP://example.org/hunter2-hunter2", "replace http:// with json://"),
         ("tgrm://hunter2-hunter2/1", "'tgrm' is not a service"),
         ("tgram://hunter2-hunter2", "tgram://{bot_token}"),
         ("json://", "json://{host}"),
