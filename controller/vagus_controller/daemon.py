@@ -168,6 +168,7 @@ class Controller:
             removed=self._joiner.removed,
         )
         self.state = StatePersistence(self._store, self._engine, self._availability)
+        self._guide = self.state.guide
         self.notifications = NotificationService(
             config.notify, self._engine.incidents, self._outbox, self.state.wait_for_incidents
         )
@@ -194,7 +195,7 @@ class Controller:
         )
         brokers = [(broker.host, broker.port) for broker in config.mqtt.brokers if broker.tls]
         self._certificates = certificates.CertificateMonitor(brokers, config.mqtt, recheck_s=60.0)
-        self.operator = LiveOperator(self._engine, self.notifications, self.broker, self.clock)
+        self.operator = LiveOperator(self._engine, self.notifications, self.broker, self.clock, self._guide)
         self._membership = FleetMembership(self._engine, self._joiner, self._replica, self._restart_soon)
         self._health = ControllerHealth(
             engine=self._engine,
@@ -347,6 +348,7 @@ class Controller:
             enrolment=self._membership,
             heartbeat=self._heartbeat,
             availability=self._availability,
+            guide=self._guide,
             upgrades=self._upgrades,
             rollout=RolloutProcess(http, self._outbox.decision),
         )
@@ -386,6 +388,7 @@ class Controller:
             if started >= status_due:
                 status_due = started + _STATUS_INTERVAL_S
                 self._notifier.status(summary(self._engine, started)[0])
+                self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
             self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled)
             due = next_tick(due, started, monotonic())

@@ -50,6 +50,7 @@ from vagus_controller.models.views import (
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.upgrade.orders import Upgrades
+from vagus_controller.views.guide import Guide
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_lab.ports import free_port, is_listening
 
@@ -222,6 +223,7 @@ class SiteHarness:
         self._directory = directory
         self.enrolment: Enrolment | None = None
         self.upgrades: Upgrades | None = None
+        self.guide = Guide()
         # Extra `[http]` settings, applied at the next start.
         self.http: dict[str, Any] = {}
         self.operator = operator
@@ -262,6 +264,7 @@ class SiteHarness:
             heartbeat=self._heartbeat,
             availability=self.availability,
             upgrades=self.upgrades,
+            guide=self.guide,
         )
         tasks = [
             asyncio.create_task(serve(app, http)),

@@ -19,6 +19,7 @@ from vagus_controller.accounts.access import AccessManager
 from vagus_controller.api.account_routes import account_routes
 from vagus_controller.api.auth import SESSION_COOKIE, AuthMiddleware, SiteOrigin
 from vagus_controller.api.channel_routes import channel_routes
+from vagus_controller.api.guide_routes import guide_routes
 from vagus_controller.api.head import with_head_support
 from vagus_controller.api.heartbeat_routes import heartbeat_routes
 from vagus_controller.api.history_routes import history_routes
@@ -42,6 +43,7 @@ from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.settings.store import SettingsStore
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
+from vagus_controller.views.guide import Guide
 from vagus_protocol import __version__
 from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
@@ -80,6 +82,7 @@ def create_app(
     availability: Availability | None = None,
     upgrades: Upgrades | None = None,
     rollout: RolloutProcess | None = None,
+    guide: Guide | None = None,
 ) -> Litestar:
     """Build the Litestar application.
 
@@ -100,6 +103,7 @@ def create_app(
                     settings_routes(operator, settings),
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
+                    guide_routes(guide or Guide()),
                     joining_routes(enrolment or DisabledEnrolment()),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http)),
                 ),

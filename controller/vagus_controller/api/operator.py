@@ -26,6 +26,7 @@ from vagus_controller.models.views import AgentView, ChannelView, CheckView, Fle
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.service import NotificationService
 from vagus_controller.views.explain import explain_pair
+from vagus_controller.views.guide import Guide
 from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import EngineSnapshot, agent_view
 
@@ -34,13 +35,19 @@ class LiveOperator:
     """The `Operator` of a running controller. `clock` returns the time of day."""
 
     def __init__(
-        self, engine: Engine, notifications: NotificationService, broker: BrokerSession, clock: Callable[[], float]
+        self,
+        engine: Engine,
+        notifications: NotificationService,
+        broker: BrokerSession,
+        clock: Callable[[], float],
+        guide: Guide | None = None,
     ) -> None:
         self._engine = engine
         self._commands = Commands(engine)
         self._notifications = notifications
         self._broker = broker
         self._clock = clock
+        self._guide = guide or Guide()
 
     # --- Views -------------------------------------------------------------------------------------------------------
 
@@ -59,6 +66,7 @@ class LiveOperator:
         return explain_pair(self._engine, pair, monotonic())
 
     async def survival(self) -> SurvivalView:
+        self._guide.on_survival_read()
         # Use a thread: the forecast simulates every possible failure for every pair, which would block the event loop
         # in a large fleet.
         return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker).view)

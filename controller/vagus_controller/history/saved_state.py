@@ -1,14 +1,16 @@
-"""Saves and restores the engine's state and the availability history, each under its own key in the store."""
+"""Saves and restores the engine's state, the availability history and the guide, each under its own key."""
 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from time import monotonic
 from typing import Final
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.store import HistoryStore
+from vagus_controller.views.guide import Guide
 
 log = logging.getLogger("vagus")
 
@@ -20,11 +22,13 @@ class StatePersistence:
         self._store = store
         self._engine = engine
         self._availability = availability
+        self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
 
     def restore(self) -> None:
         """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt."""
         load, engine = self._store.load_state, self._engine
+        self.guide.restore(load("guide"), first_start=load("controller") is None)
         if (saved := load("incidents")) is not None and (error := engine.incidents.restore(saved, monotonic())):
             log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
         if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):

@@ -3,6 +3,7 @@
 import { offer } from './addnode.js';
 import * as api from './api.js';
 import { redraw, replaceChildren } from './dom.js';
+import { loadGuide } from './guide.js';
 import { drawHeadline } from './headline.js';
 import { aboutFleet, foldedLedger, merged } from './history.js';
 import { drawLinks, MANY_PAIRS } from './links.js';
@@ -39,6 +40,7 @@ new ResizeObserver(() => {
 }).observe(place('map'));
 
 function load() {
+  loadGuide();
   loadHistory();
   strip.load();
 }

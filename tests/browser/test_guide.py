@@ -1,0 +1,28 @@
+"""Browser tests of the guide for a new fleet."""
+
+from __future__ import annotations
+
+from playwright.sync_api import Page, expect
+
+from browser.axe import serious_violations
+from browser.site_harness import SiteHarness
+from unit.controller.core.engine_harness import ControllerHarness
+from vagus_controller.models.views import HeartbeatView
+
+
+def test_guide_marks_steps_as_done_and_can_be_hidden(page: Page, site: SiteHarness) -> None:
+    engine = ControllerHarness().engine
+    site.guide.restore(None, first_start=True)
+    site.guide.observe(engine, [], HeartbeatView())
+    site.open(page, "/")
+    guide = page.locator("#guide")
+    expect(guide.get_by_role("heading")).to_have_text("Getting started: 1 of 5 steps done")
+    expect(guide.locator("[aria-current=step]").get_by_role("link")).to_have_attribute("href", "/settings")
+    assert serious_violations(page) == []
+
+    site.guide.observe(engine, [], HeartbeatView(state="works"))
+    expect(guide.locator("[data-step=heartbeat]")).to_have_class("done")
+
+    guide.get_by_role("button", name="Hide this guide").click()
+    expect(guide).to_be_hidden()
+    assert not site.guide.view().active
