@@ -17,6 +17,7 @@ from vagus_lab.fleet import (
     HistorySince,
     assert_holds,
     kernel_uses,
+    node,
     pair,
     pair_name,
     restart_agents,
@@ -182,7 +183,9 @@ def test_backup_that_blocks_only_ipv6_causes_a_warning_but_still_counts_as_usabl
     key = lab["pi2"].key["backup"].public
     inner = f"{lab['pi2'].backup}/32,{lab['pi2'].backup6}/128"
     lab["pi1"].run(["wg", "set", "wg0", "peer", key, "allowed-ips", f"{inner},{lab['pi2'].service}/32"])
+    old_session = node(lab, "pi1")["report"]["session"]
     restart_agents(lab, "pi1")
+    until(lambda: node(lab, "pi1")["report"]["session"] != old_session, "the restarted agent reports")
     until(lambda: obstacles(lab) == {"pi1": ["allowed-ips"]}, lambda: obstacles(lab))
     until(lambda: not unproven(lab, *PAIR), "successful probes prove the path")
     remedy = until(lambda: re.search(ALLOW_REMEDY, verdict(lab, *PAIR, "backup")["reason"]), "the verdict has a remedy")

@@ -465,7 +465,9 @@ class Fleet:
             state.seq = NO_SEQ
             state.dropped_events = state.event_seq = 0
             state.known_peers = {}
-            state._events = {}
+            # The old session's last report stays until the new session reports, so keep the events that corrected it.
+            # Sequence number 0 lets any event or report of the new session replace them.
+            state._events = {peer: (0, at, links) for peer, (_, at, links) in state._events.items()}
             if state._duplicate_presence is not None and state._duplicate_presence.session == session:
                 state.presence, state.presence_at, state._duplicate_presence = state._duplicate_presence, now, None
             self._update_topology(state)

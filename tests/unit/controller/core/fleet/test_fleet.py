@@ -107,6 +107,20 @@ def test_duplicate_or_out_of_order_link_event_is_ignored() -> None:
     assert seen.link.state is LinkState.UP
 
 
+def test_agent_restart_does_not_bring_back_an_outage_that_an_event_ended() -> None:
+    harness = FleetHarness("a", "b")
+
+    def state():
+        return harness.fleet.link("a", "b", "overlay").link.state
+
+    harness.deliver(report("a", 1, links=(link("b", state="down"),)))
+    harness.deliver(event("a", "b", link("b", state="up"), seq=9))
+    harness.deliver(presence("a", "b", session="a-s2"))
+    assert state() is LinkState.UP
+    harness.deliver(report("a", 1, session="a-s2", links=(link("b", state="unknown"),)))
+    assert state() is LinkState.UNKNOWN
+
+
 def test_late_or_duplicate_report_is_ignored() -> None:
     harness = FleetHarness("a", "b")
     harness.deliver(report("a", 5, links=links("b")))
