@@ -195,7 +195,7 @@ def test_garbage_sent_to_agents_is_rejected_with_few_warnings(lab: Lab) -> None:
 
 
 def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
-    """The controller trusts a node's reports about itself, so nonsense affects only that node, and only briefly."""
+    """The controller trusts a node's reports about itself, so nonsense affects that node until its next messages."""
     rng = random.Random(3)
     valid = samples(lab)
     stability = StabilityCheck(lab)
@@ -211,6 +211,11 @@ def test_fleet_recovers_from_messages_with_nonsensical_values(lab: Lab) -> None:
     # A corrupted message may contain a made-up session ID, which looks like a restart of the agent. The controller
     # accepts the real session ID again only after five report intervals without a message from the made-up session.
     time.sleep(6 * REPORT_S)
+    # An agent sends its presence and its paths only when they change or it reconnects, so a false message that is
+    # well-formed counts until then. Repeat the agent's own messages, as a reconnect would.
+    with LabMqttClient(lab, "pi1") as client:
+        for leaf in ("presence", "observed"):
+            client.publish(topics.node(FLEET, "pi1", leaf), retained(lab, leaf)["pi1"])
     until_healthy(lab)
     stability.check()
 
