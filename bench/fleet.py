@@ -19,7 +19,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -36,8 +36,10 @@ from vagus_lab.tailscale.reference import K3S_TIMERS, ReferenceLab
 
 MB = 1e6
 # Seconds to wait before counting bytes, because a fleet that has just started sends many extra reports.
-SETTLE_S = 100.0
-TIMEOUT_S = 180.0
+SETTLE_S = 70.0
+# Seconds for the agents to notice the workers' traffic, and to finish the extra probes that new traffic causes.
+RESUME_S = 30.0
+TIMEOUT_S, START_TIMEOUT_S = 180.0, 300.0
 OUTAGE_S = 4.0
 CUT_S = 3.0
 FAILBACK_HOLD_S = 60.0
@@ -87,6 +89,29 @@ def start_cluster(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> N
         lab[name].spawn(
             [sys.executable, "-S", "-c", _HOLD_SCRIPT, *(lab[server].service for server in servers)], name="kubelet"
         )
+
+
+def start_vagus(lab: Lab, workers: Sequence[str]) -> None:
+    """Start vagus, and keep the workers' traffic paused until the fleet has settled.
+
+    All hosts share this machine, and lose probes while they start. A pair with traffic is probed quickly for a minute
+    after it loses a probe. With 42 such pairs, that can keep a small machine overloaded indefinitely.
+    """
+    with ExitStack() as stack:
+        for name in workers:
+            kubelet = lab.process(name, "kubelet")
+            kubelet.freeze()
+            stack.callback(kubelet.thaw)
+        lab.start_broker()
+        lab.start_controller()
+        lab.start_agents()
+        try:
+            until(lambda: is_settled(lab), "every path is proven, and every pair on primary", START_TIMEOUT_S)
+        except TimeoutError as error:
+            sys.exit(f"bench/fleet: {error}. This machine may be too slow for the fleet; try --flat or --nodes 5.")
+        echo("the fleet has settled")
+        time.sleep(SETTLE_S)
+    time.sleep(RESUME_S)
 
 
 def uplink_bytes(lab: Lab, name: str) -> tuple[UplinkBytes, float]:
@@ -154,8 +179,8 @@ def measure_cuts(
 
     Each pair is cut only once, to avoid flap damping.
 
-    An agent probes only its four busiest peers at full rate, so it detects a cut to any other peer later. The workers
-    are measured in this slower case: extra streams keep four other peers of the server busier.
+    The workers are not among the server's four busiest peers, which get the most probes: extra streams keep four other
+    peers busier.
     """
     rng = random.Random()
 
@@ -255,14 +280,7 @@ def main() -> None:
         echo("the cluster runs")
         time.sleep(5.0)
         without = mb_per_day(lab, [*servers, *workers], options.seconds)
-        lab.start_broker()
-        lab.start_controller()
-        lab.start_agents()
-        try:
-            until(lambda: is_settled(lab), "every path is proven, and every pair on primary", TIMEOUT_S)
-        except TimeoutError as error:
-            echo(f"{error}; {fleet(lab)['summary']}")
-        time.sleep(SETTLE_S)
+        start_vagus(lab, workers)
         echo("vagus runs")
         before = {name: read_usage(lab.process(name, "agent").pid) for name in without}
         with_vagus = mb_per_day(lab, list(without), options.seconds)
@@ -285,6 +303,11 @@ def main() -> None:
             rows.append([role, *(f"{volume:.0f}" for volume in volumes), f"{share:.1f} %"])
         table.show("MB a day, both ways", ["", *cost], rows)
 
+        if len(workers) > 2:
+            figures["silences_s"] = measure_cuts(lab, itertools.combinations(servers, 2), servers[-1], workers)
+            echo("the cuts are over")
+            show_cuts("the overlay dies for one pair", figures["silences_s"])
+
         outage_result = figures["outage"] = measure_outage(lab)
         echo("the outage is over")
         back = "never" if outage_result["back_s"] is None else f"{outage_result['back_s']:.0f} s"
@@ -292,12 +315,8 @@ def main() -> None:
         title = f"the whole overlay is dead for {OUTAGE_S:.0f} s"
         table.show(title, ["pairs moved", "rolled back", "damped", "all on primary after"], [row])
 
-        if len(workers) > 2:
-            figures["silences_s"] = measure_cuts(lab, itertools.combinations(servers, 2), servers[-1], workers)
-            echo("the cuts are over")
-            show_cuts("the overlay dies for one pair", figures["silences_s"])
-            if not options.flat:
-                figures["frr"] = measure_frr(lab, servers, workers, without, options.seconds / 2)
+        if len(workers) > 2 and not options.flat:
+            figures["frr"] = measure_frr(lab, servers, workers, without, options.seconds / 2)
     table.write(options.json, figures)
 
 
