@@ -38,6 +38,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import TICK_S, Engine, next_tick
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.core.moves.plans import OPEN
+from vagus_controller.history import restore_marker
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.availability import Availability, AvailabilityMeter
 from vagus_controller.history.database import MAX_READERS, START_TIMEOUT_S
@@ -258,12 +259,16 @@ class Controller:
         self._archive.start()
         accounts = asyncio.ensure_future(threads.run("accounts", self._read_accounts))
         settings = asyncio.ensure_future(threads.run("settings", self._settings.read))
-        await asyncio.wait([accounts, settings], timeout=START_TIMEOUT_S)
+        folder = self.config.http.accounts
+        restored = asyncio.ensure_future(threads.run("restore", lambda: restore_marker.is_recent(folder)))
+        await asyncio.wait([accounts, settings, restored], timeout=START_TIMEOUT_S)
         if settings.done():
             self._apply_config(self._settings.config)
         else:
             settings.add_done_callback(lambda _done: self._apply_config(self._settings.config))
         self.state.restore()
+        if restored.done() and restored.result():
+            self._engine.on_restored_from_backup()
         self.notifications.start()
         if accounts.done():
             accounts.result()

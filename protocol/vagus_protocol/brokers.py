@@ -44,6 +44,8 @@ REFUSED_CAP_S: Final = 60.0
 # A session must last this number of seconds to count as stable. A shorter session counts as a failed attempt, so the
 # wait between attempts keeps growing.
 STABLE_S: Final = 10.0
+# A broker that is restarted or restored is back within this number of seconds. Only a longer outage deserves a warning.
+RESTART_S: Final = 30.0
 # While a client is connected to a fallback broker, it tries to return to its preferred broker after this number of
 # seconds. The wait doubles after each failed attempt.
 RETURN_S: Final = 60.0
@@ -74,6 +76,8 @@ class Rotation:
         self._refusals = [0] * count
         self._blocked_until = [0.0] * count
         self._since = 0.0
+        # When the client first failed to connect or lost its session, since its last stable session.
+        self._outage_since: float | None = None
         self._returned = False
         self._return_wait_s = RETURN_S
         self._return_at = 0.0
@@ -102,6 +106,8 @@ class Rotation:
 
     def on_failed(self, now: float, broker: int, roll: float, *, refused: bool = False) -> None:
         """Record a failed attempt to connect to `broker`."""
+        if self._outage_since is None:
+            self._outage_since = now
         if refused:
             wait = min(REFUSED_FIRST_S * 2 ** min(self._refusals[broker], 8), REFUSED_CAP_S)
             self._refusals[broker] += 1
@@ -130,10 +136,17 @@ class Rotation:
             return
         if duration_s >= RETURN_S:
             self._return_wait_s = RETURN_S
-        self._failed_rounds = 0
+        self._failed_rounds, self._outage_since = 0, now
         order = [(broker + step) % self._count for step in range(1, self._count + 1)]
         self._round = [other for other in order if self._blocked_until[other] <= now]
         self._not_before = now if hinted else now + SPREAD_S * roll
+
+    def is_outage_long(self, now: float) -> bool:
+        """Return whether the client has been without a stable session for longer than a broker's restart takes.
+
+        Call this after `on_failed` or `on_lost`.
+        """
+        return self._outage_since is not None and now - self._outage_since >= RESTART_S
 
     def preferred_due(self, now: float) -> int | None:
         """Return a broker that is preferred over the current broker, if it is time to try one. Otherwise return None.

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import etcd_cluster
+from alarms import past_incidents, warnings_in_logs
 from hosts import Hosts, booted
 from playbook_fleet import all_proven, changed_tasks, transports
 from quick_start import Workstation, placements
@@ -90,6 +91,9 @@ def test_quick_start_drill_moves_a_pair_to_backup_and_back(user: QuickStartUser)
         return all_proven(pairs) and relayed and all(pair["observed"] == ["overlay", "overlay"] for pair in pairs)
 
     until(user, is_ready)
+    assert (warnings_in_logs(user.hosts), past_incidents(user.hosts["vps"])) == ([], []), (
+        "the installation was not quiet"
+    )
     output = user.workstation.follow("5. Rehearse a failover")
     assert "austin--berlin: via backup and back" in " ".join(output.split())
 

@@ -698,7 +698,10 @@ class Prober:
             self.rejected += 1
             return []
         peer = self._by_hash.get(packet.sender)
-        if peer is None or peer.name != source_peer or packet.receiver != self._own_hash or path not in peer.links:
+        if peer is None:
+            # The sender has the fleet's key. It is a new node, and has received the roster before this node.
+            return []
+        if peer.name != source_peer or packet.receiver != self._own_hash or path not in peer.links:
             self.rejected += 1
             return []
         if packet.kind is Kind.WIDE:

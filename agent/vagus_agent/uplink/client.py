@@ -352,9 +352,7 @@ class Uplink:
                 self._call_in_loop(self._on_refused, f"mqtt: {error}")
                 return None
             _, wait_s = self._rotation.next(monotonic())
-            self._log_limited(
-                f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s"
-            )
+            self._log_outage(f"broker {index}", f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s")
             return None
 
     def _open(self, index: int) -> _UplinkConnection:
@@ -440,7 +438,7 @@ class Uplink:
         self._requeue_events()
         with self._lock:
             self._rotation.on_lost(monotonic(), random.random(), hinted=hinted)
-        self._log_limited("session", logging.WARNING, f"mqtt: {reason}; reconnecting")
+        self._log_outage("session", f"mqtt: {reason}; reconnecting")
         self._call_in_loop(self._on_session, None, reason)
 
     def _flush(self, client: _UplinkConnection) -> None:
@@ -586,6 +584,11 @@ class Uplink:
         except Exception as error:
             name = getattr(callback, "__qualname__", repr(callback))
             self._log_limited(name, logging.ERROR, f"mqtt: {name} failed: {type(error).__name__}: {error}")
+
+    def _log_outage(self, key: str, text: str, detail: str = "") -> None:
+        """Log a connection problem. It becomes a warning once it has lasted longer than a broker's restart."""
+        level = logging.WARNING if self._rotation.is_outage_long(monotonic()) else logging.INFO
+        self._log_limited(f"{key} {level}", level, text, detail)
 
     def _log_limited(self, key: str, level: int, text: str, detail: str = "") -> None:
         """Log `text` and `detail`. The same `text` is logged at most once a minute, even if `detail` differs."""

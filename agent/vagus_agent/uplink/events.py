@@ -55,7 +55,7 @@ class EventPublisher:
         """
         self.seq += 1
         self._send(report.link_event(self._config, self._session, self.seq, link, siblings))
-        log.info("%s to %s: %s (%s)", link.path, link.peer, link.state, link.reason)
+        log.info("%s to %s is %s: %s", link.path, link.peer, link.state, link.reason)
 
     def warn_rate_limited(self, subject: str, kind: EventKind, text: str, prefix: str = "") -> bool:
         """Publish a warning unless it was published recently, and return whether it was published."""

@@ -111,7 +111,7 @@ class UplinkInbox:
     def on_session(self, session: BrokerSession | None, reason: str) -> None:
         before = self._controllers.session
         if session is None:
-            log.warning("no broker: %s", reason)
+            log.info("no broker: %s", reason)
         elif before is None or session.broker != before.broker:
             self._events.publish(EventKind.UPLINK, f"connected to broker {session.name}")
         self._controllers.on_session(session)

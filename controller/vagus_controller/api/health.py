@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from time import monotonic
+from typing import Final
 
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.core.engine import Engine
@@ -11,11 +12,14 @@ from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining.joiner import Joiner
+from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.settings.store import SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
+
+_NO_LINKS: Final = "notifications do not link to their incidents: set http.url in the settings file"
 
 
 @dataclass(kw_only=True)
@@ -48,9 +52,9 @@ class ControllerHealth:
         disks = (note for note in (self.store.note, self.archive.note) if note)
         accounts = self.access.notes if self.access is not None else []
         # A notification can link to the web page only if `http.url` is set. Operators often add a notification channel
-        # before they set the URL, so warn about the missing URL.
+        # before they set the URL, so mention the missing URL.
         linkless = config.notify.channel and not config.http.url
-        links = ["notifications do not link to their incidents: set http.url in the settings file"] if linkless else []
+        links = [_NO_LINKS] if linkless else []
         return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
 
     def report(self) -> None:
@@ -61,7 +65,10 @@ class ControllerHealth:
         self.engine.on_disk_problems(self._disk_problems(), monotonic())
         before, self._reported_notes = self._reported_notes, set(self.notes())
         for note in sorted(self._reported_notes - before):
-            self.event_log.warn(self.engine.config.name, note, "store")
+            if note is _NO_LINKS:
+                self.event_log.event("controller", "store", self.engine.config.name, note, Severity.INFO)
+            else:
+                self.event_log.warn(self.engine.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
         return [problem for problem in (self.store.problem, self.archive.problem, self.joiner.problem) if problem]

@@ -51,6 +51,7 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.rosters import Rosters
+from vagus_controller.core.incidents.grace import GracePeriods
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.manager import IncidentManager, IncidentOutbox
 from vagus_controller.core.incidents.notifications import NotificationPolicy
@@ -181,8 +182,15 @@ class Engine:
             self.outbox,
             self._invalidate_old_orders,
         )
+        self._grace = GracePeriods(self.fleet, self.quorum, now)
         tracker = Incidents(
-            self.fleet, self.failover, self.members, outbox.new_incident_id, self.drills.unfit, self.quorum.missing
+            self.fleet,
+            self.failover,
+            self.members,
+            outbox.new_incident_id,
+            self.drills.unfit,
+            self.quorum.missing,
+            self._grace.covers,
         )
         notification_policy = NotificationPolicy(
             config.notify, self.failover.windows, self.fleet.site_of, config.fleet, config.http.url
@@ -247,6 +255,11 @@ class Engine:
         self.failover.restore(state.memory, now)
         self.drills.restore({pair: last for name, last in state.drills.items() if (pair := parse_pair(name))})
         return ""
+
+    def on_restored_from_backup(self) -> None:
+        """Give the nodes time to reconnect, and notify nobody of the restore unless a problem remains."""
+        self._grace.restored = True
+        self.incidents.policy.skip_empty_summary = True
 
     def dump_state(self, now: float) -> bytes:
         saved = _EngineState(
@@ -655,12 +668,11 @@ class Engine:
             self.outbox.event("controller", "kubernetes", difference.node, *kubernetes.event(difference, began=began))
         for text in self.quorum.pop_updates():
             self.outbox.event("controller", "quorum", self.config.fleet, text, Severity.INFO)
-        self.outbox.verdicts(
-            (
-                *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
-                *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
-            )
+        verdicts = (
+            *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
+            *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
         )
+        self.outbox.verdicts(self._grace.filter(verdicts, now))
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
 

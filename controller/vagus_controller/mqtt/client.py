@@ -271,9 +271,7 @@ class BrokerSession:
                 self._on_refused(f"mqtt: {error}")
                 return None
             _, wait_s = self._rotation.next(monotonic())
-            self._log_limited(
-                f"broker {index}", logging.WARNING, f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s"
-            )
+            self._log_outage(f"broker {index}", f"mqtt: {error}", f"; next attempt in {max(wait_s, 0):.1f} s")
             return None
 
     async def _try_preferred(self, index: int) -> _BufferedMqttClient | None:
@@ -435,6 +433,11 @@ class BrokerSession:
             self._log_limited(
                 "session callback", logging.ERROR, f"mqtt: on_session failed: {type(error).__name__}: {error}"
             )
+
+    def _log_outage(self, key: str, text: str, detail: str = "") -> None:
+        """Log a connection problem. It becomes a warning once it has lasted longer than a broker's restart."""
+        level = logging.WARNING if self._rotation.is_outage_long(monotonic()) else logging.INFO
+        self._log_limited(f"{key} {level}", level, text, detail)
 
     def _log_limited(self, key: str, level: int, text: str, detail: str = "") -> None:
         """Log `text` and `detail`. The same `text` is logged at most once a minute, even if `detail` changes."""

@@ -17,6 +17,7 @@ from vagus_protocol.brokers import (
     PING_WAIT_S,
     REFUSED_CAP_S,
     REFUSED_FIRST_S,
+    RESTART_S,
     RETURN_CAP_S,
     RETURN_S,
     SPREAD_S,
@@ -219,3 +220,15 @@ def test_any_data_from_the_broker_resets_the_silence_timer() -> None:
     assert silence.check(PING_AFTER_S) == "ping"
     silence.on_received(2.0)
     assert silence.deadline() == 2.0 + PING_AFTER_S
+
+
+def test_outage_is_long_only_if_no_stable_session_interrupts_it() -> None:
+    rotation = Rotation(1)
+    rotation.on_failed(100.0, 0, 1.0)
+    assert not rotation.is_outage_long(100.0)
+    rotation.on_connected(100.0 + RESTART_S, 0, 1.0)
+    rotation.on_lost(101.0 + RESTART_S, 1.0)
+    assert rotation.is_outage_long(101.0 + RESTART_S)
+    rotation.on_connected(200.0, 0, 1.0)
+    rotation.on_lost(200.0 + STABLE_S, 1.0)
+    assert not rotation.is_outage_long(200.0 + STABLE_S)

@@ -240,8 +240,9 @@ class Fleet:
         self._update_clones(previous, state.presence)
         self._mark_dirty(state.name)
         if not presence.online and previous is not None and previous.online:
-            severity = Severity.WARNING if presence.is_last_will else Severity.INFO
-            notices.append(Notice("offline", state.name, Offline(presence.reason), severity))
+            # A last will is no warning, because the broker also sends it when an agent switches to another address of
+            # the broker. The liveness detector warns if the node stays away.
+            notices.append(Notice("offline", state.name, Offline(presence.reason), Severity.INFO))
         return tuple(notices)
 
     def on_event(self, event: Event, now: float) -> tuple[Notice, ...]:
@@ -456,7 +457,7 @@ class Fleet:
                 state.duplicates.confirm()
             del state._old_sessions[session]
         if session != state.session:
-            had_session = state.session != ""
+            had_session, crashed = state.session != "", state.lost_connection
             if had_session:
                 state._old_sessions[state.session] = state.seq
                 while len(state._old_sessions) > _MAX_OLD_SESSIONS:
@@ -472,7 +473,8 @@ class Fleet:
                 state.presence, state.presence_at, state._duplicate_presence = state._duplicate_presence, now, None
             self._update_topology(state)
             if had_session and not returning and (not boot_id or boot_id == state.boot_id):
-                notices.append(Notice("restart", state.name, Arrival.RESTARTED, Severity.INFO))
+                severity = Severity.WARNING if crashed else Severity.INFO
+                notices.append(Notice("restart", state.name, Arrival.RESTARTED, severity))
         if boot_id and boot_id != state.boot_id:
             state.rebooted_at = None
             if boot_id in state._old_boots:

@@ -33,6 +33,7 @@ from typing import Final
 
 import msgspec
 
+from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -50,9 +51,6 @@ SETTLE_S: Final = 5.0
 # A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This
 # is the longest wait in seconds. A node on a metered connection may report only every 5 minutes.
 MAX_SETTLE_S: Final = 30.0
-# Seconds to wait before alerting on nodes that have never reported. In a new installation, the controller runs for
-# minutes before the agents do.
-_INSTALL_S: Final = 900.0
 # Seconds to delay the announcement of a lost quorum, to learn whether etcd members with overdue reports are dead.
 # Detecting a dead node takes about 10 s.
 _VERDICT_WAIT_S: Final = 15.0
@@ -132,7 +130,8 @@ class Incidents:
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
     `missing()` returns the etcd nodes that are outside the quorum. `unfit()` returns the pairs whose backup path failed
-    its last drill (a rehearsed failover), with the reason for each failure.
+    its last drill (a rehearsed failover), with the reason for each failure. `excused(pair, now)` returns whether the
+    pair's links are expected to be down (see `grace.py`).
     """
 
     def __init__(
@@ -143,6 +142,7 @@ class Incidents:
         new_id: Callable[[int], int],
         unfit: Callable[[], Mapping[Pair, str]],
         missing: Callable[[], frozenset[str]] = frozenset,
+        excused: Callable[[Pair, float], bool] = lambda _pair, _now: False,
     ) -> None:
         self._fleet = fleet
         self._failover = failover
@@ -162,6 +162,7 @@ class Incidents:
         self._actions: list[tuple[float, LedgerEntry]] = []
         self._late: set[str] = set()
         self._unfit = unfit
+        self._excused = excused
         # pair name → "stuck" (cannot fail over) or "unfit" (failed its last drill)
         self._stuck: dict[str, str] = {}
         self._no_contact = True
@@ -293,6 +294,7 @@ class Incidents:
         No detector reports these two problems, so this method creates the verdicts itself.
         """
         stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
+        stuck = {name: pair for name, pair in stuck.items() if name in self._stuck or not self._excused(pair, now)}
         unfit = {"--".join(pair): failure for pair, failure in self._unfit().items()}
         for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
             self._end_trouble(
@@ -426,7 +428,7 @@ class Incidents:
             # The incident ended before operators could see it. Show it only if vagus moved traffic because of it.
             return incident.acted
         if incident.severity not in _ALERTING:
-            wait = _INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
+            wait = INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
         if incident.cause.kind == "controller":
             # The controller loses contact with the fleet for a moment whenever the controller or the broker starts.

@@ -168,6 +168,9 @@ class NotificationPolicy:
         # While this controller is a standby, it leaves notifications to the leader. The recent ones are kept here with
         # their times, by (channel, incident ID), so that this controller can send them if it takes over.
         self._assumed: dict[tuple[str, int], tuple[float, Notification]] = {}
+        # True after a restore from a backup, until the summaries are done. The operator has watched the restore, and
+        # needs no notification that all is well.
+        self.skip_empty_summary = False
         # Maps a channel to the time at which a summary of all open incidents must be sent to the channel.
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
@@ -457,7 +460,7 @@ class NotificationPolicy:
             if self._windows.covering("", "", wall) or any(view.cause.kind == "controller" for view in open_incidents):
                 break
             del self._summaries[channel.name]
-            if channel.recovery:
+            if channel.recovery and (open_incidents or not self.skip_empty_summary):
                 open_incidents = [view for view in open_incidents if self._is_routed_to(channel, view)]
                 title, body = text.summary(open_incidents, self._url)
                 faults = {
@@ -475,6 +478,7 @@ class NotificationPolicy:
                         faults=faults,
                     )
                 )
+            self.skip_empty_summary &= bool(self._summaries)
         return notifications
 
     def _merge(self, incident_id: int, into: int | None) -> None:

@@ -382,6 +382,7 @@ def test_events_without_subscribers_are_held_until_a_controller_appears() -> Non
 
 
 def test_untrusted_broker_certificate_is_rejected_and_logged(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    caplog.set_level("INFO")
     for name in ("ours", "theirs"):
         (tmp_path / name).mkdir()
     trusted, untrusted = create_certificates(tmp_path / "ours"), create_certificates(tmp_path / "theirs")

@@ -336,6 +336,15 @@ def test_kernel_send_error_marks_link_down_and_notifies_peer() -> None:
     assert prober.changes[-1].reason == "interface o is gone"
 
 
+def test_probe_from_a_new_node_of_the_fleet_is_ignored_but_not_counted_as_foreign() -> None:
+    network = healthy_network()
+    prober = network.probers["a"]
+    probe = network.probers["b"].poll(network.now + 1)[0]
+    prober._by_hash.clear()
+    assert prober.on_datagram(probe.data, None, probe.path, network.now, network.now, 0.0) == []
+    assert prober.rejected == 0
+
+
 def test_forged_replayed_or_malformed_probes_do_not_change_the_state_of_a_link() -> None:
     network = healthy_network()
     prober = network.probers["a"]

@@ -67,10 +67,10 @@ _MAX_WITNESSES: Final = 3
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
 # An offline node causes a warning after this many seconds. An upgrade or a reboot takes less time than that.
-_OFFLINE_S: Final = 120.0
+OFFLINE_S: Final = 120.0
 # A node that has never reported causes a warning after this many seconds. The wait is long because, during
 # installation, the controller runs for minutes before the agents are set up.
-_INSTALL_S: Final = 900.0
+INSTALL_S: Final = 900.0
 
 _SEVERITY: Final = {
     LivenessState.FRESH: Severity.OK,
@@ -268,10 +268,10 @@ class LivenessDetector:
         """
         since = max(self._not_fresh.get(state.name, now), state.report_at or 0.0, state.first_seen or 0.0)
         if status is LivenessState.OFFLINE:
-            return now - since >= _OFFLINE_S
+            return now - since >= OFFLINE_S
         if status is not LivenessState.UNKNOWN or contact.state in _NO_CONTACT:
             return False
-        limit_s = _INSTALL_S if state.first_seen is None else max(UNKNOWN_S, _SIMULTANEOUS_INTERVALS * state.interval_s)
+        limit_s = INSTALL_S if state.first_seen is None else max(UNKNOWN_S, _SIMULTANEOUS_INTERVALS * state.interval_s)
         return now - max(since, contact.since) >= limit_s
 
     # --- The controller's contact with the fleet ---------------------------------------------------------------------

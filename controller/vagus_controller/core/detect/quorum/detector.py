@@ -417,7 +417,7 @@ class QuorumDetector:
         # two seconds apart, so a brief disagreement is normal.
         if self._split_since is not None and now - self._split_since >= self.election_timers.split_limit_s:
             findings.append(split[-1])
-        unmoved = members.find_pinned_addresses(fleet, self._membership, self._path_of)
+        unmoved = members.find_pinned_addresses(fleet, self._membership, self._path_of, self._node_of)
         findings += unmoved
         # Check the certificates of all members, including learners and members that do not answer. A bad certificate
         # may be the reason why a member does not answer.

@@ -248,11 +248,18 @@ def finding_severity(finding: EtcdFinding) -> Severity:
     return Severity.CRITICAL if urgent else Severity.WARNING
 
 
-def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str]) -> list[EtcdFinding]:
+def find_pinned_addresses(
+    fleet: Fleet, listed: Sequence[EtcdMember], paths: Mapping[str, str], node_of: Mapping[str, str]
+) -> list[EtcdFinding]:
     """Return a finding if some etcd peer addresses cannot fail over, because they are reachable over only one path.
 
-    `paths` maps the ID of each such member to the name of that path.
+    `paths` maps the ID of each such member to the name of that path, and `node_of` maps member IDs to nodes. A member
+    without an agent is skipped, because its address may become a service address when the agent is installed.
     """
+    if len(listed) < 2:
+        return []
+    announced = {name for name, state in fleet.nodes.items() if state.presence is not None}
+    listed = [member for member in listed if node_of.get(member.id) in announced]
     movable = {
         address for state in fleet.nodes.values() if state.presence is not None for address in state.presence.addresses
     }
@@ -264,7 +271,7 @@ def find_pinned_addresses(fleet: Fleet, listed: Sequence[EtcdMember], paths: Map
         tailscale_addresses
         | {address for member in listed if member.id in paths for address in peer_hosts(member)} - movable
     )
-    if not used or len(listed) < 2:
+    if not used:
         return []
     names = sorted({paths[member.id] for member in listed if member.id in paths})
     return [Unmoved(tuple(sorted(used)), () if used == tailscale_addresses else tuple(names))]

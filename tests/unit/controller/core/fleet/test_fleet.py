@@ -198,6 +198,14 @@ def test_mqtt_last_will_of_an_earlier_session_is_ignored_even_if_the_node_is_sil
     assert harness.fleet.nodes["a"].session == "a-s2"
 
 
+@pytest.mark.parametrize(("session", "warnings"), [("a-s1", []), ("a-s2", ["restart"])])
+def test_broken_broker_connection_is_a_warning_only_if_the_agent_crashed(session: str, warnings: list[str]) -> None:
+    harness = FleetHarness("a")
+    harness.deliver(last_will("a"))
+    harness.deliver(presence("a", session=session))
+    assert [notice.kind for notice in harness.notices if notice.severity == "warning"] == warnings
+
+
 def test_offline_node_keeps_its_announced_peers_and_site() -> None:
     harness = FleetHarness("a", "b")
     harness.deliver(last_will("a"))

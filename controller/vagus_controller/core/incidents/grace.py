@@ -1,0 +1,145 @@
+"""Holds back the verdicts that are a normal part of installing, restoring or upgrading a fleet.
+
+A node without a running agent answers no probes and reports nothing about its etcd member. The detectors then find its
+links down and the quorum in doubt. That is expected in these cases:
+
+- The node's agent is not installed yet, or has not reconnected since the controller was restored.
+- The node's agent has shut down cleanly, as it does for an upgrade.
+- The node's agent has only just arrived, and its links are still coming up.
+
+Such a verdict causes no event and no incident. If it still applies when its grace period ends, it is reported as usual.
+The web page and the failover policy read the detectors directly, so they always see the current state.
+
+Only new problems are held back. Once a problem has been reported, all of its changes are reported too.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from vagus_controller.core.detect.liveness.detector import INSTALL_S, OFFLINE_S
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.quorum.detector import QuorumDetector
+from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus
+from vagus_controller.core.detect.verdict import LinkFacts, Verdict
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.incidents.scopes import Key, parse_link
+from vagus_controller.models.records import Severity
+
+# Seconds that an agent gets to bring up its links and query etcd after it has arrived.
+ARRIVAL_S: Final = 15.0
+# Seconds that a starting controller gets to connect to its broker, which may be starting too.
+CONNECT_S: Final = 10.0
+_ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
+
+
+class GracePeriods:
+    """Filters the detectors' verdicts. Set `restored` if the controller was just restored from a backup."""
+
+    def __init__(self, fleet: Fleet, quorum: QuorumDetector, now: float) -> None:
+        self.restored = False
+        self._fleet = fleet
+        self._quorum = quorum
+        self._started_at = now
+        self._held: dict[Key, Verdict] = {}
+        # The subjects whose latest reported verdict is a problem.
+        self._reported: set[Key] = set()
+        # The nodes and etcd members that were waiting for their agent, and since when.
+        self._awaited: dict[str, float] = {}
+        # When a node was last seen for the first time. Each arrival shows that the installation is still going on.
+        self._last_arrival = -math.inf
+        # The results of `_is_excused` in the current tick.
+        self._excused: dict[str, bool] = {}
+
+    def filter(self, verdicts: Iterable[Verdict], now: float) -> list[Verdict]:
+        """Return the verdicts to report now, including earlier ones whose grace period has ended."""
+        self._excused = {}
+        if self._awaited:
+            arrivals = (state.first_seen for state in self._fleet.nodes.values() if state.first_seen is not None)
+            self._last_arrival = max(arrivals, default=-math.inf)
+        pending = self._held | {(verdict.kind, verdict.subject): verdict for verdict in verdicts}
+        self._held = {}
+        passed = []
+        for key, verdict in pending.items():
+            if key not in self._reported and self._is_expected(verdict, now):
+                self._held[key] = verdict
+                continue
+            if verdict.severity in _ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
+                self._reported.add(key)
+            else:
+                self._reported.discard(key)
+            passed.append(verdict)
+        return passed
+
+    def covers(self, pair: Pair, now: float) -> bool:
+        """Return whether the links of `pair` are expected to be down."""
+        return any(self._is_excused(node, now) for node in pair)
+
+    def _is_expected(self, verdict: Verdict, now: float) -> bool:
+        if verdict.kind == "quorum":
+            return self._is_quorum_doubt_expected(verdict, now)
+        if verdict.severity not in _ALERTING:
+            return False
+        match verdict.kind:
+            case "controller":
+                return self._fleet.session_at is None and now - self._started_at < CONNECT_S
+            case "link":
+                starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
+                return starting or self.covers(parse_link(verdict.subject)[0], now)
+            case "liveness" if verdict.state in (LivenessState.DOWN, LivenessState.CUT_OFF):
+                return self._is_missing(verdict.subject) and self._is_awaited(verdict.subject, now)
+        return False
+
+    def _is_quorum_doubt_expected(self, verdict: Verdict, now: float) -> bool:
+        """Return whether the quorum is in doubt only because the agents of some members are excused."""
+        if verdict.severity in (Severity.OK, Severity.INFO, Severity.CRITICAL):
+            return False
+        if verdict.facts.problems or verdict.state == "churning":
+            return False
+        return all(
+            voter.condition == "reads" or self._is_voter_excused(voter, now) for voter in self._quorum.findings.voters
+        )
+
+    def _is_voter_excused(self, voter: Voter, now: float) -> bool:
+        if voter.node is None:
+            return self._is_awaited(voter.name, now)
+        if voter.status is VoterStatus.AWAITED:
+            return True
+        # A member that its own agent finds stopped or failing has a real problem.
+        if not (voter.unreported or voter.status is VoterStatus.NODE_DOWN):
+            return False
+        first_seen = self._fleet.nodes[voter.node].first_seen
+        return self._is_excused(voter.node, now) or (first_seen is not None and now - first_seen < ARRIVAL_S)
+
+    def _is_excused(self, node: str, now: float) -> bool:
+        if node not in self._excused:
+            self._excused[node] = self._has_excuse(node, now)
+        return self._excused[node]
+
+    def _has_excuse(self, node: str, now: float) -> bool:
+        if self._is_missing(node):
+            return self._is_awaited(node, now)
+        state = self._fleet.nodes.get(node)
+        if state is None:
+            return False
+        if state.stopped_cleanly:
+            return state.presence_at is not None and now - state.presence_at < OFFLINE_S
+        arrivals = (state.started_at, state.first_seen if node in self._awaited else None)
+        return any(at is not None and now - at < ARRIVAL_S for at in arrivals)
+
+    def _is_missing(self, node: str) -> bool:
+        """Return whether the node's agent has yet to arrive, as opposed to having failed."""
+        state = self._fleet.nodes.get(node)
+        if self.restored:
+            return state is None or state.report_at is None
+        if state is not None and state.first_seen is not None:
+            return False
+        # The controller may have missed a node that died before the controller started. Its peers still remember it.
+        watchers = (self._fleet.nodes[name] for name in self._fleet.watchers(node))
+        return all(seen.link.proven_s is None for watcher in watchers for seen in watcher.links_to(node))
+
+    def _is_awaited(self, name: str, now: float) -> bool:
+        """Return whether there is still time for the agent of a missing node or etcd member to arrive."""
+        return now - max(self._awaited.setdefault(name, now), self._last_arrival) < INSTALL_S
