@@ -12,6 +12,8 @@ from hosts import BootedHost, Hosts
 
 _BUSY_STATES = ("overloaded", "slow", "reordering", "degraded", "one-way-loss")
 _BUSY_MACHINE = re.compile(rf"^vagus: \S+ (load:|machine:|link: ({'|'.join(_BUSY_STATES)}):|session: .*stalled)")
+# The first password is logged as a warning so that it appears at every log level.
+_FIRST_PASSWORD = "vagus.accounts: first start:"
 
 
 def warnings_in_logs(hosts: Hosts) -> list[str]:
@@ -23,7 +25,7 @@ def warnings_in_logs(hosts: Hosts) -> list[str]:
         f"{name}: {line}"
         for name, host in hosts.items()
         for line in host.ssh(command).stdout.splitlines()
-        if not _BUSY_MACHINE.match(line)
+        if not (_BUSY_MACHINE.match(line) or line.startswith(_FIRST_PASSWORD))
     ]
 
 
