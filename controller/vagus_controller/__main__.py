@@ -64,13 +64,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "check-config":
             return _check_config(options.config, files=not options.no_files)
         if options.command == "users":
-            return _run_users_command(options)
+            console.run(load(options.config).http, options, _echo)
+            return 0
         if options.command in maintenance.NAMES:
-            return _run_maintenance_command(options)
+            return 0 if maintenance.run(options) else EXIT_FAILED
         return _run(options.config, load(options.config, files=True))
     except ConfigError as error:
         return _fail(str(error), EXIT_USAGE)
-    except InstallError as error:
+    except (InstallError, Refused) as error:
         return _fail(str(error), EXIT_FAILED)
     except OSError as error:
         if is_output_error(error):
@@ -121,6 +122,21 @@ def _build_parser() -> argparse.ArgumentParser:
         "address", nargs="?", metavar="ADDRESS", help="host name or address at which nodes reach this machine"
     )
     setup_parser.add_argument(
+        "--auto",
+        action="store_true",
+        help="instead of FLEET and ADDRESS: protect Tailscale's addresses, and add this machine as the first node",
+    )
+    setup_parser.add_argument(
+        "--address",
+        dest="public_address",
+        default="",
+        metavar="ADDRESS",
+        help="with --auto: this machine's public name or address (default: detected)",
+    )
+    setup_parser.add_argument(
+        "--node", default="", metavar="NAME", help="with --auto: this machine's node name (default: its host name)"
+    )
+    setup_parser.add_argument(
         "--keep-addresses",
         action="store_true",
         help="protect the nodes' Tailscale addresses and their pods; without it, nodes get service addresses",
@@ -140,7 +156,11 @@ def _build_parser() -> argparse.ArgumentParser:
         metavar="ADDRESS",
         help="address at which nodes reach the broker; repeatable",
     )
-    setup_parser.add_argument("--yes", action="store_true", help="open its ports in the firewall without asking")
+    setup_parser.add_argument(
+        "--yes",
+        action="store_true",
+        help="open its ports in the firewall without asking; with --auto, also serve the page on the tailnet",
+    )
     uninstall_parser = commands.add_parser(
         "uninstall", help="remove all of vagus from this machine, with keys and history"
     )
@@ -157,21 +177,6 @@ def _build_parser() -> argparse.ArgumentParser:
     users = commands.add_parser("users", help="manage the web page's users; works while the controller runs")
     console.add_commands(users, shared)
     return parser
-
-
-def _run_users_command(options: argparse.Namespace) -> int:
-    try:
-        console.run(load(options.config).http, options, _echo)
-    except Refused as error:
-        return _fail(str(error), EXIT_FAILED)
-    return 0
-
-
-def _run_maintenance_command(options: argparse.Namespace) -> int:
-    try:
-        return 0 if maintenance.run(options) else EXIT_FAILED
-    except Refused as error:
-        return _fail(str(error), EXIT_FAILED)
 
 
 def _run(file: Path, config: Config) -> int:
@@ -223,15 +228,33 @@ def _write_node_keys(options: argparse.Namespace) -> int:
 
 
 def _set_up(options: argparse.Namespace) -> int:
+    from vagus_controller.maintenance import auto_setup, live, page_access
     from vagus_controller.maintenance.setup import FleetOptions, set_up
     from vagus_install.consent import make_confirm
+    from vagus_install.system import LocalSystem
 
-    if options.address is None and (options.fleet or options.keep_addresses or options.backup_network):
+    if options.auto and options.fleet:
+        return _fail("--auto takes no FLEET or ADDRESS: give this machine's address with --address", EXIT_USAGE)
+    if not options.auto and (options.public_address or options.node):
+        return _fail("--address and --node need --auto", EXIT_USAGE)
+    describes_fleet = options.fleet or options.keep_addresses or options.backup_network
+    if describes_fleet and options.address is None and not options.auto:
         return _fail("a new fleet needs its name and this machine's address: setup FLEET ADDRESS", EXIT_USAGE)
-    fleet = None
-    if options.address is not None:
+    system, fleet, node = LocalSystem(), None, ""
+    system.require_root_and_systemd()
+    if options.auto:
+        node = auto_setup.node_name(options.node, os.uname().nodename)
+        fleet = auto_setup.fleet_options(system, options.config, options.public_address, options.backup_network, _echo)
+    elif options.address is not None:
         fleet = FleetOptions(options.fleet, options.address, options.keep_addresses, options.backup_network)
-    set_up(fleet, options.broker, options.release.absolute(), options.config, _echo, make_confirm(yes=options.yes))
+    confirm, confirm_tailnet = make_confirm(yes=options.yes), make_confirm(yes=options.yes and options.auto)
+    set_up(fleet, options.broker, options.release.absolute(), options.config, _echo, confirm, confirm_tailnet)
+    config = load(options.config)
+    live.wait_until_started(config)
+    joined = not options.auto or auto_setup.add_first_node(system, config, node, _echo, yes=options.yes)
+    _echo("\n" + page_access.instructions(system, config))
+    if not joined:
+        return _fail(f"this machine did not become node {node}: fix the problem above, and run this again", EXIT_FAILED)
     return 0
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, ip_address
 from pathlib import Path
 from typing import Any, Literal
+from urllib.parse import urlsplit
 
 from msgspec import Struct, defstruct
 
 from vagus_protocol.metrics import LIMITS
+from vagus_protocol.tailscale import TAILSCALE_RANGES
 from vagus_runtime.config import BrokerSettings, MqttSettings, Section
 
 Network = IPv4Network | IPv6Network
@@ -63,7 +65,7 @@ class PublicStatusConfig(Section, frozen=True, kw_only=True):
 class HttpConfig(Section, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     port: int = 8118
-    # External URL of the web page, used in links, such as "https://vagus.example.org".
+    # External URL of the web page, used in links, such as "https://vagus.example.org". See also `tailnet_address`.
     url: str = ""
     # Addresses of the reverse proxies whose X-Forwarded-For and X-Forwarded-Proto headers are trusted.
     proxies: tuple[str, ...] = ()
@@ -90,6 +92,26 @@ class HttpConfig(Section, frozen=True, kw_only=True):
         """Return the URL at which the API can be reached from the controller's own machine."""
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self.host, self.host)
         return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
+
+    @property
+    def is_local_only(self) -> bool:
+        """Return whether `host` accepts only this machine's connections, and no proxy forwards others."""
+        return self.host in ("127.0.0.1", "::1", "localhost") and not self.proxies
+
+    @property
+    def tailnet_address(self) -> str:
+        """Return the Tailscale address on which the page is served in addition to `host`, or "".
+
+        A `url` such as "http://100.64.0.1:8118" turns this on. It is not a setting of its own, because an older
+        release would refuse the settings file after a rollback.
+        """
+        try:
+            url = urlsplit(self.url)
+            address = ip_address(url.hostname or "")
+            is_direct = self.is_local_only and (url.scheme, url.port or 80) == ("http", self.port)
+        except ValueError:
+            return ""
+        return str(address) if is_direct and any(address in network for network in TAILSCALE_RANGES) else ""
 
 
 class StoreConfig(Section, frozen=True, kw_only=True):

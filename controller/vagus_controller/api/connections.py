@@ -13,11 +13,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_address
 from ssl import SSLContext
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
@@ -35,6 +36,16 @@ MAX_LARGE_REQUESTS: Final = 32
 _WRITE_BUFFER_BYTES: Final = 64 * 1024
 _ACCEPT_RETRY_S: Final = 0.1
 _STATE_KEY: Final = "vagus_connection"
+
+
+class Listener(NamedTuple):
+    """A listening socket. If `clients` is not empty, connections from outside these networks are closed at once."""
+
+    socket: socket.socket
+    clients: Sequence[IPv4Network | IPv6Network] = ()
+
+    def admits(self, host: str) -> bool:
+        return not self.clients or any(ip_address(host) in network for network in self.clients)
 
 
 class HttpConnection:
@@ -92,23 +103,26 @@ class ConnectionAcceptor:
         self._limit = limit
         self._open: list[HttpConnection] = []
 
-    async def accept(self, listener: socket.socket) -> None:
+    async def accept(self, listener: Listener) -> None:
         """Accept connections from `listener` until cancelled."""
         loop = asyncio.get_running_loop()
-        listener.setblocking(False)
+        listener.socket.setblocking(False)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._drop_expired())
             while True:
                 try:
-                    client, address = await loop.sock_accept(listener)
+                    client, address = await loop.sock_accept(listener.socket)
                 except OSError:
                     # The process is out of file descriptors, or the client has already disconnected.
                     await asyncio.sleep(_ACCEPT_RETRY_S)
                     continue
-                self._make_room(self._open_connections(), self._limit)
-                connection = HttpConnection(client, address[0])
-                self._open.append(connection)
-                tasks.create_task(self._attach(connection, self._server.config.ssl))
+                if listener.admits(address[0]):
+                    self._make_room(self._open_connections(), self._limit)
+                    connection = HttpConnection(client, address[0])
+                    self._open.append(connection)
+                    tasks.create_task(self._attach(connection, self._server.config.ssl))
+                else:
+                    client.close()
                 # Yield to the event loop, because `sock_accept` returns without yielding while clients are queued.
                 await asyncio.sleep(0)
 

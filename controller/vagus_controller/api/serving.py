@@ -5,46 +5,54 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import logging
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import uvicorn
 
-from vagus_controller.api.connections import ConnectionAcceptor, track_requests
+from vagus_controller.api.connections import ConnectionAcceptor, Listener, track_requests
+from vagus_protocol.tailscale import TAILSCALE_RANGES
+
+log = logging.getLogger("vagus.api")
 
 _BACKLOG: Final = 2048
+# From linux/in.h. It applies to IPv6 sockets too.
+_IP_FREEBIND: Final = 15
 _SHUTDOWN_TIMEOUT_S: Final = 2
 
 
 class _EmbeddedServer(uvicorn.Server):
     """A uvicorn server that leaves signals to the daemon, and lets `ConnectionAcceptor` accept its clients."""
 
-    def __init__(self, config: uvicorn.Config, listener: socket.socket, limit: int) -> None:
+    def __init__(self, config: uvicorn.Config, listeners: Sequence[Listener], limit: int) -> None:
         super().__init__(config)
-        self._listener = listener
+        self._listeners = listeners
         self._connections = ConnectionAcceptor(self, limit)
 
     async def main_loop(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            accepting = tasks.create_task(self._connections.accept(self._listener))
+            accepting = [tasks.create_task(self._connections.accept(listener)) for listener in self._listeners]
             await super().main_loop()
-            accepting.cancel()
-        self._listener.close()
+            for task in accepting:
+                task.cancel()
+        for listener in self._listeners:
+            listener.socket.close()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
         yield
 
 
-def listen(purpose: str, section: str, host: str, port: int) -> socket.socket:
+def listen(purpose: str, section: str, host: str, port: int) -> Listener:
     """Open a listening socket. Raises `OSError` with a message that suggests a fix.
 
     `section` names the configuration section that holds the host and port.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        return socket.create_server((host, port), family=family, backlog=_BACKLOG)
+        return Listener(socket.create_server((host, port), family=family, backlog=_BACKLOG))
     except OSError as error:
         remedy = {
             errno.EADDRINUSE: f"the port is already in use; stop the other program, or set {section}.port",
@@ -54,10 +62,29 @@ def listen(purpose: str, section: str, host: str, port: int) -> socket.socket:
         raise OSError(error.errno, f"cannot serve {purpose} on {host}:{port}: {remedy}") from None
 
 
+def listen_on_tailnet(address: str, port: int) -> list[Listener]:
+    """Listen on this machine's Tailscale address, for clients in the tailnet. Log a warning if that is not possible.
+
+    The address need not exist yet, so the controller also starts while Tailscale is down. Clients are checked because
+    Linux accepts packets for the address on every interface, for example from a neighbour in the data centre.
+    """
+    server = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        server.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+        server.bind((address, port))
+        server.listen(_BACKLOG)
+    except OSError as error:
+        server.close()
+        problem = f"cannot serve the page on the tailnet at {address}:{port}: {error.strerror}; check http.url"
+        log.warning("%s", problem)
+        return []
+    return [Listener(server, TAILSCALE_RANGES)]
+
+
 async def serve_until_cancelled(
     application: Any,
-    listener: socket.socket,
-    *,
+    *listeners: Listener,
     max_connections: int,
     before_shutdown: Callable[[], None],
     **options: Any,
@@ -77,7 +104,7 @@ async def serve_until_cancelled(
             timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
             **options,
         ),
-        listener,
+        listeners,
         max_connections,
     )
     serve_task = asyncio.ensure_future(server.serve(sockets=[]))
@@ -90,4 +117,5 @@ async def serve_until_cancelled(
         raise
     finally:
         serve_task.cancel()
-        listener.close()
+        for listener in listeners:
+            listener.socket.close()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -27,14 +29,21 @@ def fetch_fleet(config: Config) -> FleetView:
         raise Refused(str(error)) from None
 
 
-def request_rejoin_line(config: Config, node: str, endpoint: str) -> str:
-    """Request the join command with which a new machine takes the place of `node`. Raises `Refused` on failure."""
+def join_this_machine(config: Config, node: str, endpoint: str, *, yes: bool = False) -> bool:
+    """Run a join line on this machine, and return whether it succeeded. Raises `Refused` if there is no line.
+
+    If `node` exists, this machine takes its place. `yes` agrees to the line's questions in advance.
+    """
     try:
-        return decode(
+        line = decode(
             _client(config).request("POST", "/joining", {"name": node, "again": True, "endpoint": endpoint}), LineView
         ).line
     except (CtlError, ConfigError) as error:
         raise Refused(str(error)) from None
+    # This process is root already, and a minimal Debian has no sudo.
+    command = line.removesuffix("sudo sh") + ("sh -s -- --yes" if yes else "sh")
+    sys.stdout.flush()
+    return subprocess.run(["sh", "-c", command], check=False).returncode == 0
 
 
 def wait_until_started(config: Config) -> FleetView:

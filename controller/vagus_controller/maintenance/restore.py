@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -265,12 +264,11 @@ def _rejoin(plan: RestorePlan, echo: Printer) -> None:
                 entry.endpoint.replace(old, new) if plan.former_address and entry.endpoint.startswith(old) else ""
             )
             try:
-                line = live.request_rejoin_line(plan.config, entry.name, endpoint)
-                exit_code = subprocess.run(["sh", "-c", line], check=False).returncode
+                joined = live.join_this_machine(plan.config, entry.name, endpoint)
             except Refused as refused:
                 echo(f"     {refused}")
-                exit_code = 1
-            if exit_code != 0:
+                joined = False
+            if not joined:
                 echo(f"     That failed. Later, paste the line of `vagusctl nodes add {entry.name} --again` here")
 
 

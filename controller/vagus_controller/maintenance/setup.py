@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from vagus_controller.config import Config
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
 from vagus_controller.joining.settings import INTERFACE
+from vagus_controller.maintenance import page_access
 from vagus_controller.settings.loader import load
 from vagus_install import authority, consent, mosquitto, outside, plans, survey, toml_text
 from vagus_install.apply import InstallRun
@@ -72,12 +73,14 @@ def set_up(
     settings: Path,
     echo: Printer,
     confirm: consent.Confirm,
+    confirm_tailnet: consent.Confirm = lambda _: False,
 ) -> None:
     """Install and start the controller and the broker. Reuse whatever an earlier run has created.
 
     If `fleet` is None, use the fleet that the `settings` file describes. `brokers` lists the addresses at which nodes
     reach the broker, and may be empty if nodes use `join.address`. `release` is the directory with the software for new
-    nodes. Raises `InstallError`, `ConfigError` and `OSError`.
+    nodes. `confirm` approves changes to the firewall, and `confirm_tailnet` approves serving the web page on the
+    tailnet. Raises `InstallError`, `ConfigError` and `OSError`.
     """
     system = LocalSystem()
     _check_machine(system, settings)
@@ -92,6 +95,7 @@ def set_up(
     config = load(settings)
     if fleet is not None:
         _check_matches_existing(fleet, config, settings)
+    config = page_access.update_url(run, config, settings, confirm_tailnet)
     join = config.join
     if join is not None:
         if join.keep_addresses:
@@ -117,6 +121,8 @@ def set_up(
     if firewall := survey.firewall(system):
         ports = {"the broker": port} | ({"the join line": join.port} if join is not None else {})
         steps = [outside.open_port(firewall, f"{number}/tcp", service) for service, number in ports.items()]
+        if config.http.tailnet_address:
+            steps.append(outside.open_page_to_tailnet(firewall, config.http.port))
         for note in consent.run_steps(run, steps, confirm):
             echo(f"To do: {note}")
     # Flush to disk, so that the copied release survives a power cut.

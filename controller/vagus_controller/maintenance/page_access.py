@@ -1,0 +1,104 @@
+"""Makes the web page reachable from the tailnet, and explains how to open it and sign in."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from vagus_controller.accounts.files import AccountsFile
+from vagus_controller.accounts.model import FIRST_USER
+from vagus_controller.accounts.passwords import verify_password
+from vagus_controller.config import Config, HttpConfig
+from vagus_controller.maintenance import machine
+from vagus_controller.settings.loader import ConfigError, load
+from vagus_install import consent, survey, toml_text
+from vagus_install.apply import InstallChange, InstallRun
+from vagus_install.machine import CONTROLLER
+from vagus_install.system import LocalSystem
+
+# The generated password in the log entry of the controller's first start.
+_LOGGED_PASSWORD: Final = re.compile(r"password ([\w-]{16})(?![\w-])")
+
+
+def tailscale_address(system: LocalSystem) -> str:
+    """Return this machine's Tailscale IPv4 address, or "" if it has none."""
+    addresses = survey.addresses(system).get(survey.TAILSCALE_INTERFACE, ())
+    return next((address for address in addresses if ":" not in address), "")
+
+
+def update_url(run: InstallRun, config: Config, settings: Path, confirm: consent.Confirm) -> Config:
+    """Point `http.url` at this machine's Tailscale address if the user agrees, and return the resulting settings.
+
+    A page that is already on the tailnet follows a new Tailscale address without a question, for example after a
+    restore on another machine. Settings that expose the page in any other way are left alone.
+    """
+    http, address = config.http, tailscale_address(run.system)
+    if not address or not http.is_local_only:
+        return config
+    url = f"http://{address}:{http.port}"
+    if http.tailnet_address:
+        if http.tailnet_address in survey.addresses(run.system).get(survey.TAILSCALE_INTERFACE, ()):
+            return config
+    elif http.url or not confirm(
+        f"Your laptop and phone can open the web page at {url}.\n"
+        "Only devices in your tailnet can connect, and they need a password.\n"
+        "Serve the page on your tailnet?"
+    ):
+        return config
+    run.record_change(InstallChange("update", f"{settings}: http.url = {url}"))
+    machine.write_settings(settings, toml_text.set_values(settings.read_text(), "http", {"url": url}))
+    return load(settings)
+
+
+def instructions(system: LocalSystem, config: Config) -> str:
+    """Return the text with which setup ends: the page's link, how to sign in, and the SSH tunnel."""
+    http = config.http
+    host = config.join.address if config.join is not None else os.uname().nodename
+    login = f"{os.environ.get('SUDO_USER') or 'root'}@{host}"
+    tunnel = f"  ssh -L {http.port}:{urlsplit(http.local_url).netloc} {login}"
+    tunnel_url = f"http://127.0.0.1:{http.port}"
+    if http.url:
+        where = "on any device in your tailnet" if http.tailnet_address else "in your browser"
+        blocks = [
+            f"Open the web page {where}:\n  {http.url}",
+            _sign_in_text(system, http),
+            f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}",
+        ]
+    else:
+        blocks = [
+            f"To open the web page, run this on your computer and go to {tunnel_url}:\n{tunnel}",
+            _sign_in_text(system, http),
+        ]
+        if http.is_local_only and tailscale_address(system):
+            blocks.append("To open it from your phone, run setup at a terminal and agree to use the tailnet.")
+    if config.join is not None:
+        blocks.append('To add a node, choose "Add node" on the page, or run:\n  sudo vagusctl nodes add NAME')
+    return "\n\n".join(blocks)
+
+
+def _sign_in_text(system: LocalSystem, http: HttpConfig) -> str:
+    if http.password_file:
+        return f"Sign in as {FIRST_USER} with the password in {http.password_file}."
+    try:
+        users = AccountsFile(http.accounts).read().users
+    except ConfigError as error:
+        return f"Nobody can sign in: {error}"
+    operators = {user.name: user for user in users if user.role == "operator"}
+    if not operators:
+        return "To sign in, create a user:\n  sudo vagus-controller users add NAME --role operator"
+    user = operators.get(FIRST_USER) or next(iter(operators.values()))
+    password = _logged_password(system, user.password)
+    return (
+        f"Sign in as {user.name} with {f'the password {password}' if password else 'your password.'}\n"
+        f"To set a new password:\n  sudo vagus-controller users set-password {user.name}"
+    )
+
+
+def _logged_password(system: LocalSystem, password_hash: str) -> str:
+    """Return the password that the controller logged at its first start, or "" if it is gone or no longer valid."""
+    system.call("journalctl", "--sync")
+    log = system.call("journalctl", "--quiet", "--output=cat", f"--unit={CONTROLLER}", "--grep=password").stdout
+    return next((found for found in _LOGGED_PASSWORD.findall(log)[-1:] if verify_password(found, password_hash)), "")
