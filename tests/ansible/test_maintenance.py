@@ -82,7 +82,8 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     hosts["dallas"].copy(hosts.dir / "id", "/root/.ssh/id_ed25519")
     hosts["dallas"].write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n", "0600")
     admin.run_on("tokyo", "apt-get install -y -q --no-install-recommends curl")
-    admin.follow("Set up the controller", "install.md")
+    admin.follow("Install the controller's software", "install.md")
+    admin.follow("Set up the controller from a release", "install.md")
     admin.join("austin")
     admin.join("tokyo")
     return admin

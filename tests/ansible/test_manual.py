@@ -39,8 +39,8 @@ LOCATIONS: Mapping[str, tuple[str, ...]] = {
 # Replace the addresses in the documentation, because the hosts' fake Tailscale tunnel accepts only the lab's.
 ADDRESS_REPLACEMENTS = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
 SECTIONS_NOT_RUN = {
-    ("install.md", "Set up the controller"): "tests/rollout/test_joining.py runs it",
-    ("install.md", "Set up the controller from a clone"): "test_node_upgrade.py runs it",
+    ("install.md", "Set up the controller from a release"): "tests/rollout/test_joining.py runs it",
+    ("install.md", "Set up the controller from a clone"): "test_readme.py runs it",
     ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Install with pip"): "it has placeholders for the repository and the version",
     ("maintenance.md", "Remove a node that joined by a line"): "tests/rollout/test_joining.py runs it",
@@ -109,7 +109,7 @@ class ManualUser:
         return output
 
     def shell(self, host: BootedHost, commands: str) -> str:
-        text = doc_commands.replace_all(commands, ADDRESS_REPLACEMENTS)
+        text = doc_commands.replace_all(commands, {"apt-get update\n": "", **ADDRESS_REPLACEMENTS})
         host.write("/run/step", f"set -e\n{text}\n")
         result = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
         assert result.returncode == 0, f"on {host.name}:\n{text}\n--- output\n{result.stdout}{result.stderr}"
@@ -211,6 +211,7 @@ def test_documented_commands_build_and_install_a_release(user: ManualUser) -> No
 
 def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -> None:
     user.follow("install.md", "1. Install the release")
+    user.follow("install.md", "Install the controller's software")
     user.follow("install.md", "2. Describe each node")
     *_, output = user.follow("install.md", "3. Start broker and controller")
     assert "operator" in output

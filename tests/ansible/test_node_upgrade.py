@@ -6,7 +6,6 @@ import json
 
 import pytest
 
-import doc_commands
 import other_version
 from joined_fleet import joined_fleet
 from vagus_protocol import __version__ as NOW
@@ -44,8 +43,7 @@ def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
     fleet.run_on(
         "austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null"
     )
-    [step] = doc_commands.steps("install.md", "Set up the controller from a clone", ("austin",))
-    command = f"cd clone && {step.commands.strip().removesuffix(' --keep-addresses')} --platform x86_64"
+    command = "cd clone && scripts/set-up-controller home austin.example.org --platform x86_64"
     assert "operator with the password" in fleet.run_on("austin", command)
     assert '"changed": false' in fleet.run_on("austin", command)
     for name in ("austin", "tokyo"):

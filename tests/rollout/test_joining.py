@@ -181,10 +181,15 @@ def create_k3s_files(host: BootedHost) -> None:
 
 
 def test_controller_is_set_up_by_one_command_that_is_safe_to_run_again(user: JoiningUser) -> None:
-    assert "operator with the password" in user.follow("install.md", "Set up the controller")
+    user.follow("install.md", "Install the controller's software")
+    first = user.follow("install.md", "Set up the controller from a release")
+    instructions = first.partition("\n\n")[2]
+    assert "operator with the password" in instructions
+    assert "ssh -L 8118:127.0.0.1:8118 root@austin.example.org" in instructions
     # Run the setup again, as a user would after an upgrade.
     again = user.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
     assert ": new " not in again
+    assert again.endswith(instructions)
     assert "nodes keep their Tailscale addresses" in again
 
 
@@ -263,7 +268,7 @@ def test_broker_starts_even_if_its_database_is_corrupt(user: JoiningUser) -> Non
 
 
 def test_machine_cannot_join_twice_or_take_the_name_of_another_node(user: JoiningUser) -> None:
-    line = user.follow("install.md", "Add a node", austin="tokyo", Austin="Tokyo --again").strip()
+    line = user.follow("install.md", "Add a node", Tokyo="Tokyo --again").strip()
     code, output = user.paste("berlin", line)
     assert code == 1
     assert "nothing was changed: this machine is node berlin already" in output

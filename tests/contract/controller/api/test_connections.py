@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from ipaddress import ip_network
+from pathlib import Path
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
 from contract.api_harness import TOKEN, ApiServer
 from contract.idle_clients import idle_clients, is_closed
-from vagus_controller.api import connections
+from vagus_controller import config
+from vagus_controller.api import connections, serving
 from vagus_lab.polling import until
 
 UNFINISHED = {
@@ -37,6 +41,33 @@ def test_idle_connections_do_not_lock_out_other_clients(
         api_server.publish("event", api_server.record_event("pi-osaka", "still streaming"))
         assert any("still streaming" in line for line in stream.iter_lines())
     assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_tailnet_listener_serves_only_clients_in_the_tailnet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A part of the loopback network stands for the tailnet."""
+    for module in (config, serving):
+        monkeypatch.setattr(module, "TAILSCALE_RANGES", (ip_network("127.0.0.8/29"),))
+    server = ApiServer(tmp_path / "vagus.db")
+    url = f"http://127.0.0.9:{server.port}"
+    server._http = replace(server._http, url=url)
+
+    def get(base: str, source: str) -> int:
+        with httpx.Client(transport=httpx.HTTPTransport(local_address=source), trust_env=False) as client:
+            return client.get(f"{base}/login").status_code
+
+    with server:
+        assert get(server.url, "127.0.0.1") == get(url, "127.0.0.10") == 200
+        with pytest.raises(httpx.TransportError):
+            get(url, "127.0.0.2")
+        with pytest.raises(httpx.ConnectError):
+            get(f"http://127.0.0.11:{server.port}", "127.0.0.10")
+
+
+def test_tailnet_listener_needs_no_address_and_survives_a_taken_port(caplog: pytest.LogCaptureFixture) -> None:
+    [listener] = serving.listen_on_tailnet("192.0.2.1", 0)
+    with listener.socket:
+        assert serving.listen_on_tailnet(*listener.socket.getsockname()) == []
+    assert "check http.url" in caplog.text
 
 
 def test_idle_authenticated_connections_do_not_block_new_requests(api_server: ApiServer, client: httpx.Client) -> None:
