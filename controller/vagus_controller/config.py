@@ -5,7 +5,6 @@ from __future__ import annotations
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from pathlib import Path
 from typing import Any, Literal
-from urllib.parse import urlsplit
 
 from msgspec import Struct, defstruct
 
@@ -105,12 +104,12 @@ class HttpConfig(Section, frozen=True, kw_only=True):
         A `url` such as "http://100.64.0.1:8118" turns this on. It is not a setting of its own, because an older
         release would refuse the settings file after a rollback.
         """
+        host, _, port = self.url.removeprefix("http://").rpartition(":")
         try:
-            url = urlsplit(self.url)
-            address = ip_address(url.hostname or "")
-            is_direct = self.is_local_only and (url.scheme, url.port or 80) == ("http", self.port)
+            address = ip_address(host.strip("[]"))
         except ValueError:
             return ""
+        is_direct = self.is_local_only and port == str(self.port)
         return str(address) if is_direct and any(address in network for network in TAILSCALE_RANGES) else ""
 
 
