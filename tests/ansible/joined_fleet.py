@@ -14,6 +14,7 @@ from hosts import HostPlacement, Hosts, booted
 from playbook_fleet import REPOSITORY
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.polling import until
+from wheelhouse import LOCKS, default_cache, read_lock_file
 
 # Use these service addresses, because the fake Tailscale tunnel accepts no others.
 PLACEMENTS = {
@@ -55,6 +56,21 @@ class JoinedFleet:
         ]
         run_checked(argv, "scripts/build-release")
         self.send(out, *(item.name for item in out.glob("vagus-*")))
+
+    def send_build_cache(self, out: Path, *platforms: str) -> None:
+        """Give austin the packages that a build for `platforms` downloads, because the hosts have no internet access.
+
+        A build into `out` first fills this machine's cache.
+        """
+        options = [item for platform in platforms for item in ("--platform", platform)]
+        run_checked([REPOSITORY / "scripts/build-release", "--out", out, *options], "scripts/build-release")
+        cache = default_cache()
+        locks = [lock for platform in platforms for lock in LOCKS.glob(f"{platform}-*")]
+        hashes = {item.sha256 for lock in locks for item in read_lock_file(lock)}
+        hashes |= {note.read_text() for note in cache.glob("built/*")}
+        files = [cache / "built", *cache.glob("tools-*"), *(cache / "files" / item for item in hashes)]
+        self.send(cache.parent, *(str(item.relative_to(cache.parent)) for item in files))
+        self.run_on("austin", "mkdir -p .cache && mv vagus-release .cache")
 
     def join(self, name: str, *options: str) -> str:
         return self.run_on(name, self.run_on(self.controller, f"vagusctl nodes add {name} {' '.join(options)}").strip())

@@ -9,7 +9,6 @@ import pytest
 import other_version
 from joined_fleet import joined_fleet
 from vagus_protocol import __version__ as NOW
-from wheelhouse import LOCKS, default_cache, read_lock_file
 
 GOOD, BAD = "9.1", "9.2"
 # A source change for a broken release, whose agent starts and reports but answers no probes.
@@ -29,17 +28,9 @@ def offer_release(fleet, folder, version, *changes):
 
 
 def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
-    """The hosts have no internet access, so the build on austin uses a copy of this machine's package cache."""
-    clone = other_version.copy_source(tmp_path / "clone", NOW)
-    fleet.send_release(clone, tmp_path / "dist")
-    cache = default_cache()
-    hashes = {item.sha256 for lock in LOCKS.glob("x86_64-*") for item in read_lock_file(lock)}
-    hashes |= {note.read_text() for note in cache.glob("built/*")}
-    files = [cache / "built", *cache.glob("tools-*"), *(cache / "files" / item for item in hashes)]
-    fleet.run_on("austin", "rm -r vagus-*")
-    fleet.send(cache.parent, *(str(item.relative_to(cache.parent)) for item in files))
+    other_version.copy_source(tmp_path / "clone", NOW)
+    fleet.send_build_cache(tmp_path / "dist", "x86_64")
     fleet.send(tmp_path, "clone")
-    fleet.run_on("austin", "mkdir -p .cache && mv vagus-release .cache")
     fleet.run_on(
         "austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null"
     )
