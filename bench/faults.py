@@ -249,25 +249,35 @@ def _start_etcd(lab: Lab, *names: str) -> None:
 
 
 CASES = (
-    Case("overlay dead everywhere", lambda lab: lab.cut("overlay"), _restore_paths, r"^overlay is dead everywhere$"),
-    Case("overlay of one node dead", lambda lab: lab.cut("overlay", "pi1"), _restore_paths, r"^overlay of pi1 is dead"),
+    Case(
+        "overlay dead everywhere",
+        lambda lab: lab.cut("overlay"),
+        _restore_paths,
+        r"^the overlay is down across the fleet$",
+    ),
+    Case(
+        "overlay of one node dead",
+        lambda lab: lab.cut("overlay", "pi1"),
+        _restore_paths,
+        r"^the overlay of pi1 is down",
+    ),
     Case(
         "overlay of one pair dead",
         lambda lab: lab.cut("overlay", "pi1", "pi2"),
         _restore_paths,
-        r"^overlay between pi1 and pi2 is dead",
+        r"^the overlay between pi1 and pi2 is down",
     ),
     Case(
         "overlay dead one way",
         lambda lab: lab.cut("overlay", "pi1", "pi2", one_way=True),
         _restore_paths,
-        r"^overlay between pi1 and pi2 works one way only",
+        r"^the overlay between pi1 and pi2 is down in one direction",
     ),
     Case(
         "overlay loses 25 % one way",
         lambda lab: lab.loss("overlay", 0.25, "pi1", "pi2", one_way=True),
         _restore_paths,
-        r"^overlay between pi1 and pi2 loses packets one way",
+        r"^the overlay between pi1 and pi2 loses packets in one direction",
         within_s=60.0,
         traffic=True,
     ),
@@ -275,7 +285,7 @@ CASES = (
         "overlay loses 20 % both ways",
         lambda lab: lab.loss("overlay", 0.2, "pi1", "pi2"),
         _restore_paths,
-        r"^overlay between pi1 and pi2 is degraded",
+        r"^the overlay between pi1 and pi2 is degraded",
         within_s=60.0,
         traffic=True,
     ),
@@ -283,13 +293,13 @@ CASES = (
         "overlay of a pair by a relay, 86 ms more",
         lambda lab: lab.degrade("pi1", "pi2", delay_s=0.086, jitter_s=0.002),
         _restore_paths,
-        r"^overlay between pi1 and pi2 is relayed",
+        r"^the overlay between pi1 and pi2 goes through a relay",
     ),
     Case(
         "overlay swallows large packets one way",
         lambda lab: lab.narrow("overlay", 1000, "pi1", "pi2", one_way=True),
         _restore_paths,
-        r"^overlay between pi1 and pi2 drops large packets",
+        r"^the overlay between pi1 and pi2 drops large packets",
         within_s=60.0,
         traffic=True,
     ),
@@ -297,36 +307,38 @@ CASES = (
         "overlay's interface gone on one node",
         lambda lab: lab.kill_overlay("pi1"),
         lambda lab: lab.restart_overlay("pi1"),
-        r"^overlay of pi1 is dead",
+        r"^the overlay of pi1 is down",
     ),
     Case(
         "overlay parted: two nodes from the other two",
         lambda lab: _partition(lab, ("pi1", "pi2"), ("pi3", "vps"), both=False),
         _restore_paths,
-        r"^overlay between pi1, pi2 and pi3, vps is dead",
+        r"^the overlay between pi1, pi2 and pi3, vps is down",
     ),
     Case(
         "backup dead everywhere",
         lambda lab: lab.cut("backup"),
         _restore_paths,
-        r"^backup is dead everywhere",
+        r"^the backup is down across the fleet",
         traffic=True,
     ),
     Case(
         "both paths of a pair dead",
         lambda lab: _cut_both(lab, "pi1", "pi2"),
         _restore_paths,
-        r"^every path between pi1 and pi2 is dead",
+        r"^every path between pi1 and pi2 is down",
     ),
-    Case("both paths of a node dead", lambda lab: _cut_both(lab, "pi1"), _restore_paths, r"^every path of pi1 is dead"),
-    Case("node frozen", lambda lab: lab["pi3"].freeze(), lambda lab: lab["pi3"].thaw(), r"^pi3 is down"),
-    Case("node loses power", lambda lab: lab.kill_host("pi3"), lambda lab: lab.boot_host("pi3"), r"^pi3 is down"),
-    Case("node reboots fast", _reboot, lambda lab: None, r"^pi3 (rebooted|is down)"),
+    Case("both paths of a node dead", lambda lab: _cut_both(lab, "pi1"), _restore_paths, r"^every path of pi1 is down"),
+    Case("node frozen", lambda lab: lab["pi3"].freeze(), lambda lab: lab["pi3"].thaw(), r"^pi3 is unreachable"),
+    Case(
+        "node loses power", lambda lab: lab.kill_host("pi3"), lambda lab: lab.boot_host("pi3"), r"^pi3 is unreachable"
+    ),
+    Case("node reboots fast", _reboot, lambda lab: None, r"^pi3 (rebooted|is unreachable)"),
     Case(
         "agent killed and gone",
         lambda lab: lab.process("pi2", "agent").kill(),
         lambda lab: lab.start_agents("pi2"),
-        r"^pi2 is down",
+        r"^pi2 is unreachable",
     ),
     Case(
         "two agents of one name",
@@ -340,14 +352,14 @@ CASES = (
         "broker gone",
         lambda lab: lab.kill_broker(),
         lambda lab: lab.start_broker(),
-        r"^controller lost its MQTT broker",
+        r"^the controller lost its MQTT broker",
         within_s=60.0,
     ),
     Case(
         "controller's uplink cut",
         lambda lab: lab.cut_controller(),
         lambda lab: lab.cut_controller(False),
-        r"^controller lost its MQTT broker",
+        r"^the controller lost its MQTT broker",
         within_s=60.0,
     ),
     Case("controller killed and restarted", _restart_controller, lambda lab: None, ""),
@@ -363,7 +375,7 @@ CASES = (
         "overlay dead under etcd",
         lambda lab: lab.cut("overlay"),
         _restore_paths,
-        r"^overlay is dead everywhere",
+        r"^the overlay is down across the fleet",
         etcd=True,
     ),
     Case(
@@ -391,14 +403,14 @@ CASES = (
         "two of three etcd members killed",
         lambda lab: _kill_etcd(lab, "pi1", "pi2"),
         lambda lab: _start_etcd(lab, "pi1", "pi2"),
-        r"^etcd quorum is lost",
+        r"^etcd has lost quorum",
         etcd=True,
     ),
     Case(
         "etcd member cut off, a minority",
         lambda lab: _cut_both(lab, "pi1"),
         _restore_paths,
-        r"^every path of pi1 is dead",
+        r"^every path of pi1 is down",
         also="and etcd quorum is at risk",
         etcd=True,
     ),
@@ -406,7 +418,7 @@ CASES = (
         "etcd members parted: one from two",
         lambda lab: _partition(lab, ("pi1",), ("pi2", "pi3")),
         _restore_paths,
-        r"^every path between pi1 and pi2, pi3 is dead",
+        r"^every path between pi1 and pi2, pi3 is down",
         also="and etcd quorum is at risk",
         etcd=True,
     ),
@@ -414,7 +426,7 @@ CASES = (
         "etcd members parted: each from each",
         lambda lab: _partition(lab, ("pi1",), ("pi2",), ("pi3",)),
         _restore_paths,
-        r"^etcd quorum is lost: every path among pi1, pi2, pi3 is dead",
+        r"^etcd has lost quorum, and every path among pi1, pi2, pi3 is down",
         etcd=True,
     ),
     Case("etcd election by hand", _force_election, lambda lab: None, "", etcd=True),
@@ -432,16 +444,16 @@ CASES = (
         "host of an etcd member frozen",
         lambda lab: lab["pi3"].freeze(),
         lambda lab: lab["pi3"].thaw(),
-        r"^pi3 is down",
+        r"^pi3 is unreachable",
         also="and etcd quorum is at risk",
         etcd=True,
     ),
 )
 
 
-_PI3_DOWN = (lambda lab: lab.kill_host("pi3"), (r"^pi3 is down",))
+_PI3_DOWN = (lambda lab: lab.kill_host("pi3"), (r"^pi3 is unreachable",))
 _PI3_BACK = (lambda lab: lab.boot_host("pi3"), ())
-_OVERLAY_DEAD = (lambda lab: lab.cut("overlay"), (r"^overlay is dead everywhere",))
+_OVERLAY_DEAD = (lambda lab: lab.cut("overlay"), (r"^the overlay is down across the fleet",))
 
 
 def _freeze_two_members(lab: Lab) -> None:
@@ -454,14 +466,14 @@ def _thaw_two_members(lab: Lab) -> None:
         lab[name].thaw()
 
 
-_QUORUM_LOST = (_freeze_two_members, (r"^etcd quorum is lost: pi[12] is down", r"^pi[12] is down"))
+_QUORUM_LOST = (_freeze_two_members, (r"^etcd has lost quorum, and pi[12] is unreachable", r"^pi[12] is unreachable"))
 SCENARIOS = (
     Scenario("a node loses power, twice", (_PI3_DOWN, _PI3_BACK, _PI3_DOWN, _PI3_BACK)),
     Scenario(
         "every path of a pair dead, twice",
         2
         * (
-            (lambda lab: _cut_both(lab, "pi1", "pi2"), (r"^every path between pi1 and pi2 is dead",)),
+            (lambda lab: _cut_both(lab, "pi1", "pi2"), (r"^every path between pi1 and pi2 is down",)),
             (_restore_paths, ()),
         ),
     ),
@@ -470,7 +482,7 @@ SCENARIOS = (
         (
             (
                 lambda lab: (lab.cut("overlay", "pi1", "pi2"), lab.kill_host("pi3")),
-                (r"^overlay between pi1 and pi2 is dead", r"^pi3 is down"),
+                (r"^the overlay between pi1 and pi2 is down", r"^pi3 is unreachable"),
             ),
             (lambda lab: (_restore_paths(lab), lab.boot_host("pi3")), ()),
         ),
@@ -490,7 +502,7 @@ SCENARIOS = (
             (lambda lab: _kill_etcd(lab, "pi1"), (r"^etcd quorum is at risk",)),
             *2
             * (
-                (lambda lab: _kill_etcd(lab, "pi2"), (r"^etcd quorum is lost",)),
+                (lambda lab: _kill_etcd(lab, "pi2"), (r"^etcd has lost quorum",)),
                 (lambda lab: _start_etcd(lab, "pi2"), ()),
             ),
             (lambda lab: _start_etcd(lab, "pi1"), ()),

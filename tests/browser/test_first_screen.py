@@ -29,8 +29,8 @@ def show_scene(page: Page, site: SiteHarness, scene) -> None:
     [
         (scenes.healthy, [], {"direct": 7, "relayed": 3}),
         (scenes.node_cut, ["On backup"], {"backup": 4, "direct": 4, "relayed": 2}),
-        (scenes.site_offline, ["Down"] * 4, {"dead": 4, "direct": 4, "relayed": 2}),
-        (scenes.quorum_lost, ["etcd down", *["Down"] * 4], {"dead": 4, "direct": 4, "relayed": 2}),
+        (scenes.site_offline, ["Unreachable"] * 4, {"dead": 4, "direct": 4, "relayed": 2}),
+        (scenes.quorum_lost, ["etcd down", *["Unreachable"] * 4], {"dead": 4, "direct": 4, "relayed": 2}),
     ],
 )
 def test_top_of_the_fleet_page_shows_all_nodes_without_scrolling(

@@ -82,7 +82,7 @@ def test_dead_node_causes_only_one_incident_even_if_the_controller_crashes(lab: 
     until(lambda: critical(lab), "the controller still has the incident")
     assert_only_critical(lab, incident["id"], 15)
     # If the controller was killed before it recorded the delivery on disk, it sends the notification again.
-    assert notification_titles(lab)[before:] in (["[lab] critical: pi3 is down"] * times for times in (1, 2))
+    assert notification_titles(lab)[before:] in (["[lab] critical: pi3 is unreachable"] * times for times in (1, 2))
     before = len(notification_titles(lab))
     lab.boot_host("pi3")
     until(
@@ -90,7 +90,7 @@ def test_dead_node_causes_only_one_incident_even_if_the_controller_crashes(lab: 
         lambda: f"a recovery notification is sent: {notification_titles(lab)} {critical(lab)}",
     )
     assert notification_titles(lab)[-1].startswith("[lab] over after ")
-    assert notification_titles(lab)[-1].endswith(": pi3 is down")
+    assert notification_titles(lab)[-1].endswith(": pi3 is unreachable")
 
 
 def test_overlay_outage_of_the_whole_fleet_opens_one_incident_that_is_only_a_warning(lab: Lab) -> None:
@@ -106,5 +106,5 @@ def test_overlay_outage_of_the_whole_fleet_opens_one_incident_that_is_only_a_war
     assert incident["severity"] == "warning"
     assert_holds(lambda: not critical(lab), 10, "a critical incident opened")
     latest = lab.api(f"/api/v1/incidents/{incident['id']}")
-    assert latest["did"] == "moved 6 pairs to backup", latest
+    assert latest["did"] == "6 pairs moved to the backup", latest
     assert notification_titles(lab)[before:] == []

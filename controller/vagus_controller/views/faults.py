@@ -21,6 +21,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.incidents import advice_text
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
@@ -207,9 +208,7 @@ def _cluster_faults(engine: Engine) -> Iterator[_FaultDraft]:
     for kind, label in kubernetes.LABEL.items():
         if same := [difference for difference in engine.cluster.differences if difference.kind is kind]:
             nodes = tuple(difference.node for difference in same)
-            wording = text.FaultText(
-                kubernetes.headline(same), kubernetes.remedy(same[0]).replace("`", ""), label=label
-            )
+            wording = text.FaultText(kubernetes.headline(same), kubernetes.remedy(same[0]), label=label)
             yield _FaultDraft("cluster", same[0].severity, wording, "node", nodes, nodes)
 
 
@@ -341,7 +340,7 @@ class _LinkFaults:
         links = (engine.links.status(engine.fleet, first, each, self._now) for each in ([path] if path else paths))
         obstacle = next(filter(None, map(obstacles, links)), "")
         tailscale = path == paths[0] and any(self._runs_tailscale(node) for node in first)
-        check = text.link_check(group.scope, group.targets, path, obstacle, tailscale=tailscale)
+        check = text.link_check(group.pairs, obstacle, tailscale=tailscale and state == Condition.DOWN)
         traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
         wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check)
         lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
@@ -376,8 +375,7 @@ class _LinkFaults:
             moved=Counter(intent.path for intent in moved.values()),
             moving=len(unmoved) - stuck,
             stuck=stuck,
-            blocker=(holds[0].brief or holds[0].reason) if holds else "",
-            awaits_approval=bool(holds) and holds[0].kind == "recommend",
+            blocker=advice_text.blocked(holds[0]) if holds else "",
             failback=failback,
         )
 
@@ -476,7 +474,8 @@ def _with_incidents(
         for index in exact or same:
             drafts[index] = drafts[index]._replace(incident=drafts[index].incident or brief.id)
         if not same:
-            wording = text.incident(brief)
+            pairs = [pair for pair in engine.fleet.pairs() if "--".join(pair) in targets or {*pair} & {*nodes}]
+            wording = text.incident(brief, pairs, engine.fleet.nodes)
             drafts.append(
                 _FaultDraft(
                     "incident", brief.severity, wording, scope, targets, nodes, now - brief.age_s, incident=brief.id

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.quorum.text import OOM_KILLED, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
+from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
+from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.incidents import advice_text
+from vagus_controller.models import phrases
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import FaultScope, IncidentBrief
 
@@ -30,7 +33,7 @@ class TrafficSummary(NamedTuple):
     """Summarises what happened to the pairs that a link fault affects.
 
     `moved` maps each path to the number of pairs that have moved to that path. `stuck` is the number of pairs that
-    cannot leave the failing path. `blocker` is the reason why the first stuck pair cannot move. `failback` is how the
+    cannot leave the failing path. `blocker` says why the first stuck pair cannot move. `failback` is how the
     moved pairs will return to the primary path: automatically ("auto"), by an operator's command ("operator"), or when
     a pause ends ("resume").
     """
@@ -39,7 +42,6 @@ class TrafficSummary(NamedTuple):
     moving: int
     stuck: int
     blocker: str
-    awaits_approval: bool
     failback: Literal["auto", "operator", "resume"]
 
 
@@ -58,6 +60,7 @@ class EtcdSummary(NamedTuple):
 
 
 NO_NODES: Final = "No node has reported yet"
+_ETCD_WELL: Final = {"healthy": ", and etcd has quorum"}
 _MAX_NAMES: Final = 3
 _MAX_PAIRS: Final = 2
 _LINK: Final[dict[str, str]] = {
@@ -67,25 +70,15 @@ _LINK: Final[dict[str, str]] = {
     Condition.BLOCKED: "blocks new connections",
     Condition.UNPROVEN: "is not proven",
 }
-# Maps a liveness state to (phrase for one node, phrase for several nodes, label, advice).
-_LIVENESS: Final[dict[str, tuple[str, str, str, str]]] = {
-    LivenessState.DOWN: ("is down", "are down", "Down", "Check power and network of {}."),
-    LivenessState.OFFLINE: (
-        "has a stopped agent",
-        "have stopped agents",
-        "Agent stopped",
-        "Start the agent on {}: systemctl start vagus-agent.",
-    ),
-    LivenessState.CUT_OFF: (
-        "cannot reach the controller",
-        "cannot reach the controller",
-        "No reports",
-        "Check the agent and its MQTT connection on {}: vagus-agent doctor.",
-    ),
-    LivenessState.UNKNOWN: ("is not reporting", "are not reporting", "No reports", "Check {} and the agent there."),
-    LivenessState.REBOOTED: ("rebooted unexpectedly", "rebooted unexpectedly", "Rebooted", ""),
-    LivenessState.CLONED: ("is a clone of another machine", "share a machine ID", "Cloned", ""),
-    LivenessState.DUPLICATE: ("is reported by two agents", "are each reported by two agents", "Duplicate", ""),
+# Maps a liveness state to (phrase for one node, phrase for several nodes, label).
+_LIVENESS: Final[dict[str, tuple[str, str, str]]] = {
+    LivenessState.DOWN: ("is unreachable", "are unreachable", "Unreachable"),
+    LivenessState.OFFLINE: ("has a stopped agent", "have stopped agents", "Agent stopped"),
+    LivenessState.CUT_OFF: ("is not reporting", "are not reporting", "No reports"),
+    LivenessState.UNKNOWN: ("is not reporting", "are not reporting", "No reports"),
+    LivenessState.REBOOTED: ("rebooted unexpectedly", "rebooted unexpectedly", "Rebooted"),
+    LivenessState.CLONED: ("is a clone of another machine", "share a machine ID", "Cloned"),
+    LivenessState.DUPLICATE: ("is reported by two agents", "are each reported by two agents", "Duplicate"),
 }
 
 
@@ -118,7 +111,7 @@ def _place(scope: FaultScope, targets: Sequence[str]) -> str:
 
 
 def all_healthy(nodes: int, pairs: int, quorum: str) -> str:
-    return f"All is well: {count(nodes, 'node')}, {count(pairs, 'pair')}" + f", quorum {quorum}" * (quorum != "none")
+    return f"All is well: {count(nodes, 'node')}, {count(pairs, 'pair')}" + _ETCD_WELL.get(quorum, "")
 
 
 def sentence(fault: FaultText, etcd: str) -> str:
@@ -134,10 +127,12 @@ def summary(sentences: Sequence[str]) -> str:
 def controller(observer: Verdict, certificates: Verdict) -> FaultText:
     if observer.state == "settling":
         return FaultText("This controller has just connected", "", "waiting for the nodes' reports")
-    advice = "Check this controller's own uplink and its MQTT broker first. Agents still fail over by themselves."
+    advice = f"{advice_text.CONTROLLER} The agents still fail over on their own."
     if certificates.state == "expired":
         advice = certificate(certificates).advice
-    return FaultText("This controller lost contact with the fleet", advice, observer.reason)
+    connected = not isinstance(observer.facts, ControllerFacts) or observer.facts.has_session
+    cause = f"The controller lost {'contact with the fleet' if connected else 'its MQTT broker'}"
+    return FaultText(cause, advice, observer.reason)
 
 
 def certificate(verdict: Verdict) -> FaultText:
@@ -150,14 +145,14 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
     `unprotected` is the number of other pairs that lost a path because these nodes were their relay.
     """
     first, place = verdicts[0], _place(scope, targets)
-    singular, plural, label, advice = _LIVENESS[first.state]
+    singular, plural, label = _LIVENESS[first.state]
     cause = f"{_capitalize(place) if scope == 'site' else place} {_inflect(len(targets), singular, plural)}"
     if scope == "site":
         cause += f" ({count(len(verdicts), 'node')})"
     if first.facts.remedy:
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
-        advice = advice.format(place) or f"Check {first.subject}: {first.reason}."
+        advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
     outcome = f"{count(unprotected, 'pair')} lost a relayed path" if unprotected else ""
     return FaultText(cause, advice, outcome, label)
 
@@ -172,64 +167,59 @@ def link(
     place = _place(scope, targets)
     if not path:
         outcome = "traffic is lost" if scope == "pair" else f"{pairs} pairs are cut off"
-        return FaultText(f"No path works for {place}", f"{check}.", outcome, "Cut off")
+        return FaultText(f"No path works for {place}", check, outcome, "Cut off")
     if state == Condition.RIDING_BACKUP:
         cause = f"Tailscale uses the backup network for {place}"
         outcome = f"{count(pairs, 'pair')} {_inflect(pairs, 'is', 'are')} not protected"
-        return FaultText(cause, f"{check}.", outcome, "Not protected")
+        return FaultText(cause, check, outcome, "Not protected")
     problem = _LINK.get(state, "needs attention")
-    cause = f"The {path} {problem} across the fleet" if scope == "fleet" else f"The {path} of {place} {problem}"
+    name = _capitalize(phrases.path_name(path))
+    where = f"between {targets[0].replace('--', ' and ')}" if scope == "pair" and len(targets) == 1 else f"of {place}"
+    cause = f"{name} {problem} across the fleet" if scope == "fleet" else f"{name} {where} {problem}"
     moved = [
-        f"{'traffic' if pairs == 1 else count(number, 'pair')} moved to the {new_path}"
+        f"{'traffic' if pairs == 1 else count(number, 'pair')} moved to {phrases.path_name(new_path)}"
         for new_path, number in traffic.moved.items()
     ]
     if traffic.stuck:
         stuck = f"{'traffic' if pairs == 1 else count(traffic.stuck, 'pair')} cannot fail over"
-        advice = f"Failover is blocked: {traffic.blocker}. {check}." if traffic.blocker else f"{check}."
-        if traffic.awaits_approval:
-            advice = f"Approve the move on the Failover page. {check}."
+        advice = f"{traffic.blocker} {check}".lstrip()
         return FaultText(cause, advice, ", ".join((*moved, stuck)), "Partly cut off" if moved else "Cut off")
     if traffic.moving:
         return FaultText(
-            cause, f"Wait a few seconds for the failover. {check}.", "failover is under way", "Failing over"
+            cause, f"Wait a few seconds for the failover. {check}", "failover is under way", "Failing over"
         )
     if moved:
-        advice = f"Not urgent. {check}. {_failback(traffic, path)}"
+        advice = f"{advice_text.NOT_URGENT} {check} {_failback(traffic, path)}"
         return FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}")
     if state not in _LINK:
-        return FaultText(cause, f"{check}.", label=f"Check {path}")
+        return FaultText(cause, check, label=f"Check {path}")
     outcome = f"traffic still flows, but {'it has' if pairs == 1 else f'{pairs} pairs have'} no standby"
-    return FaultText(cause, f"{check}.", outcome, f"No {path}")
+    return FaultText(cause, check, outcome, f"No {path}")
 
 
-def link_check(scope: FaultScope, targets: Sequence[str], path: str, obstacle: str, *, tailscale: bool) -> str:
+def link_check(pairs: Sequence[Pair], obstacle: str, *, tailscale: bool) -> str:
     """Return advice on where to look for the cause of a link fault.
 
     `obstacle` is an agent's own diagnosis of why the link fails, including the remedy. It is "" if no agent has one.
     """
-    place = _place(scope, targets)
-    if obstacle:
-        return f"Fix {obstacle}"
-    if not path and scope in ("node", "site"):
-        return f"Check power and network of {place}"
-    component = "Tailscale" if tailscale else f"the {path or 'network'}"
-    location = {"node": f"on {place}", "site": f"at {place}", "fleet": "on all nodes"}.get(scope, "at both ends")
-    return f"Check {component} {location}"
+    return phrases.sentence(obstacle, pairs[0]) if obstacle else advice_text.link(pairs, tailscale=tailscale)
 
 
 def _failback(traffic: TrafficSummary, path: str) -> str:
     match traffic.failback:
         case "operator":
-            return "An operator moved this traffic, so fail it back yourself."
+            return "An operator moved this traffic, so it stays until you move it back."
         case "resume":
-            return f"Traffic fails back once the {path} is stable and automatic failover is on again."
-    return f"Traffic fails back by itself once the {path} is stable."
+            return f"Traffic moves back once {phrases.path_name(path)} is stable and automatic failover is on again."
+    return f"Traffic moves back once {phrases.path_name(path)} is stable."
 
 
 def on_backup(scope: FaultScope, targets: Sequence[str], primary: str, traffic: TrafficSummary) -> FaultText:
     path = next(iter(traffic.moved))
     return FaultText(
-        f"Traffic of {_place(scope, targets)} is on the {path}", _failback(traffic, primary), label=f"On {path}"
+        f"The traffic of {_place(scope, targets)} is on {phrases.path_name(path)}",
+        f"{advice_text.NO_ACTION if traffic.failback == 'auto' else ''} {_failback(traffic, primary)}".lstrip(),
+        label=f"On {path}",
     )
 
 
@@ -244,14 +234,18 @@ def single_path(scope: FaultScope, targets: Sequence[str]) -> FaultText:
 
 
 def load(verdicts: Sequence[Verdict]) -> FaultText:
-    first, nodes = verdicts[0], join_names([verdict.subject for verdict in verdicts])
-    return FaultText(f"Load spike on {nodes}", f"Reduce load on {first.subject}: {first.reason}.", label="Load spike")
+    rising = [each for each in verdicts if not (isinstance(each.facts, LoadFacts) and each.facts.subsiding)]
+    nodes = join_names([verdict.subject for verdict in rising or verdicts])
+    if not rising:
+        return FaultText(f"The load spike on {nodes} is ending", advice_text.NO_ACTION, label="Load spike")
+    advice = f"{advice_text.load(rising[0].subject)} {rising[0].reason}."
+    return FaultText(f"Load spike on {nodes}", advice, label="Load spike")
 
 
 def machine(verdicts: Sequence[Verdict]) -> FaultText:
     first, nodes = verdicts[0], join_names([verdict.subject for verdict in verdicts])
     label = _capitalize(first.state.replace("-", " "))
-    return FaultText(f"{label} on {nodes}", f"Fix {first.subject}: {first.reason}.", label=label)
+    return FaultText(f"{label} on {nodes}", f"On {first.subject}, {first.reason}.", label=label)
 
 
 def drift(nodes: Sequence[str], first: str) -> FaultText:
@@ -270,21 +264,18 @@ def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]
     return FaultText(f"Automatic failover is off for {join_names(list(dict.fromkeys(places)))}", advice)
 
 
-def incident(brief: IncidentBrief) -> FaultText:
-    # The titles of quorum incidents start with "etcd", and the titles about an absent node start with the node's name.
-    # These names must not be capitalized.
-    named = brief.cause.kind == "quorum" or (brief.cause.kind, brief.cause.scope) == ("liveness", "node")
-    advice = f"Open incident {brief.id} for the evidence."
-    return FaultText(
-        brief.title if named else _capitalize(brief.title), advice, brief.did, "Degraded" * (brief.cause.kind == "link")
-    )
+def incident(brief: IncidentBrief, pairs: Sequence[Pair], nodes: Container[str]) -> FaultText:
+    """Describe an incident that matches no other fault. `pairs` holds the pairs that its cause names, if any."""
+    is_link = brief.cause.kind == "link"
+    advice = advice_text.link(pairs, tailscale=False) if is_link and pairs else f"See incident {brief.id} for details."
+    return FaultText(phrases.sentence(brief.title, nodes).removesuffix("."), advice, brief.did, "Degraded" * is_link)
 
 
 def etcd_outcome(etcd: EtcdSummary) -> str:
     """Return a few words about etcd's state, to be appended to the sentence that describes a node or link fault."""
     match etcd.state, etcd.leader:
         case "lost", _:
-            return "etcd lost quorum" + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)
+            return STATES["lost"] + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)
         case "healthy" | "at-risk", _ if etcd.missing:
             return f"etcd has quorum with {len(etcd.working)} of {etcd.voters} members"
         case "healthy", "kept":
@@ -303,9 +294,9 @@ def etcd_advice(etcd: EtcdSummary) -> str:
             return "Restore the links between etcd members. Leave the members running."
         members = join_names(etcd.missing, "or") if needed == 1 else f"{needed} of {join_names(etcd.missing)}"
         verb = _inflect(needed, "is", "are")
-        return f"etcd accepts no writes until {members} {verb} back. Leave working members running."
+        return f"etcd accepts no writes until {members} {verb} back. {advice_text.KEEP_MEMBERS}"
     if etcd.state == "at-risk" and etcd.missing:
-        return f"Do not restart {join_names(etcd.working, 'or')}: one more failure loses quorum."
+        return f"Do not restart {join_names(etcd.working, 'or')}, because etcd would lose quorum."
     return ""
 
 
@@ -321,7 +312,7 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     if facts.oom_killed and silent:
         whole = set(facts.oom_killed) == set(etcd.missing)
         silent += f", {OOM_KILLED}" if whole else f" ({join_names(facts.oom_killed)} {OOM_KILLED})"
-    check = f"Check etcd: {verdict.reason}."
+    check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} {advice_text.QUORUM}"
     if facts.oom_killed:
         stopped = join_names(facts.stopped or facts.oom_killed)
         check = f"Free memory on {join_names(facts.oom_killed)}, and start etcd on {stopped}."
@@ -332,11 +323,6 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     elif etcd.missing and verdict.state in ("lost", "at-risk"):
         check = f"Check {join_names(etcd.missing)}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
-    cause = {
-        "lost": "etcd lost quorum",
-        "at-risk": "etcd quorum is at risk",
-        "churning": "etcd keeps changing its leader",
-        "unknown": "etcd quorum is unknown",
-    }.get(verdict.state, "etcd needs attention")
+    cause = STATES.get(verdict.state, "etcd needs attention")
     detail = {"unknown": "", "healthy": silent or facts.brief}.get(verdict.state, silent)
     return FaultText(f"{cause}: {detail}" if detail else cause, advice, label="etcd down")

@@ -88,7 +88,7 @@ def agent_stopped(site: GallerySite) -> None:
 
 def home_offline(site: GallerySite) -> None:
     """The home in Tokyo loses power."""
-    site.fleet.power_off(*REFERENCE["tokyo"])
+    site.fleet.power_off(*site.fleet.sites["tokyo"])
     site.fleet.run(40)
 
 

@@ -119,7 +119,7 @@ def test_operator_is_notified_when_the_broker_certificate_nears_expiry_expires_a
         controller = ControllerProcess(broker, tmp_path, tls=True)
         controller.write_settings(f'mqtt.ca_file = "{ca}"\n[[notify.channel]]\nname = "ops"\nurl = "{webhook.url}"\n')
         controller.start()
-        name, remedy = f"certificate of the MQTT broker at 127.0.0.1:{broker.port}", "To do: renew the broker's"
+        name, remedy = f"certificate of the MQTT broker at 127.0.0.1:{broker.port}", "To do: Renew the broker's"
         try:
             wait_for_notification("warning", f"{name} expires within 3 days", remedy)
             restart_with(-1)

@@ -61,11 +61,13 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about a load spike.
 
     `kinds` lists the causes of the spike (see `load/causes.py`). `takers` names the processes that use the most CPU.
+    `subsiding` is true if the load is back to normal, but not yet for long enough to end the spike.
     """
 
     load: float
     kinds: tuple[str, ...]
     takers: tuple[str, ...] = ()
+    subsiding: bool = False
 
 
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):

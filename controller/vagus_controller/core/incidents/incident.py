@@ -35,6 +35,9 @@ _FIRST_STEPS: Final = 20
 _MAX_NOTES: Final = 100
 _MAX_TROUBLES: Final = 50
 _MAX_UNGROUPED_STEPS: Final = 3
+# Similar steps about pairs share one timeline entry if they follow the first within this many seconds. The time is
+# shorter than the wait after a failed trial, so that a second attempt gets its own entry.
+_SAME_ENTRY_S: Final = 8.0
 _MAX_SPIKE_CAUSES: Final = 20
 # An incident's title names a state, such as "degraded". The title is not changed until that state has been gone for
 # this many seconds. Otherwise a link that flaps between states would keep changing the title.
@@ -149,6 +152,10 @@ class Incident:
         # Entries that have not been added to the timeline yet. They are grouped by (kind, topic), so that similar
         # entries can be combined into one.
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
+        # The newest timeline entry of each (kind, topic) that concerns pairs, and the steps that it stands for.
+        self._pair_entries: dict[tuple[StepKind, str], tuple[IncidentStep, dict[str, IncidentStep]]] = {}
+        # The topic of the newest step about each link.
+        self._link_topics: dict[str, str] = {}
 
     @property
     def cause(self) -> IncidentCause:
@@ -254,7 +261,7 @@ class Incident:
                 self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
-                self.record.title, self.record.doubts = text.recovered(self.cause, self.record.called), ()
+                self.record.title, self.record.doubts = text.recovered(self.cause), ()
             return
         self._choose_title_state(active)
         stopped = self.cause.kind == "liveness" and any(trouble.state == "offline" for trouble in active)
@@ -420,6 +427,16 @@ class Incident:
     def add_step(self, kind: StepKind, topic: str, subject: str, text: str, severity: Severity, at: float) -> None:
         """Queue a timeline step. Steps in one tick with the same `kind` and `topic` may be combined into one entry."""
         step = IncidentStep(at=at, kind=kind, subject=subject, text=text, severity=severity)
+        if kind == "action":
+            topic = timeline.action_heading(topic)
+        elif kind == "verdict" and "/" in subject:
+            previous, self._link_topics[subject] = self._link_topics.get(subject), topic
+            if previous == topic:
+                self.changed = True
+                return
+            # A link that fails again must not join the entry of its earlier failure.
+            if subject in self._pair_entries.get((kind, topic), (None, ()))[1]:
+                del self._pair_entries[kind, topic]
         self._steps.setdefault((kind, topic), []).append(step)
         self.changed = True
 
@@ -440,19 +457,35 @@ class Incident:
 
     def add_verdict_step(self, trouble: Trouble, at: float) -> None:
         """Queue a timeline entry for a problem that is new or has changed state."""
-        kind, subject = trouble.key
-        reason = trouble.verdict.reason if trouble.verdict is not None else ""
-        self.add_step("verdict", f"{kind} {trouble.state}", subject, f"{trouble.state}: {reason}", trouble.severity, at)
+        heading, line = timeline.problem(trouble)
+        self.add_step("verdict", heading, trouble.key[1], line, trouble.severity, at)
+
+    def _combine(self, topic: str, steps: list[IncidentStep]) -> IncidentStep:
+        worst = max((step.severity for step in steps), key=SEVERITY_ORDER.index)
+        line = timeline.grouped(topic, steps)
+        return msgspec.structs.replace(steps[0], subject=self.cause.subject, text=line, severity=worst)
+
+    def _add_pair_steps(self, kind: StepKind, topic: str, steps: list[IncidentStep]) -> None:
+        """Add steps about pairs or links as one entry, or merge them into a recent entry with the same topic."""
+        entries = self.record.timeline
+        entry, by_subject = self._pair_entries.get((kind, topic), (None, {}))
+        if entry is not None and steps[0].at - entry.at <= _SAME_ENTRY_S and entry in entries:
+            index, at = entries.index(entry), entry.at
+        else:
+            index, at, by_subject = len(entries), steps[0].at, {}
+        by_subject |= {step.subject: step for step in steps}
+        merged = list(by_subject.values())
+        entry = msgspec.structs.replace(merged[0] if len(merged) == 1 else self._combine(topic, merged), at=at)
+        entries[index : index + 1] = [entry]
+        self._pair_entries[kind, topic] = entry, by_subject
 
     def flush_steps(self) -> None:
-        """Append the queued steps to the timeline, combining large groups of similar steps."""
-        for (_, topic), steps in self._steps.items():
-            first = steps[0]
-            if len(steps) > _MAX_UNGROUPED_STEPS:
-                text = timeline.grouped(topic, steps)
-                worst = max((step.severity for step in steps), key=SEVERITY_ORDER.index)
-                steps = [msgspec.structs.replace(first, subject=self.cause.subject, text=text, severity=worst)]
-            self.record.timeline += steps
+        """Append the queued steps to the timeline, combining similar steps."""
+        for (kind, topic), steps in self._steps.items():
+            if kind in ("verdict", "action") and all("--" in step.subject for step in steps):
+                self._add_pair_steps(kind, topic, steps)
+            else:
+                self.record.timeline += [self._combine(topic, steps)] if len(steps) > _MAX_UNGROUPED_STEPS else steps
         self._steps.clear()
         if len(self.record.timeline) > _MAX_STEPS:
             del self.record.timeline[_FIRST_STEPS : _FIRST_STEPS + len(self.record.timeline) - _MAX_STEPS]
@@ -516,7 +549,9 @@ class Incident:
             )
             for trouble in active
         }
-        return IncidentReport(**msgspec.structs.asdict(self.view(now)), faults=faults, harmless=self.is_harmless)
+        return IncidentReport(
+            **msgspec.structs.asdict(self.view(now)), faults=faults, harmless=self.is_harmless, moved=bool(self.moved)
+        )
 
     def brief(self, now: float) -> IncidentBrief:
         record = self.record

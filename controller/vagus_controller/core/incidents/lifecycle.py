@@ -37,7 +37,7 @@ from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import spikes, timeline_text
+from vagus_controller.core.incidents import advice_text, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentRecord, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
@@ -307,7 +307,7 @@ class Incidents:
             if self._stuck.get(name) == state and trouble is not None and trouble.verdict is not None:
                 continue
             self._stuck[name] = state
-            severity, brief = Severity.WARNING, unfit.get(name, "")
+            severity, brief, remedy = Severity.WARNING, unfit.get(name, ""), ""
             reason = timeline_text.failed_drill(brief)
             evidence: tuple[str, ...] = ()
             if name in stuck:
@@ -315,8 +315,8 @@ class Incidents:
                 if waiting is None:
                     continue
                 severity, reason, evidence = Severity.CRITICAL, waiting.reason, waiting.evidence
-                brief = waiting.brief
-            verdict = Verdict("stuck", name, state, severity, reason, evidence, now, Facts(brief=brief))
+                brief, remedy = waiting.brief, advice_text.blocked(waiting)
+            verdict = Verdict("stuck", name, state, severity, reason, evidence, now, Facts(brief=brief, remedy=remedy))
             self._apply_verdict(verdict, new_troubles, now, at)
 
     def _end_removed_links(self, now: float, at: float) -> None:

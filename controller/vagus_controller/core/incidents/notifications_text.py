@@ -2,33 +2,44 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
-from vagus_controller.core.incidents.incident_text import describe_cause, quorum_name
+from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
+from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts
+from vagus_controller.core.incidents import advice_text as advice
+from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, quorum_name
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import own_cause, parse_link
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import count, join_limited, limit_lines, rescued_packets
-from vagus_controller.models.records import Severity, TroubleView
+from vagus_controller.models.phrases import (
+    count,
+    join_limited,
+    limit_lines,
+    pair_name,
+    path_name,
+    rescued_packets,
+    sentence,
+)
+from vagus_controller.models.records import Severity
 
 QUIET_HOURS: Final = "quiet hours"
 _LABEL: Final = {"worse": "worse, ", "back": "again, ", "lasts": "still ", "update": "update, "}
 _MAX_LISTED: Final = 8
 _BROKEN: Final = {
-    "blocked": "new connections between {} fail on the blocked ports",
-    "black-hole": "large packets between {} are lost, so connections hang",
-    "diverted": "traffic between {} takes a route that vagus does not control, and may be lost",
+    "blocked": "new connections fail on the blocked ports for {}",
+    "black-hole": "large packets are lost for {}, so connections hang",
+    "diverted": "the traffic of {} takes a route that vagus does not control, and may be lost",
 }
 _SUBJECTS: Final = {
     "link": "{path} between {pair}",
     "stuck": "traffic between {pair}",
-    "quorum": "etcd quorum",
-    "load": "load on {subject}",
-    "machine": "hardware of {subject}",
+    "quorum": "etcd",
+    "load": "the load on {subject}",
+    "machine": "the hardware of {subject}",
 }
+_RECURRING_SPIKE: Final = "If this spike recurs, you are notified only if it does harm or lasts much longer."
 
 
 def describe(
@@ -39,25 +50,27 @@ def describe(
     `new` and `recovered` list the faults that appeared or cleared since the previous notification.
     """
     duration = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
-    did = "; ".join(filter(None, (view.did, rescued_packets(view.rescued) if view.rescued else "")))
+    response = _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
     if kind == "over":
-        ending = f"resolved by {view.resolved_by}" if view.state == "resolved" else "over"
-        title = f"{ending} after {duration}: {view.title}"
-        parts = {"Note": view.resolution, "vagus": did}
+        by_hand = view.state == "resolved"
+        title = f"resolved{f' by {view.resolved_by}' * by_hand} after {duration}: {view.title}"
+        lines = [
+            f"{view.resolved_by} closed this incident." if by_hand else f"This problem is over. {advice.NO_ACTION}"
+        ]
+        parts = {"Note": view.resolution, "Failover": response}
     else:
-        title = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}"
+        title, lines = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}", []
         parts = {
             "Impact": impact(view),
-            "New": join_limited(map(_fault, new), _MAX_LISTED),
-            "Recovered": join_limited(map(_subject, recovered), _MAX_LISTED),
-            "vagus": did or "no automatic action",
             "To do": remedy(view),
-            "Why": view.why,
-            "Also": "; ".join(limit_lines(list(_etcd(view).others), 3)),
-            "Note": "if this spike recurs, you are notified only if it has an impact or lasts much longer"
-            * view.harmless,
+            "Failover": f"{response} {_next_step(view)}".strip(),
+            "New": _sentences(view, *limit_lines(list(dict.fromkeys(_faults(new))), _MAX_LISTED)),
+            "Recovered": join_limited(map(_subject, recovered)),
+            "Details": view.why,
+            "Also": _sentences(view, *limit_lines(list(_etcd(view).others), 3)),
+            "Note": _RECURRING_SPIKE * view.harmless,
         }
-    lines = [f"{label}: {part}" for label, part in parts.items() if part]
+    lines += [f"{label}: {part}" for label, part in parts.items() if part]
     if kind != "over":
         lines.append(f"Incident {view.id}, open for {duration}")
     if url:
@@ -68,7 +81,7 @@ def describe(
 def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     """Return the title and body of a notification that lists all open incidents."""
     lines = [
-        "A notification may have been lost: the leading controller changed, or this channel's queue was full.",
+        "A notification may have been lost, because the leading controller changed or this channel's queue was full.",
         *limit_lines([f"Incident {incident.id}: {incident.title}" for incident in incidents]),
         f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved.",
         *[url] * bool(url),
@@ -76,33 +89,54 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     return f"summary: {count(len(incidents), 'open incident')}", "\n".join(lines)
 
 
+def _sentences(view: IncidentReport, *clauses: str) -> str:
+    """Turn the clauses that are not empty into sentences, in which the incident's node names keep their case."""
+    subjects = (*view.faults.values(), *view.troubles)
+    names = {name for each in subjects for name in each.subject.partition("/")[0].split("--")}
+    return " ".join(sentence(clause, names) for clause in clauses if clause)
+
+
+def _next_step(view: IncidentReport) -> str:
+    paths = {parse_link(fault.subject)[1] for fault in view.faults.values() if fault.kind == "link" and fault.is_cause}
+    if not view.moved or len(paths) != 1 or any(fault.in_use for fault in view.faults.values()):
+        return ""
+    return f"Traffic moves back once {path_name(paths.pop())} is stable."
+
+
 def _etcd(view: IncidentReport) -> QuorumFacts:
     """Return the incident's facts about etcd, which are empty if etcd is not involved."""
     return next((fault.facts for fault in view.faults.values() if isinstance(fault.facts, QuorumFacts)), QuorumFacts())
 
 
-def _fault(fault: IncidentFault) -> str:
-    if fault.kind == "quorum":
-        return quorum_name(fault.state, fault.facts)
-    problems = ", ".join(fault.facts.problems)
-    if fault.kind == "machine" and problems:
-        return describe_cause(own_cause((fault.kind, fault.subject)), problems, 1, None)
-    return describe_cause(own_cause((fault.kind, fault.subject)), fault.state, 1, None) + f" ({problems})" * bool(
-        problems
-    )
+def _faults(faults: Sequence[IncidentFault]) -> Iterator[str]:
+    """Describe each fault in a clause. Links with the same problem share one clause."""
+    links = Counter((parse_link(each.subject)[1], link_problem(each.state)) for each in faults if each.kind == "link")
+    for fault in faults:
+        cause = own_cause((fault.kind, fault.subject))
+        if fault.kind == "quorum":
+            yield quorum_name(fault.state, fault.facts)
+        elif fault.kind == "link" and (pairs := links[cause.path, link_problem(fault.state)]) > 1:
+            yield f"{path_name(cause.path)} {link_problem(fault.state)} for {pairs} pairs"
+        else:
+            problems = ", ".join(fault.facts.problems) if fault.kind == "machine" else ""
+            yield describe_cause(cause, problems or fault.state, 1, None)
 
 
 def _subject(fault: str) -> str:
     kind, _, subject = fault.partition(":")
     pair, path = parse_link(subject)
-    return _SUBJECTS.get(kind, "{subject}").format(subject=subject, pair=" and ".join(pair), path=path)
+    return _SUBJECTS.get(kind, "{subject}").format(subject=subject, pair=" and ".join(pair), path=path_name(path))
 
 
 def impact(view: IncidentReport) -> str:
     """Describe what the incident currently breaks, the most serious effect first."""
     faults = list(view.faults.values())
     if not faults:
-        return "already resolved"
+        return "The problem has already cleared."
+    return _sentences(view, *(_outages(view, faults) or [_lesser_impact(view, faults)]))
+
+
+def _outages(view: IncidentReport, faults: list[IncidentFault]) -> list[str]:
     effects = []
     if view.quorum_lost:
         effects.append("etcd accepts no writes")
@@ -113,7 +147,7 @@ def impact(view: IncidentReport) -> str:
     if duplicates := _subjects(faults, "liveness", "duplicate"):
         effects.append(f"vagus cannot tell apart the machines that report as {join_limited(duplicates)}")
     if stopped := _subjects(faults, "liveness", "offline"):
-        effects.append(f"traffic of {join_limited(stopped)} cannot fail over")
+        effects.append(f"the traffic of {join_limited(stopped)} cannot fail over")
     links = [fault for fault in faults if fault.kind == "link" and not fault.implied]
     broken = [fault for fault in links if (fault.in_use and fault.state in UNUSABLE) or fault.state == "diverted"]
     for state, template in _BROKEN.items():
@@ -126,12 +160,15 @@ def impact(view: IncidentReport) -> str:
         if pair not in named
     ]
     if stuck:
-        effects.append(f"no traffic between {join_limited(stuck)}")
+        effects.append(f"no traffic gets through for {join_limited(stuck)}")
     elif not effects and (broken or (view.cause.kind == "link" and view.severity is Severity.CRITICAL)):
         effects.append("traffic that uses this path is interrupted")
-    if effects:
-        return "; ".join(effects)
+    return effects
+
+
+def _lesser_impact(view: IncidentReport, faults: list[IncidentFault]) -> str:
     if view.cause.kind == "link":
+        links = [fault for fault in faults if fault.kind == "link" and not fault.implied]
         useless = any(fault.grade != "impaired" for fault in links)
         if useless and not any(fault.in_use and fault.state != "riding-backup" for fault in links):
             return _impact_of_move(links)
@@ -141,6 +178,8 @@ def impact(view: IncidentReport) -> str:
         return "no new connection can be made with an expired certificate"
     if silent := _subjects(faults, "liveness", "unknown"):
         return f"the state of {join_limited(silent)} is unknown"
+    if cut_off := _subjects(faults, "liveness", "cut off"):
+        return f"other nodes still reach {join_limited(cut_off)}, but vagus gets no reports from there"
     if _subjects(faults, "quorum", "unknown"):
         return "etcd may accept no writes"
     if _etcd(view).oom_killed:
@@ -152,10 +191,10 @@ def impact(view: IncidentReport) -> str:
     if killed := _subjects(faults, "machine", "out-of-memory"):
         return f"services on {join_limited(killed)} may have been interrupted"
     return {
-        "load": "services there may be slow",
+        "load": "services may be slow while the load is high",
         "quorum": "etcd works, but may not survive another failure",
-        "controller": "this controller moves no traffic; agents act on their own",
-        "stuck": "this pair could not fail over",
+        "controller": "this controller cannot see the fleet. The agents still fail over on their own",
+        "stuck": "this pair might not be able to fail over",
     }.get(view.cause.kind, "no effect on traffic was detected")
 
 
@@ -169,55 +208,65 @@ def _impact_of_move(links: Sequence[IncidentFault]) -> str:
         {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
     )
     if not nodes:
-        return "no traffic is lost, but there is no path to fail over to"
+        return "no traffic is lost, but there is no other path to fail over to"
     return (
-        f"the nodes reach each other, but some connections of {join_limited(nodes)} may not have survived the move (see"
-        " `vagusctl survival`), and there is no path to fail over to"
+        f"the nodes reach each other, but there is no other path to fail over to. Some connections of "
+        f"{join_limited(nodes)} may not have survived the move; the Survival page lists them"
     )
 
 
 def remedy(view: IncidentReport) -> str:
-    """Return the advice for the "To do" line of a notification, or "" if the operator has nothing to do."""
-    active = [item for item in view.troubles if not item.over]
-    cause = next((item for item in active if item.is_cause), None)
-    if not active:
-        return ""
+    """Return the advice for the "To do" line of a notification."""
     faults = sorted(view.faults.values(), key=lambda item: (not item.in_use, not item.is_cause))
-    if remedies := list(dict.fromkeys(item.facts.remedy for item in faults if item.facts.remedy and not item.implied)):
-        return "; ".join(limit_lines(remedies, 3))
-    if named := next((item for item in active if item.state in ("blocked", "diverted")), None):
-        return f"fix {_subject(f'link:{named.subject}')}: {named.reason}"
-    state, target = cause.state if cause is not None else "", view.cause.target
-    if view.cause.kind == "liveness":
-        names = join_limited(_subjects(active, "liveness", state)) or target
-        return {
-            "node down": f"check power, network and console of {names}",
-            "cut off": f"check the connection of {names} to the MQTT broker",
-            "offline": f"start vagus-agent on {names}, unless it was stopped on purpose",
-        }.get(state, f"check {names}" + (f": {cause.reason}" if cause is not None else ""))
-    if view.quorum_lost:
-        return "restore etcd members until a majority answers, and leave working members running"
-    if view.cause.kind in ("link", "stuck"):
-        where = {
-            "pair": " and ".join(target.split("--")),
-            "node": target,
-            "site": f"a node of site {target}",
-            "fleet": "any node",
-        }
-        return f"run `vagus-agent doctor` on {where.get(view.cause.scope, 'a node on each side')}"
-    if view.cause.kind == "controller":
-        return "check this controller's uplink and its MQTT broker"
-    if view.cause.kind == "quorum":
-        return "follow `vagusctl why quorum`, and leave working members running"
-    if view.cause.kind == "load":
-        return f"reduce load on {join_limited(_subjects(active, 'load', 'spike')) or target}"
-    # For all other causes, the detector's `reason` text already ends with advice on how to fix the problem.
-    return f"fix {cause.subject}: {cause.reason}" if cause is not None else ""
+    if not faults:
+        return advice.NO_ACTION
+    own = [item for item in faults if not item.implied]
+    # What blocks a failover comes first, because ending that restores the traffic.
+    blocked = next((item.facts.remedy for item in own if item.kind == "stuck" and item.facts.remedy), "")
+    known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
+    etcd = _etcd(view)
+    stopped = f"start etcd on {join_limited(etcd.stopped)}" if etcd.stopped and not known else ""
+    calm = view.severity is Severity.WARNING and all(item.kind == "link" and not item.in_use for item in faults)
+    return _sentences(
+        view,
+        advice.NOT_URGENT * calm,
+        blocked,
+        stopped,
+        *(limit_lines(known, 3) or [_check(view, faults)]),
+        advice.KEEP_MEMBERS * (not known and (view.quorum_lost or view.cause.kind == "quorum")),
+    )
 
 
-def _subjects(troubles: Iterable[TroubleView | IncidentFault], kind: str, state: str) -> list[str]:
-    return [trouble.subject for trouble in troubles if (trouble.kind, trouble.state) == (kind, state)]
+def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
+    """Return where to look for the cause, for an incident in which no detector knows a remedy."""
+    causes = [item for item in faults if item.is_cause] or faults
+    first = causes[0]
+    same = [item.subject for item in causes if (item.kind, item.grade) == (first.kind, first.grade)]
+    reason = next(
+        (item.reason for item in view.troubles if (item.kind, item.subject) == (first.kind, first.subject)), ""
+    )
+    match first.kind:
+        case "liveness":
+            place = f"site {view.cause.target}" if view.cause.scope == "site" else join_limited(same)
+            return advice.liveness(first.state, place, first.subject) or f"check {first.subject}: {reason}"
+        case "link" | "stuck":
+            pairs = (parse_link(subject)[0] for subject in same)
+            return advice.link(pairs, tailscale=first.state in DEAD and view.cause.path == "overlay")
+        case "controller":
+            return advice.CONTROLLER
+        case "quorum":
+            return "" if _etcd(view).stopped else advice.QUORUM
+        case "load" if isinstance(first.facts, LoadFacts) and first.facts.subsiding:
+            return advice.NO_ACTION
+        case "load":
+            return advice.load(join_limited(same))
+    # For all other causes, the detector's reason ends with advice on how to fix the problem.
+    return f"on {first.subject}, {reason}"
 
 
-def _pairs(troubles: Iterable[TroubleView | IncidentFault]) -> list[str]:
-    return list(dict.fromkeys(" and ".join(parse_link(trouble.subject)[0]) for trouble in troubles))
+def _subjects(faults: Iterable[IncidentFault], kind: str, state: str) -> list[str]:
+    return [fault.subject for fault in faults if (fault.kind, fault.state) == (kind, state)]
+
+
+def _pairs(faults: Iterable[IncidentFault]) -> list[str]:
+    return list(dict.fromkeys(pair_name(parse_link(fault.subject)[0]) for fault in faults))

@@ -39,11 +39,13 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     """An `IncidentView` with the extra data that notifications need.
 
     `faults` holds all ongoing problems, with keys of the form "kind:subject". An `IncidentView` lists only the first
-    few problems. `harmless` is true for a load spike that has affected neither etcd nor a link.
+    few problems. `harmless` is true for a load spike that has affected neither etcd nor a link. `moved` is true if
+    traffic left its primary path during the incident.
     """
 
     faults: dict[str, IncidentFault]
     harmless: bool
+    moved: bool = False
 
     def view(self) -> IncidentView:
         """Return the plain `IncidentView` that is stored and displayed."""

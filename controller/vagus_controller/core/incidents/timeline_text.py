@@ -4,25 +4,44 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, recovered
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, ResponseCounts
+from vagus_controller.core.incidents.scopes import Trouble, own_cause, parse_link
+from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import count, join_limited
+from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
 from vagus_controller.models.records import IncidentStep, LedgerEntry
 
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
-    Ending.DRILL_PASSED: "it passed its drill",
-    Ending.UNSTUCK: "it can fail over, or no longer needs to",
+    Ending.DRILL_PASSED: "the standby passed its drill",
+    Ending.UNSTUCK: "failover is no longer blocked",
     Ending.UNCONFIGURED: "no longer configured",
 }
+_HEADINGS: Final = {
+    "node down": "unreachable",
+    "cut off": "not reporting",
+    "unknown": "not reporting",
+    "offline": "agent stopped",
+    "spike": "load spike",
+}
+_ACTIONS: Final = {
+    "adopt": "failover",
+    "revert": "move undone",
+    "hold": "no move",
+    "recommend": "a move needs approval",
+    "refuse": "move refused",
+}
+_NO_MOVE: Final = ("hold", "recommend", "refuse")
 _EVENTS: Final = {
-    IncidentEvent.GREW: "reopened: a new or worse problem was found",
-    IncidentEvent.RETURNED: "recurred {duration} after it cleared",
-    IncidentEvent.OVER: "resolved: healthy for {duration}",
-    IncidentEvent.EXPLAINED: "cause identified; previously: {detail}",
+    IncidentEvent.GREW: "reopened, because a new or worse problem was found",
+    IncidentEvent.RETURNED: "the problem came back after {duration}",
+    IncidentEvent.OVER: "closed, because everything has worked for {duration}",
+    IncidentEvent.EXPLAINED: "found the cause of what was first reported as: {detail}",
     IncidentEvent.MERGED: "merged incident {who} into this one: {detail}",
-    IncidentEvent.RELEASED: "outlasted its cause, now tracked separately: {detail}",
+    IncidentEvent.RELEASED: "moved to a separate incident, because the cause has ended: {detail}",
     IncidentEvent.ACKNOWLEDGED: "acknowledged by {who}",
     IncidentEvent.RESOLVED: "resolved by {who}: {detail}",
 }
@@ -32,17 +51,48 @@ def event(kind: IncidentEvent, who: str, detail: str, duration_s: float) -> str:
     return _EVENTS[kind].format(who=who, detail=detail, duration=seconds(duration_s))
 
 
+def problem(trouble: Trouble) -> tuple[str, str]:
+    """Return (heading, text) for the timeline entry about a problem. Entries with the same heading can be grouped."""
+    kind, subject = trouble.key
+    reason = trouble.verdict.reason if trouble.verdict is not None else ""
+    name = describe_cause(own_cause(trouble.key), trouble.state, 1, trouble)
+    if kind == "link":
+        heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
+        reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
+    elif kind == "stuck":
+        heading = "the standby failed its drill" if trouble.state == "unfit" else "traffic cannot fail over"
+    else:
+        heading = _HEADINGS.get(trouble.state, trouble.state.replace("-", " "))
+    if kind == "quorum" and reason:
+        return heading, reason
+    return heading, f"{name}. {sentence(reason, (subject, *trouble.nodes))}" if reason else name
+
+
 def recovery(kind: str, ending: Verdict | Ending) -> tuple[str, str]:
-    """Return (heading, text) for the timeline entry about a recovery. Entries with the same heading can be grouped."""
-    return f"{kind} recovered", _ENDINGS[ending] if isinstance(ending, Ending) else f"{ending.state}: {ending.reason}"
+    """Return (heading, text) for the timeline entry about a recovery."""
+    if isinstance(ending, Ending):
+        return _ENDINGS[ending], _ENDINGS[ending]
+    heading = f"{path_name(parse_link(ending.subject)[1])} has recovered" if kind == "link" else "recovered"
+    return heading, recovered(own_cause((kind, ending.subject)))
+
+
+def action_heading(action_name: str) -> str:
+    """Return the heading for a ledger action. Failovers by agents and by the controller share one."""
+    return _ACTIONS.get(action_name, action_name)
 
 
 def action(entry: LedgerEntry) -> str:
-    return f"{entry.action}: {entry.reason if entry.outcome in ('', 'done') else entry.outcome}"
+    text = entry.reason if entry.action in _NO_MOVE else f"{action_heading(entry.action)}: {entry.reason}"
+    if entry.outcome in ("", "done", *OPEN) or entry.action in _NO_MOVE:
+        return text
+    return f"{text.rstrip('.')}. {sentence(entry.outcome, entry.subject.split('--'))}"
 
 
 def grouped(heading: str, steps: list[IncidentStep]) -> str:
-    return f"{heading}: {join_limited(dict.fromkeys(step.subject for step in steps))}; the first: {steps[0].text}"
+    subjects = list(dict.fromkeys(pair_name(step.subject.partition("/")[0].split("--")) for step in steps))
+    if "--" not in steps[0].subject:
+        return f"{heading}: {join_limited(subjects)}"
+    return f"{heading} for {count(len(subjects), 'pair')}: {join_limited(subjects, 2)}"
 
 
 def failed_drill(brief: str) -> str:
@@ -50,14 +100,16 @@ def failed_drill(brief: str) -> str:
 
 
 def response(counts: ResponseCounts) -> str:
-    parts = [f"moved {count(number, 'pair')} to {path}" for path, number in sorted(counts.moved.items())]
+    """Describe in one clause what happened to the traffic, or return "" if nothing did."""
+    parts = [f"{count(number, 'pair')} moved to {path_name(path)}" for path, number in sorted(counts.moved.items())]
     rest = (
-        (counts.on_trial, "pair", "on trial"),
-        (counts.back, "pair", "back on primary"),
-        (counts.stuck, "pair", "cannot fail over"),
-        (counts.awaiting_approval, "move", "waiting for approval"),
+        (counts.on_trial, "pair", "is moving", "are moving"),
+        (counts.back, "pair", "moved back", "moved back"),
+        (counts.stuck, "pair", "cannot fail over", "cannot fail over"),
+        (counts.awaiting_approval, "move", "needs approval", "need approval"),
     )
-    return "; ".join(parts + [f"{count(number, noun)} {label}" for number, noun, label in rest if number])
+    parts += [f"{count(number, noun)} {one if number == 1 else many}" for number, noun, one, many in rest if number]
+    return join_and(parts)
 
 
 def not_open(incident: int, state: str, merged_into: int | None) -> str:
@@ -66,7 +118,7 @@ def not_open(incident: int, state: str, merged_into: int | None) -> str:
 
 
 def notified(channel: str, title: str) -> str:
-    return f"notified {channel}: {title}"
+    return f'notified {channel}: "{title}"'
 
 
 def ledger_reason(incident_id: int, title: str, note: str) -> str:

@@ -29,5 +29,5 @@ def test_undelivered_notification_survives_controller_crashes(webhook: WebhookRe
             controller.stop(crash=True)
         assert not any(SECRET.encode() in file.read_bytes() for file in tmp_path.glob("vagus.db*"))
     assert [payload["title"] for payload in webhook.received] == [
-        "[lab] critical: controller lost contact with the fleet"
+        "[lab] critical: the controller lost contact with the fleet"
     ]

@@ -202,7 +202,7 @@ def test_health_check_fails_when_controller_has_no_broker(fleet: RolloutHarness)
     fleet.engine.on_session(False, "the broker is gone", fleet.now)
     fleet.now += 1
     fleet.engine.tick(fleet.now)
-    assert troubles(fleet, before, "a")[0].startswith(f"{wording.SELF_DOUBT}: no broker session")
+    assert troubles(fleet, before, "a")[0].startswith(f"{wording.SELF_DOUBT}: not connected to the broker")
 
 
 def test_health_check_compares_the_controller_version(fleet: RolloutHarness) -> None:
@@ -352,7 +352,7 @@ def test_controller_without_broker_cannot_approve_a_rollout(fleet: RolloutHarnes
     fleet.engine.on_session(False, "the broker is gone", fleet.now)
     fleet.now += 1
     fleet.engine.tick(fleet.now)
-    assert rollout.observer_problem(fleet.api_snapshot).startswith(f"{wording.SELF_DOUBT}: no broker session")
+    assert rollout.observer_problem(fleet.api_snapshot).startswith(f"{wording.SELF_DOUBT}: not connected to the broker")
 
 
 @pytest.mark.parametrize(

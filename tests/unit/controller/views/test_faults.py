@@ -31,7 +31,7 @@ def test_dead_overlay_of_one_node_is_shown_as_a_single_fault_with_advice() -> No
         "On backup",
         incident.id,
     )
-    assert fault.advice.startswith("Not urgent. Check Tailscale on tokyo-1.")
+    assert fault.advice.startswith("This is not urgent. On tokyo-1, run `tailscale status`")
     assert fault.since_s == pytest.approx(41, abs=1)
     totals = availability_total(fleet)
     assert totals.overlay_down_s == pytest.approx(41, abs=1)
@@ -42,7 +42,7 @@ def test_dead_overlay_of_one_node_is_shown_as_a_single_fault_with_advice() -> No
 def test_site_power_loss_is_one_fault_and_not_an_overlay_outage() -> None:
     fleet = run_scene(scenes.site_offline)
     [fault] = fleet.view().faults
-    assert fault.text == "Site tokyo is down (4 nodes); etcd has quorum with 2 of 3 members"
+    assert fault.text == "Site tokyo is unreachable (4 nodes); etcd has quorum with 2 of 3 members"
     assert (fault.severity, fault.scope, fault.nodes) == (Severity.CRITICAL, "site", REFERENCE["tokyo"])
     assert "Do not restart austin-1 or berlin-1" in fault.advice
     totals = availability_total(fleet)
@@ -79,7 +79,7 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.cut_everywhere("overlay")
     fleet.run(7)
     cut, pause = fleet.view().faults
-    assert cut.text == "The overlay is down across the fleet; 3 pairs cannot fail over, and etcd lost quorum"
+    assert cut.text == "The overlay is down across the fleet; 3 pairs cannot fail over, and etcd has lost quorum"
     assert (cut.severity, pause.kind) == (Severity.CRITICAL, "pause")
     assert "paused" in cut.advice
     fleet.run(30)
@@ -99,15 +99,15 @@ def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader
     fleet.run(3)
     assert (
         fleet.view().summary
-        == "The overlay of austin-1 ↔ berlin-1 is down; traffic moved to the backup, and etcd has quorum"
+        == "The overlay between austin-1 and berlin-1 is down; traffic moved to the backup, and etcd has quorum"
     )
 
 
 @pytest.mark.parametrize(
     ("paths", "mode", "severity", "advice", "lost"),
     [
-        (("backup",), "auto", Severity.WARNING, "Check the backup at both ends.", False),
-        (("overlay", "backup"), "auto", Severity.CRITICAL, "Check the network at both ends.", True),
+        (("backup",), "auto", Severity.WARNING, "On austin-1, run `sudo vagus-agent doctor`.", False),
+        (("overlay", "backup"), "auto", Severity.CRITICAL, "On austin-1, run `sudo vagus-agent doctor`.", True),
         (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page.", True),
     ],
 )

@@ -24,11 +24,11 @@ _CERTIFICATES: Final = {
     ),
     ("broker", "client"): (
         "the MQTT client certificate of {node} ({where})",
-        "renew mqtt.cert_file on {node}, and restart vagus there",
+        "renew mqtt.cert_file on {node}, and restart {unit} there",
     ),
     ("etcd", "server"): (
         "the certificate of {node} at {where}",
-        "{node}: renew the certificate at {where}, and restart etcd (k3s renews its certificates when it restarts)",
+        "renew the certificate of {node} at {where}, and restart etcd (k3s renews its certificates when it restarts)",
     ),
     ("etcd", "ca"): (
         "etcd's CA certificate on {node} ({where})",
@@ -65,7 +65,7 @@ def brief(certificate: ExpiringCertificate) -> str:
 
 def remedy(certificate: ExpiringCertificate) -> str:
     if certificate.stage is ExpiryStage.WRONG_CLOCK:
-        return f"{certificate.node or 'the controller'}: set its clock (timedatectl set-ntp true)"
+        return f"set the clock of {certificate.node or 'the controller'} with `sudo timedatectl set-ntp true`"
     return _texts(certificate)[1]
 
 
@@ -76,6 +76,7 @@ def with_remedy(certificate: ExpiringCertificate) -> str:
 def _texts(certificate: ExpiringCertificate) -> tuple[str, str]:
     name, fix = _CERTIFICATES.get((certificate.service, certificate.role), _CERTIFICATES[certificate.service, "server"])
     values = {"where": certificate.where, "node": certificate.node or "the controller"}
+    values["unit"] = "vagus-agent" if certificate.node else "vagus-controller"
     return name.format_map(values), fix.format_map(values)
 
 

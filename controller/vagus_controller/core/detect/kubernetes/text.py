@@ -21,7 +21,7 @@ _TEMPLATES: Final = {
     ),
     DifferenceKind.PODS_UNREACHABLE: (
         "Pods on {node} cannot reach those on {subjects}",
-        "Run `vagus-agent doctor` on {node}.",
+        "Run `sudo vagus-agent doctor` on {node}.",
     ),
     DifferenceKind.MISSING_ROUTE: (
         "{node} has lost its route to the pods on {subjects}",
@@ -29,19 +29,19 @@ _TEMPLATES: Final = {
     ),
     DifferenceKind.NOT_READY: (
         "{node} is reachable, but not Ready in Kubernetes",
-        "Check the kubelet on {node}: `journalctl -u k3s -u k3s-agent -u kubelet`.",
+        "Check the kubelet on {node}: `sudo journalctl -u k3s -u k3s-agent -u kubelet`.",
     ),
     DifferenceKind.STALE_ROUTE: (
         "{node} still routes {subjects}, which belongs to no Node",
-        "Restart k3s or flannel on {node}, or remove the route with `ip route del`.",
+        "Restart k3s or flannel on {node} to remove the route.",
     ),
     DifferenceKind.UNPROTECTED: (
         "Kubernetes reaches {node} at {subjects}, which does not fail over",
-        "Add that address to `addresses` in its agent.toml.",
+        "Add that address to `addresses` in its agent.toml, then run `sudo vagus-agent setup` there.",
     ),
     DifferenceKind.NO_AGENT: (
         "Node {node} has no agent, so its traffic does not fail over",
-        "Add it with `vagusctl nodes add`, or delete the Node if the machine is gone.",
+        "On the controller, run `vagusctl nodes add {node}`, or delete the Node if the machine is gone.",
     ),
 }
 _DOWN: Final = (

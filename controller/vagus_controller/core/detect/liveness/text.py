@@ -26,12 +26,12 @@ def describe(state: LivenessState, detail: LivenessDetail, observer: Verdict) ->
         case Duplicate(node, two_machines):
             return f"two agents report as {node}, {duplicates(two_machines)}: rename one of them", ()
         case Rebooted(away_s):
-            causes = "power loss, watchdog, or kernel crash"
-            return f"the machine rebooted unexpectedly, and was down for {seconds(away_s)}: {causes}", ()
+            causes = "a power loss, the watchdog or a kernel crash"
+            return f"the machine rebooted unexpectedly, and was down for {seconds(away_s)}. Suspect {causes}", ()
         case Cloned(others):
             return (
                 f"{', '.join(others)} on another machine has the same /etc/machine-id, probably from a cloned SD "
-                "card; give one of them a new ID (remove the file, then run systemd-machine-id-setup) and new SSH "
+                "card. On one of them, remove that file, run `sudo systemd-machine-id-setup`, and create new SSH "
                 "host keys"
             ), ()
         case Overdue():
@@ -41,25 +41,29 @@ def describe(state: LivenessState, detail: LivenessDetail, observer: Verdict) ->
 
 
 def _overdue(state: LivenessState, overdue: Overdue, observer: Verdict) -> str:
-    last = "has not reported"
+    last = "it has not reported yet"
     if overdue.silent_s is not None:
-        last = f"last report {seconds(overdue.silent_s)} ago, expected every {seconds(overdue.interval_s)}"
-    if overdue.lost_connection:
-        last += "; the broker lost its connection"
+        last = f"its last report came {seconds(overdue.silent_s)} ago"
+    lost = ". The broker has lost the connection to its agent" * overdue.lost_connection
     match state, overdue.waiting:
         case _, "agent":
             return "its agent has just started"
         case _, "session":
-            return f"{last}; none since the controller connected"
+            return "it has not reported since the controller connected to the broker"
         case _, "controller":
-            return f"{last}; but the controller is {observer.state}: {observer.reason}"
+            return f"{last}, but the controller itself is out of contact: {observer.reason}"
         case LivenessState.CUT_OFF, _:
-            return f"silent, but its peers still reach it: {last}"
+            return f"its peers still reach it, but {last}{lost}"
         case LivenessState.DOWN, _:
-            return f"silent, and no peer reaches it on any path: {last}"
+            return f"no peer reaches it on any path, and {last}{lost}"
         case LivenessState.UNKNOWN, _:
-            return f"silent, and {'its peers disagree' if overdue.witnesses else 'no reporting peer probes it'}: {last}"
-    return last
+            peers = (
+                "its peers disagree on whether it is reachable" if overdue.witnesses else "no reporting peer probes it"
+            )
+            return f"{last}, and {peers}{lost}"
+    return (
+        last if overdue.silent_s is None else f"{last}, although one is due every {seconds(overdue.interval_s)}{lost}"
+    )
 
 
 def _sighting(seen: PathObservation) -> str:
@@ -74,12 +78,14 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
         case Contact.NEVER_CONNECTED:
             reason = "not connected to a broker yet" + (f": {cause}" if cause else "")
         case Contact.DISCONNECTED:
-            reason = f"no broker session for {seconds(observer.lasted_s)}: {cause}"
+            reason = f"not connected to the broker for {seconds(observer.lasted_s)}" + (f": {cause}" if cause else "")
         case Contact.SETTLING:
-            reason = f"listening for {seconds(observer.lasted_s)} ({cause}); waiting for the nodes' reports"
+            reason = f"waiting for the nodes' reports for {seconds(observer.lasted_s)}" + (
+                f": {cause}" if cause else ""
+            )
         case Contact.MASS_SILENCE:
             cause = cause or "this controller's uplink is the likely cause"
-            reason = f"{len(observer.silent)} of {observer.total} nodes went silent at once: {cause}"
+            reason = f"{len(observer.silent)} of {observer.total} nodes stopped reporting at once: {cause}"
         case Contact.CONNECTED:
             reason = "connected to the broker and receiving reports"
     return reason, limit_lines([f"silent: {name}" for name in observer.silent])
@@ -88,4 +94,4 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
 def observer_brief(observer: ControllerContact) -> str:
     if observer.expired is not None:
         return certificates.brief(observer.expired)
-    return f"no broker session: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""
+    return f"the connection to the broker ended: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""

@@ -380,12 +380,13 @@ class LoadDetector:
             found[-1] = SpikeCause("process", processes=series.culprits)
         self.causes[node] = tuple(found)
         evidence = text.evidence(system, causes.impaired_links(report))
-        reason = text.spike(level, usual, system.cores, now - started_at, found)
+        reason = text.subsiding(level, system.cores) if ending else text.spike(level, usual, system.cores, found)
         facts = LoadFacts(
             brief=text.describe(found[0]),
             load=level * system.cores,
             kinds=tuple(cause.kind for cause in found),
             takers=culprits or series.culprits,
+            subsiding=ending,
         )
         return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
 

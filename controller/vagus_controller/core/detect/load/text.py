@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.core.detect.load.facts import SpikeCause
-from vagus_controller.models.durations import duration, seconds
-from vagus_controller.models.phrases import count, limit_lines
+from vagus_controller.models.durations import duration
+from vagus_controller.models.phrases import count, join_and, limit_lines
 from vagus_protocol.messages import Link, Relay, System
 
 UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "its reports contain no system metrics"}
@@ -17,37 +17,43 @@ def normal(level: float, usual: float) -> str:
     return f"{level:.1f} tasks per core, usually {usual:.1f}"
 
 
-def spike(level: float, usual: float, cores: int, lasted_s: float, causes: Iterable[SpikeCause]) -> str:
+def spike(level: float, usual: float, cores: int, causes: Iterable[SpikeCause]) -> str:
     # Avoid the word "load": the load average is shown next to this text, and lags a minute behind.
-    load = f"{level * cores:.0f} tasks running or waiting on {count(cores, 'core')} (usually {usual * cores:.1f})"
-    return f"{load} for {seconds(lasted_s)}: {'; '.join(map(describe, causes))}"
+    tasks = f"{level * cores:.0f} tasks are running or waiting on {count(cores, 'core')} (usually {usual * cores:.1f})"
+    return f"{tasks}. Likely cause: {join_and(map(describe, causes))}"
+
+
+def subsiding(level: float, cores: int) -> str:
+    """Describe a spike whose load has dropped, but not yet for long enough to end it."""
+    return f"the spike is ending, with {count(round(level * cores), 'task')} left on {count(cores, 'core')}"
 
 
 def describe(cause: SpikeCause) -> str:
+    """Name a cause in a noun phrase."""
     value = cause.value
     match cause.kind:
         case "undervoltage":
-            return "under-voltage: the power supply or its cable is too weak"
+            return "under-voltage from a weak power supply or cable"
         case "throttled":
-            return "the CPU is throttled" + ("" if value is None else f" at {value:.0f} °C")
+            return "CPU throttling" + ("" if value is None else f" at {value:.0f} °C")
         case "memory":
-            return "memory pressure" + ("" if value is None else f", {value:.0%} available")
+            return "memory pressure" + ("" if value is None else f" ({value:.0%} available)")
         case "io":
-            return f"I/O{_disk(cause)}"
+            return f"disk I/O{_disk(cause)}"
         case "blocked":
-            suspect = "an unresponsive network file system or driver"
-            return f"I/O that no local disk explains: {value:.0f} tasks are blocked ({suspect})"
+            return f"an unresponsive network file system or driver ({value:.0f} tasks are blocked, but no disk is busy)"
         case "steal":
-            return f"the host takes {value:.0%} of the CPU (steal)"
+            return f"CPU steal (the host takes {value:.0%} of the CPU)"
         case "retransmits":
-            return f"TCP retransmits {value:.0f} segments per second" + (f", {_link(cause.link)}" if cause.link else "")
+            link = f", while {_link(cause.link)}" if cause.link else ""
+            return f"TCP retransmissions ({value:.0f} segments per second){link}"
         case "process":
             if not cause.cores:
-                return f"CPU, initially from {' and '.join(cause.processes)}"
+                return f"earlier CPU use by {join_and(cause.processes)}"
             shares = zip(cause.processes, cause.cores, strict=True)
-            return "CPU, " + ", ".join(f"{name} uses {cores:.1f} cores" for name, cores in shares)
+            return "CPU use by " + join_and(f"{name} ({cores:.1f} cores)" for name, cores in shares)
         case "cpu":
-            return "CPU, from unmonitored processes" if value else "CPU"
+            return "CPU use by processes that vagus does not monitor" if value else "CPU use"
 
 
 def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:
@@ -67,7 +73,7 @@ def _disk(cause: SpikeCause) -> str:
     if disk is None or not disk.busy:
         return ""
     latency = "" if disk.await_s is None else f", a request takes {duration(disk.await_s)}"
-    return f", {disk.device} is {disk.busy:.0%} busy{' and completes no requests' if cause.stuck else latency}"
+    return f" ({disk.device} is {disk.busy:.0%} busy{' and completes no requests' if cause.stuck else latency})"
 
 
 def _link(link: Link) -> str:

@@ -26,13 +26,13 @@ SAVED: Final = "history is on disk"
 _DISK: Final = {
     "EROFS": (
         "its file system is read-only",
-        "check dmesg there: a failing SD card turns read-only and must be replaced",
+        "check `sudo dmesg` there. A failing SD card turns read-only and must be replaced",
     ),
     "ENOSPC": ("its disk is full", "free some space there"),
     "EDQUOT": ("its quota is used up", "free some space there"),
-    "EIO": ("its disk reports errors", "check dmesg there, and replace the disk"),
-    "EACCES": ("the agent has no permission", "make the agent's user the owner of the directory"),
-    "hangs": ("its disk is not responding", "check dmesg there, and the disk's cable or server"),
+    "EIO": ("its disk reports errors", "check `sudo dmesg` there, and replace the disk"),
+    "EACCES": ("the agent has no permission", "run `sudo chown -R vagus-agent` on that directory"),
+    "hangs": ("its disk is not responding", "check `sudo dmesg` there, and the disk's cable or server"),
 }
 
 
@@ -42,7 +42,7 @@ def describe(problems: Iterable[MachineProblem]) -> str:
 
 def oom_remedy(node: str, problem: OutOfMemory) -> str:
     restart = f", and make sure that {_victims(problem)} came back" if problem.victims else ""
-    return f"run `journalctl -k -g oom` on {node} to see what was killed, free memory or raise its limit{restart}"
+    return f"run `sudo journalctl -k -g oom` on {node} to see what was killed, free memory or raise its limit{restart}"
 
 
 def _victims(problem: OutOfMemory) -> str:
@@ -52,10 +52,10 @@ def _victims(problem: OutOfMemory) -> str:
 def _problem(problem: MachineProblem) -> str:
     match problem:
         case Unwritten():
-            cause, remedy = _DISK.get(problem.cause, (problem.cause, "see the agent's log"))
-            return f"{problem.what} cannot be written: {cause}; {remedy}"
+            cause, remedy = _DISK.get(problem.cause, (f"of {problem.cause}", "see the agent's log"))
+            return f"{problem.what} cannot be written, because {cause}: {remedy}"
         case Unread():
-            return f"{problem.what} is not responding: check dmesg there, and the device's cable or server"
+            return f"{problem.what} is not responding: check `sudo dmesg` there, and the device's cable or server"
         case Undervoltage():
             return "under-voltage: replace the power supply or its cable"
         case Throttled(celsius):
@@ -82,5 +82,6 @@ def _problem(problem: MachineProblem) -> str:
             names = ", ".join(limit_lines(list(peers), 3))
             delay = f"packets to {names} are delayed by up to {seconds(longest_s)} on all paths, without loss"
             if wifi:
-                return f"{delay}: Wi-Fi is the likely cause; use a cable, or try iw dev {wifi} set power_save off"
+                command = f"sudo iw dev {wifi} set power_save off"
+                return f"{delay}. Wi-Fi is the likely cause, so use a cable, or try `{command}`"
             return f"{delay}: check both ends for Wi-Fi, or for an upload that saturates the uplink"

@@ -36,7 +36,7 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterStatus,
 )
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import format_ms, limit_lines
+from vagus_controller.models.phrases import count, format_ms, join_and, join_limited, limit_lines, sentence
 
 _STATUS: Final = {
     VoterStatus.NEW_LEADER: "answers, and its leader has just changed",
@@ -50,29 +50,54 @@ _STATUS: Final = {
     VoterStatus.UNASKED: "cannot be queried: {reason}",
     VoterStatus.STALE: "its last response is {age} old",
     VoterStatus.OTHER_MEMBER: "its node runs another member",
-    VoterStatus.NODE_DOWN: "its agent is silent and no peer reaches the node",
+    VoterStatus.NODE_DOWN: "its node is unreachable",
     VoterStatus.NO_AGENT: "no agent of this fleet reports it",
     VoterStatus.AGENT_STOPPED: "its agent was stopped",
     VoterStatus.AGENT_STARTING: "its agent does not report etcd yet",
-    VoterStatus.AGENT_SILENT: "its agent is silent",
+    VoterStatus.AGENT_SILENT: "its agent is not reporting",
     VoterStatus.AWAITED: "no report since the controller connected",
 }
-_WHY_MISSING: Final[dict[VoterStatus | Absence, str]] = {
-    "stopped": "not running",
-    "stuck": "frozen, short of CPU, or unable to join",
-    VoterStatus.STALE: "frozen, or its agent is frozen",
-    VoterStatus.OTHER_MEMBER: "runs another member",
-    VoterStatus.NODE_DOWN: "missing",
+# Why a member does not count towards the quorum. A member's absence takes precedence over its status.
+_MEMBER_PROBLEMS: Final[dict[VoterStatus | Absence, str]] = {
+    "stopped": "etcd is not running on {}",
+    "stuck": "etcd on {} is frozen, short of CPU or unable to join",
+    VoterStatus.NEW_LEADER: "etcd on {} has just changed its leader",
+    VoterStatus.NO_LEADER: "etcd on {} has no leader",
+    VoterStatus.NO_LEADER_NO_READS: "etcd on {} has no leader",
+    VoterStatus.READS_WAIT: "etcd on {} may be waiting for an election",
+    VoterStatus.READS_FAIL: "etcd on {} cannot serve reads",
+    VoterStatus.UNTRIED: "etcd on {} has not been tested yet",
+    VoterStatus.GONE: "etcd on {} does not answer",
+    VoterStatus.VACANT: "etcd on {} has never answered, so it is down or etcd.endpoint is wrong",
+    VoterStatus.STALE: "etcd or the agent on {} is frozen",
+    VoterStatus.OTHER_MEMBER: "a different etcd member runs on {}",
+    VoterStatus.NODE_DOWN: "etcd on {} is unreachable",
+    VoterStatus.NO_AGENT: "no agent reports on the member {}",
+    VoterStatus.AGENT_STOPPED: "the agent on {} is stopped",
+    VoterStatus.AGENT_STARTING: "the agent on {} does not report etcd yet",
+    VoterStatus.AGENT_SILENT: "the agent on {} is not reporting",
+    VoterStatus.AWAITED: "the agent on {} has not reported yet",
+}
+# The name of each bad state of the quorum, for titles and the headline.
+STATES: Final = {
+    "lost": "etcd has lost quorum",
+    "at-risk": "etcd quorum is at risk",
+    "churning": "etcd keeps changing its leader",
+    "unknown": "etcd's state is unknown",
 }
 OOM_KILLED: Final = "probably killed for lack of memory"
 WRITES_REFUSED: Final = "writes are refused"
 _SHRINK: Final = "compact etcd's history and run `etcdctl defrag` on one member at a time, or raise quota-backend-bytes"
+_ETCDCTL: Final = "For etcdctl, you need the member's endpoint and certificates"
 # Maps each etcd alarm to its explanation and its remedy.
 _ALARMS: Final = {
-    NOSPACE: (f" (its disk quota is full: {WRITES_REFUSED})", f"{_SHRINK}; then run `etcdctl alarm disarm`"),
+    NOSPACE: (
+        f" (its disk quota is full: {WRITES_REFUSED})",
+        f"{_SHRINK}. Then run `etcdctl alarm disarm`. {_ETCDCTL}",
+    ),
     CORRUPT: (
         f" (its data is inconsistent: {WRITES_REFUSED})",
-        "replace the affected member, then run `etcdctl alarm disarm`",
+        f"replace the affected member, then run `etcdctl alarm disarm`. {_ETCDCTL}",
     ),
 }
 _CHANGES: Final = {
@@ -90,20 +115,22 @@ def reason(
     tally: Tally, voters: Sequence[Voter], causes: QuorumCauses, findings: Iterable[EtcdFinding], *, finding_leads: bool
 ) -> str:
     parts = [_headline(tally, voters)]
-    missing = [
-        f"{member.voter.name}: {explanation}" for member in causes.missing if (explanation := _why_missing(member))
-    ]
+    parts += [f"on {each.voter.name}, {each.full_mount} is full" for each in causes.missing if each.full_mount]
     churning = tally.outcome is QuorumOutcome.CHURNING
-    if missing and tally.outcome in (*_HEALTHY, *_FAILING):
-        parts[0] += f" ({'; '.join(limit_lines(missing, 4))})"
-    elif causes.blamed and (churning or tally.outcome in _FAILING):
-        parts.append(f"{'; '.join(map(_blamed, causes.blamed[:2]))}: more than etcd's timers tolerate")
+    if causes.blamed and (churning or (tally.outcome in _FAILING and not causes.missing)):
+        parts += [f"etcd's timers do not tolerate the link {_blamed(link)}" for link in causes.blamed[:2]]
     elif churning:
-        nothing = "the members' links, disks and load do not explain it: check etcd's log"
+        nothing = "the members' links, disks and load do not explain it, so check etcd's log"
         parts.append(next(iter(_machines(causes)), nothing))
     descriptions = list(map(describe, findings))
     first = 1 if finding_leads else 0
-    return "; ".join((*descriptions[:first], *parts, *descriptions[first:]))
+    return _prose((*descriptions[:first], *parts, *descriptions[first:]), voters)
+
+
+def _prose(clauses: Sequence[str], voters: Sequence[Voter]) -> str:
+    """Join clauses into sentences. Like every reason, the result has neither a capital nor a stop at its ends."""
+    names = {name for voter in voters for name in (voter.name, voter.node) if name}
+    return ". ".join((*clauses[:1], *(sentence(clause, names).removesuffix(".") for clause in clauses[1:])))
 
 
 def evidence(
@@ -125,7 +152,7 @@ def evidence(
 
 
 def with_remedy(finding: EtcdFinding) -> str:
-    return f"{describe(finding)}: {remedy(finding)}"
+    return f"{describe(finding)}. To fix this, {remedy(finding)}"
 
 
 def state_summary(tally: Tally, voters: Sequence[Voter]) -> str:
@@ -152,7 +179,7 @@ def brief(tally: Tally, voters: Sequence[Voter], cause: EtcdFinding | None) -> s
     """Describe the quorum's problem in a few words. If `cause` is given, describe only `cause`."""
     if cause is not None:
         return finding_brief(cause)
-    return _trouble(voters) if tally.outcome in _HEALTHY else _headline(tally, voters)
+    return ", and ".join(_member_problems(voters)) if tally.outcome in _HEALTHY else _headline(tally, voters)
 
 
 def finding_brief(finding: EtcdFinding) -> str:
@@ -178,8 +205,8 @@ def describe(note: EtcdNote) -> str:
             return f"the database of {node} has {db_bytes / 2**20:.0f} MiB, {note.used:.0%} of {quota}"
         case Stranger(node, cluster):
             if cluster is None:
-                return f"{node}: its etcd is not a member of this cluster, and is ignored"
-            return f"{node}: its etcd belongs to another cluster ({cluster}), with separate data"
+                return f"etcd on {node} is not a member of this cluster, and is ignored"
+            return f"etcd on {node} belongs to another cluster ({cluster}), with separate data"
         case Split(term, leader, names):
             return (
                 f"split view: {', '.join(names)} {'follows' if len(names) == 1 else 'follow'} {leader} at term {term}"
@@ -192,10 +219,10 @@ def describe(note: EtcdNote) -> str:
             return certificates.describe(note)
         case ImpairedLink(subject, node, link, relayed):
             state = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
-            return f"{subject}: {node} sees it {state}" + (f": {link.reason}" if link.reason else "")
+            return f"{node} reports the link {subject} as {state}"
         case Learner(name, behind):
-            state = "does not answer" if behind is None else f"{behind} entries behind"
-            return f"{name} is a learner, {state}: it does not vote"
+            state = "does not answer" if behind is None else f"is {behind} entries behind"
+            return f"{name} is a learner without a vote, and {state}"
         case PastChange(change, age_s):
             return f"{member_change(change)}, {seconds(age_s)} ago"
 
@@ -205,7 +232,7 @@ def remedy(finding: EtcdFinding | None) -> str:
         case Alarm(name):
             return _alarm(name)[1]
         case NearQuota():
-            return _SHRINK
+            return f"{_SHRINK}. {_ETCDCTL}"
         case Split():
             return "check the links between the members, and compare them with `etcdctl endpoint status --cluster`"
         case Stranger():
@@ -215,7 +242,7 @@ def remedy(finding: EtcdFinding | None) -> str:
                 "use these as the service addresses, or rejoin the members one at a time with their service addresses"
             )
         case Unnamed(node, _, address):
-            return f"{node}: reissue it with {address} as a subject alternative name"
+            return f"reissue the certificate of {node} with {address} as a subject alternative name"
         case ExpiringCertificate():
             return certificates.remedy(finding)
     return ""
@@ -230,66 +257,55 @@ def _alarm(name: str) -> tuple[str, str]:
 
 
 def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
-    total, readers, trouble = len(voters), _names(voters, "reads"), _trouble(voters)
-    read, tail = f"{len(readers)} of {total} members serve reads", f"; {trouble}" if trouble else ""
-    leader, churn = tally.leader or "unknown", tally.churn
+    total, readers, problems = len(voters), _names(voters, "reads"), _member_problems(voters)
+    quorum = f"etcd has quorum with {len(readers)} of {total} members"
+    leader = [f"the leader is {tally.leader}"] if tally.leader else []
     match tally.outcome:
         case QuorumOutcome.NO_ETCD:
             return "no node runs etcd"
         case QuorumOutcome.HEALTHY:
-            return f"{read}, {tally.margin} more may fail, leader {leader}{tail}"
+            state = [f"{quorum}, and can lose {tally.margin}{' more' * (len(readers) < total)}", *leader]
         case QuorumOutcome.SINGLE:
-            return f"the only member serves reads, but a single member tolerates no failure{tail}"
+            state = ["etcd works, but its single member tolerates no failure"]
         case QuorumOutcome.NO_MARGIN:
-            return f"{read}: one more failure loses quorum{tail}"
+            state = [f"{quorum}, and would lose it with one more failure"]
         case QuorumOutcome.LEADERLESS:
-            return (
-                f"no leader for {seconds(tally.leaderless_s)}: an election is running, or quorum is being lost: "
-                f"{trouble}"
-            )
+            state = [f"etcd has had no leader for {seconds(tally.leaderless_s)}, so an election may be running"]
         case QuorumOutcome.CHURNING:
+            churn = tally.churn
             every = seconds((churn[-1] - churn[0]) / (len(churn) - 1))
-            return f"{len(churn)} leader changes in 5 min (one every {every}), now {leader}{tail}"
+            state = [f"etcd had {len(churn)} leader changes in 5 min (one every {every})", *leader]
         case QuorumOutcome.LOST:
-            return f"none of {total} members serves reads, and {total // 2 + 1} must agree: {trouble}"
-        case QuorumOutcome.NONE_HEARD:
-            return f"none of {total} members is reporting: {trouble}"
-        case QuorumOutcome.FEW_HEARD:
-            return f"only {total - len(_names(voters, 'unheard'))} of {total} members are reporting: {trouble}"
+            state = [f"{STATES['lost']}, which needs {total // 2 + 1} of its {count(total, 'member')}"]
+        case QuorumOutcome.NONE_HEARD | QuorumOutcome.FEW_HEARD:
+            state = [f"{STATES['unknown']}, because {problems.pop(0) if problems else 'too few members report'}"]
         case QuorumOutcome.FEW_READ:
-            return f"reads work through {', '.join(readers)}, but most members are not reporting{tail}"
+            state = [f"etcd works on {join_limited(readers)}, but most members are not reporting"]
         case QuorumOutcome.MARGIN_UNKNOWN:
-            return f"{read}; {'; '.join(_excuses(voters))}"
+            state = [f"etcd has quorum with at least {len(readers)} of {total} members"]
+    return _prose([*state, *problems], voters)
 
 
 def _names(voters: Sequence[Voter], condition: VoterCondition) -> list[str]:
     return [voter.name for voter in voters if voter.condition == condition]
 
 
-def _trouble(voters: Sequence[Voter]) -> str:
-    """List the etcd members that do not contribute to the quorum, grouped by reason."""
-    reads, vacant = (
-        bool(_names(voters, "reads")),
-        [voter.name for voter in voters if voter.status is VoterStatus.VACANT],
-    )
-    killed = [voter.name for voter in voters if voter.oom_killed]
-    vacant = [name for name in vacant if name not in killed]
-    groups = (
-        (killed, OOM_KILLED),
-        ([name for name in _names(voters, "failing") if name not in killed] + vacant * reads, "failing"),
-        (_names(voters, "electing"), "without a leader"),
-        (vacant * (not reads), "never answered: etcd is down there, or etcd.endpoint is wrong"),
-        ([voter.name for voter in voters if voter.unreported], "unheard"),
-    )
-    return "; ".join((*(f"{', '.join(names)} {label}" for names, label in groups if names), *_excuses(voters)))
+def _member_problems(voters: Sequence[Voter]) -> list[str]:
+    """Describe the members that do not count towards the quorum, in one clause per problem.
 
-
-def _excuses(voters: Sequence[Voter]) -> tuple[str, ...]:
-    by_status: dict[str, list[str]] = {}
-    for voter in voters:
-        if voter.excused:
-            by_status.setdefault(_status(voter), []).append(voter.name)
-    return limit_lines([f"{', '.join(names)} {excuse}" for excuse, names in by_status.items()], 2)
+    Members that do not answer come first, because they are usually the reason why the others have no leader.
+    """
+    groups: dict[tuple[str, str], list[str]] = {}
+    for voter in sorted(voters, key=lambda each: each.etcd is not None):
+        if voter.oom_killed:
+            key = f"etcd on {{}} was {OOM_KILLED}", ""
+        elif voter.status is VoterStatus.UNASKED:
+            key = "etcd on {} cannot be queried", f": {voter.report.reason}" if voter.report else ""
+        else:
+            key = _MEMBER_PROBLEMS.get(voter.absence or voter.status, ""), ""
+        if key[0]:
+            groups.setdefault(key, []).append(voter.name)
+    return [template.format(join_and(names)) + detail for (template, detail), names in groups.items()]
 
 
 def _status(voter: Voter) -> str:
@@ -306,7 +322,7 @@ def _status(voter: Voter) -> str:
 def _blamed(link: BlamedLink) -> str:
     figures = [] if link.rtt_s is None else [f"RTT {format_ms(link.rtt_s)}"]
     figures += [] if link.loss is None else [f"{link.loss:.0%} lost"]
-    return f"{link.subject}: {', '.join(figures + ['relayed'] * link.relayed)}"
+    return f"{link.subject} ({', '.join(figures + ['relayed'] * link.relayed)})"
 
 
 def _machines(causes: QuorumCauses) -> list[str]:
@@ -317,20 +333,13 @@ def _machines(causes: QuorumCauses) -> list[str]:
 def _starved(finding: StarvedMember) -> str:
     match finding.resource:
         case "disk":
-            return f"{finding.node}: its disk {finding.device} takes {format_ms(finding.value)} per request"
+            return f"on {finding.node}, the disk {finding.device} takes {format_ms(finding.value)} per request"
         case "pressure":
-            return f"{finding.node}: all tasks wait for the disk {finding.value:.0%} of the time"
+            return f"on {finding.node}, all tasks wait for the disk {finding.value:.0%} of the time"
         case "cpu":
-            return f"{finding.node}: {finding.value:.0f} tasks are waiting per core"
+            return f"on {finding.node}, {finding.value:.0f} tasks are waiting per core"
         case "memory":
-            return f"{finding.node}: {finding.value:.0%} of its memory is in use"
-
-
-def _why_missing(finding: MissingVoter) -> str:
-    full = f"its file system {finding.full_mount} is full" if finding.full_mount else ""
-    return ", ".join(
-        filter(None, (_WHY_MISSING.get(finding.voter.absence or finding.voter.status), full, _reachability(finding)))
-    )
+            return f"on {finding.node}, {finding.value:.0%} of the memory is in use"
 
 
 def _reachability(finding: MissingVoter) -> str:

@@ -34,8 +34,8 @@ def cluster() -> EtcdHarness:
 def test_low_memory_is_a_warning_that_does_not_flap(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(0.99))
     [opened] = cluster.collect_notifications(40)
-    assert opened.startswith("[test] warning: low memory on a\nImpact: the kernel may soon kill a process on a")
-    assert "memory use reached 99%, with 20 MiB available (threshold 95%)" in opened
+    assert opened.startswith("[test] warning: low memory on a\nImpact: The kernel may soon kill a process on a")
+    assert "Memory use reached 99%, with 20 MiB available (threshold 95%)" in opened
     for used, seconds in ((0.94, 120), (0.5, 20), (0.96, 20)):
         cluster.add_report_fields("a", system=memory(used))
         assert not cluster.collect_notifications(seconds)
@@ -69,7 +69,7 @@ def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None
     assert cluster.notifications[-1].cause == CauseView(
         kind="machine", scope="node", target="a", path="", state="out-of-memory"
     )
-    assert "the kernel killed 2 processes for lack of memory (OOM): free memory" in opened
+    assert "The kernel killed 2 processes for lack of memory (OOM): free memory" in opened
     assert "journalctl -k" in opened
     assert len(cluster.collect_notifications(330)) == 1
     assert cluster.notifications[-1].what == "over"
@@ -90,13 +90,13 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     second()
     cluster.run(40)
     [incident] = cluster.incidents.open(cluster.now)
-    assert incident.title == "etcd quorum is at risk: out of memory on a"
+    assert incident.title == "etcd quorum is at risk (out of memory on a)"
     assert "which is probably why etcd stopped" in incident.why
     assert not incident.doubts
     assert cluster.notifications[-1].title.endswith(incident.title)
-    assert f"a {KILLED}" in cluster.notifications[-1].text
+    assert f"etcd on a was {KILLED}" in cluster.notifications[-1].text
     assert cluster.engine.quorum_verdict.facts.oom_killed == ("a",)
-    assert f"a {KILLED}" in cluster.engine.quorum_verdict.reason
+    assert f"etcd on a was {KILLED}" in cluster.engine.quorum_verdict.reason
     assert cluster.summary[0].startswith(f"etcd quorum is at risk: a does not answer, {KILLED}")
 
 
@@ -120,7 +120,7 @@ def test_lost_quorum_notification_names_the_oom_kill(cluster: EtcdHarness) -> No
     cluster.set("c", **TIMED_OUT)
     cluster.add_report_fields("a", system=memory(kills=1))
     [notification] = cluster.collect_notifications(6)
-    assert "critical: etcd quorum is lost: out of memory on a" in notification
+    assert "critical: etcd has lost quorum (out of memory on a)" in notification
 
 
 @pytest.mark.parametrize(("node", "apart_s"), [("b", 0.0), ("a", 60.0)], ids=["another node", "a minute later"])
@@ -140,7 +140,7 @@ def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: EtcdHarness
     cluster.add_report_fields("a", system=memory(kills=1), tailscale=DEAD)
     assert any("probably why tailscaled stopped" in item for item in cluster.collect_notifications(10))
     [link_incident] = [item for item in cluster.incidents.open(cluster.now) if item.cause.kind == "link"]
-    assert link_incident.why.startswith(f"tailscaled on a was {KILLED} → overlay of a down")
+    assert link_incident.why.startswith(f"tailscaled on a was {KILLED}. The overlay of a is down")
 
 
 def test_failed_service_is_blamed_on_an_oom_kill_on_its_node(cluster: EtcdHarness) -> None:

@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 import pytest
 
-import wording
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict, VerdictKind
 from vagus_controller.core.incidents.incident_text import cause_chain, describe_cause, doubts, time_of_day
@@ -36,8 +35,9 @@ def test_incident_explanation_runs_from_cause_to_consequence() -> None:
         cause, [load, quorum, link], lambda candidate: candidate is link, lambda at: time_of_day(11_424.0 + at)
     )
     assert text == (
-        "overlay austin ↔ tokyo relayed through a DERP relay since 03:12:04 UTC, round trip 38 ms → 210 ms "
-        f"→ 4 {wording.LEADER_CHANGES} 5 min → load 25 on tokyo, from etcd and tailscaled"
+        "The overlay between austin and tokyo goes through a relay. This began at 03:12:04 UTC. "
+        "It goes through a DERP relay, and the round trip rose from 38 ms to 210 ms. "
+        "As a result, etcd keeps changing its leader. The load on tokyo is 25, caused by etcd and tailscaled."
     )
 
 
@@ -98,12 +98,12 @@ def test_relayed_link_and_the_etcd_elections_and_load_it_causes_are_one_incident
     assert incident.cause.kind == "link"
     assert incident.cause.target == "austin--tokyo"
     explanation = incident.why
-    assert explanation.startswith("overlay austin ↔ tokyo relayed through a DERP relay since ")
-    assert "38 ms → 210 ms" in explanation
+    assert explanation.startswith("The overlay between austin and tokyo goes through a relay.")
+    assert "from 38 ms to 210 ms" in explanation
     assert (
-        explanation.index("relayed")
+        explanation.index("relay")
         < explanation.index("leader changes")
-        < explanation.index("on tokyo, from etcd and tailscaled")
+        < explanation.index("caused by etcd and tailscaled")
     )
 
 
@@ -172,8 +172,8 @@ def test_cpu_hog_on_etcd_member_is_root_cause_of_later_elections() -> None:
     harness.elect(4)
     incident = harness.only_incident()
     assert incident.cause.kind == "load"
-    assert incident.why.startswith("load ")
-    assert "from stress" in incident.why
+    assert incident.why.startswith("The load on berlin ")
+    assert "caused by stress" in incident.why
     assert "leader changes" in incident.why
 
 
@@ -182,9 +182,9 @@ def test_dead_node_incident_states_what_is_unknown_and_how_to_check() -> None:
     harness.down = {"tokyo"}
     harness.run(40.0)
     incident = harness.only_incident()
-    assert incident.why.startswith("tokyo down since ")
-    assert "4 links down" in incident.why
-    assert "quorum at risk" in incident.why
+    assert incident.why.startswith("tokyo is unreachable. This began at ")
+    assert "4 links are down" in incident.why
+    assert "quorum with 2 of 3 members" in incident.why
     assert any("no power" in doubt and "boot ID" in doubt for doubt in incident.doubts)
 
 
@@ -192,7 +192,7 @@ def test_dead_link_incident_notes_that_both_ends_reach_other_nodes() -> None:
     harness = CausalChainHarness()
     harness.dead = {(PAIR, "overlay")}
     harness.run(20.0)
-    assert any("both reach other nodes over overlay" in doubt for doubt in harness.only_incident().doubts)
+    assert any("both reach other nodes over the overlay" in doubt for doubt in harness.only_incident().doubts)
 
 
 def test_incident_in_a_two_node_fleet_notes_that_either_end_may_be_at_fault() -> None:
@@ -224,7 +224,7 @@ def test_incident_keeps_its_explanation_after_a_controller_restart_and_after_it_
     harness.heal()
     harness.run(120.0)
     assert harness.published[-1].state == "over"
-    assert harness.published[-1].why.startswith("tokyo down")
+    assert harness.published[-1].why.startswith("tokyo is unreachable")
 
 
 @pytest.mark.parametrize(
@@ -248,11 +248,14 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
     assert len(unknowns) == 1, unknowns
     assert unknowns[0].startswith(doubt)
     chain = cause_chain(IncidentCause("quorum", "fleet"), [quorum_trouble], lambda _: True, lambda _: "12:00:00")
-    absence = {"whether": "frozen or starved", "why": "not running"}.get(doubt.partition(" ")[0])
-    member_text = f"db-3 failing (db-3 {absence})" if absence else "db-3 unheard"
-    assert (
-        chain == f"etcd quorum at risk: 2 of 3 members serve reads: one more failure loses quorum; "
-        f"{member_text} since 12:00:00 UTC"
+    member = {
+        "why": "etcd is not running on db-3",
+        "whether": "etcd on db-3 is frozen, short of CPU or unable to join",
+        "the": "The agent on db-3 is stopped",
+    }[doubt.partition(" ")[0]]
+    assert chain == (
+        f"etcd has quorum with 2 of 3 members, and would lose it with one more failure. {member}. "
+        "This began at 12:00:00 UTC."
     )
 
 
@@ -264,12 +267,12 @@ def test_time_of_day_is_formatted_as_hours_minutes_and_seconds(wall: float, expe
 @pytest.mark.parametrize(
     ("cause", "state", "expected"),
     [
-        (IncidentCause("liveness", "node", "a"), "node down", "a is down"),
-        (IncidentCause("liveness", "node", "a"), "offline", "a is offline: its agent was stopped"),
-        (IncidentCause("liveness", "node", "a"), "unknown", "a is silent"),
+        (IncidentCause("liveness", "node", "a"), "node down", "a is unreachable"),
+        (IncidentCause("liveness", "node", "a"), "offline", "a has a stopped agent"),
+        (IncidentCause("liveness", "node", "a"), "unknown", "a is not reporting"),
         (IncidentCause("machine", "node", "a"), "network-stalls", "network stalls on a"),
         (IncidentCause("machine", "node", "a"), "out-of-memory", "out of memory on a"),
-        (IncidentCause("link", "fleet", path="overlay"), "down", "overlay is dead everywhere"),
+        (IncidentCause("link", "fleet", path="overlay"), "down", "the overlay is down across the fleet"),
     ],
 )
 def test_cause_of_an_incident_is_described_in_a_few_words(cause: IncidentCause, state: str, expected: str) -> None:

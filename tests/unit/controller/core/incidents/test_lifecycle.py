@@ -103,13 +103,13 @@ def test_fleet_wide_overlay_outage_is_one_incident(sites: dict[str, tuple[str, .
     incident = harness.only_incident()
     assert incident_code(incident) == "link */overlay down"
     assert incident.cause.path == "overlay"
-    assert incident.did == f"moved {len(harness.pairs)} pairs to backup"
+    assert incident.did == f"{len(harness.pairs)} pairs moved to the backup"
     assert_cause_count(harness, causes=len(harness.pairs))
     harness.heal()
     harness.run(200)
     assert [view.state for view in harness.published if view.id == incident.id][-1] == "over"
     last = harness.incidents.find(incident.id, harness.now)
-    assert last.did == f"{len(harness.pairs)} pairs back on primary"
+    assert last.did == f"{len(harness.pairs)} pairs moved back"
     assert any("failback" in step.text for step in last.timeline)
     assert {view.id for view in harness.published} == {incident.id}
 
@@ -675,7 +675,7 @@ def test_partition_on_one_path_is_one_incident_and_moves_pairs() -> None:
     partition(harness, "a", "bc", paths=("overlay",))
     harness.run(30)
     assert harness.open_codes == ["link a--b,c/overlay down"]
-    assert harness.only_incident().did == "moved 2 pairs to backup"
+    assert harness.only_incident().did == "2 pairs moved to the backup"
 
 
 def test_growing_partition_keeps_its_incident_id() -> None:

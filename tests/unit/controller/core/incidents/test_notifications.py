@@ -31,21 +31,20 @@ def test_dead_node_and_its_recovery_are_each_notified_once() -> None:
     harness = NotificationHarness()
     harness.incident_harness.down = {"tokyo-1"}
     [notification] = harness.run(120)
-    assert notification.title == "[harbour] critical: tokyo-1 is down"
+    assert notification.title == "[harbour] critical: tokyo-1 is unreachable"
     assert notification.severity is Severity.CRITICAL
     lines = notification.text.splitlines()
-    assert lines[:3] == [
-        "Impact: tokyo-1 cannot be reached on any path",
-        "vagus: no automatic action",
-        "To do: check power, network and console of tokyo-1",
+    assert lines[:2] == [
+        "Impact: tokyo-1 cannot be reached on any path.",
+        "To do: Check the power and network of tokyo-1.",
     ]
-    assert lines[3].startswith("Why: tokyo-1 down since ")
+    assert lines[2].startswith("Details: tokyo-1 is unreachable. This began at ")
     assert lines[-1] == f"https://v.example/incidents/{notification.incident}"
     harness.incident_harness.heal()
     [recovery] = harness.run(120)
     assert recovery.what == "over"
-    assert recovery.title.startswith("[harbour] over after ")
-    assert recovery.title.endswith(": tokyo-1 is down")
+    assert recovery.title.startswith("[harbour] resolved after ")
+    assert recovery.title.endswith(": tokyo-1 is unreachable")
     assert recovery.severity is Severity.OK
 
 
@@ -53,7 +52,8 @@ def test_notification_states_the_automatic_action_taken() -> None:
     harness = NotificationHarness()
     harness.incident_harness.cut("overlay")
     [notification] = harness.run(60)
-    assert "vagus: moved 6 pairs to backup" in notification.text.splitlines()
+    response = "Failover: 6 pairs moved to the backup. Traffic moves back once the overlay is stable."
+    assert response in notification.text.splitlines()
 
 
 @pytest.mark.parametrize("unprotected", [(Unprotected(code="masqueraded"),), None], ids=["containers", "not-checked"])
@@ -64,7 +64,7 @@ def test_notification_claims_no_traffic_is_lost_only_if_all_traffic_can_fail_ove
     harness.incident_harness.cut(path, "tokyo-1")
     [notification] = harness.run(60)
     impact = notification.text.splitlines()[0]
-    assert ("no traffic is lost" in impact, "tokyo-1" in impact) == (claims_no_loss, not claims_no_loss)
+    assert ("No traffic is lost" in impact, "tokyo-1" in impact) == (claims_no_loss, not claims_no_loss)
 
 
 def test_notification_of_a_successful_failover_waits_for_quiet_hours_to_end() -> None:
@@ -77,12 +77,12 @@ def test_notification_of_a_successful_failover_waits_for_quiet_hours_to_end() ->
     assert {(notification.channel, notification.severity) for notification in notifications} == {
         ("day", Severity.WARNING)
     }
-    impact = "Impact: no traffic is lost, but there is no path to fail over to"
+    impact = "Impact: No traffic is lost, but there is no other path to fail over to."
     assert [notification.text.splitlines()[0] for notification in notifications] == [impact] * 2
     harness.incident_harness.cut("backup", "tokyo-1")
     lost = [notification for notification in harness.run(60) if notification.channel == "ops"]
     assert [notification.severity for notification in lost] == [Severity.CRITICAL]
-    assert lost[0].text.startswith("Impact: no traffic between austin-1 and tokyo-1, austin-2 and tokyo-1, ")
+    assert lost[0].text.startswith("Impact: No traffic gets through for austin-1 ↔ tokyo-1, austin-2 ↔ tokyo-1, ")
 
 
 def test_stopped_agent_is_not_critical_unless_quorum_is_lost() -> None:
@@ -100,9 +100,9 @@ def test_stopped_agent_is_not_critical_unless_quorum_is_lost() -> None:
 @pytest.mark.parametrize(
     ("path", "nodes", "location"),
     [
-        ("overlay", (), "any node"),
+        ("overlay", (), "austin-1"),
         ("overlay", ("tokyo-1",), "tokyo-1"),
-        ("backup", ("tokyo-1", "tokyo-2"), "a node of"),
+        ("backup", ("tokyo-1", "tokyo-2"), "tokyo-1"),
     ],
 )
 def test_notification_names_the_node_on_which_to_run_the_doctor_command(
@@ -111,7 +111,8 @@ def test_notification_names_the_node_on_which_to_run_the_doctor_command(
     harness = NotificationHarness()
     harness.incident_harness.cut(path, *nodes)
     [notification] = harness.run(30)
-    assert f"To do: run `vagus-agent doctor` on {location}" in notification.text
+    assert f"On {location}, run " in notification.text
+    assert "`sudo vagus-agent doctor`" in notification.text
 
 
 def test_notification_of_an_outage_that_already_ended_suggests_no_action() -> None:
@@ -121,7 +122,7 @@ def test_notification_of_an_outage_that_already_ended_suggests_no_action() -> No
     harness.incident_harness.heal()
     notification = harness.run(10)[0]
     assert notification.severity is Severity.WARNING
-    assert notification.text.startswith("Impact: already resolved\nvagus: moved 6 pairs to backup\nWhy: ")
+    assert notification.text.startswith("Impact: The problem has already cleared.\nTo do: No action is needed.\n")
 
 
 def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> None:
@@ -132,7 +133,7 @@ def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> Non
         harness.incident_harness.heal()
         recovery = harness.run(200)[-1]
         assert recovery.what == "over"
-    assert recovery.title == "[harbour] over after 50 s: tokyo-1 is down"
+    assert recovery.title == "[harbour] resolved after 50 s: tokyo-1 is unreachable"
 
 
 def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves() -> None:

@@ -33,7 +33,7 @@ def test_a_link_that_dies_as_its_node_returns_is_notified(stopped: bool, after_s
         harness.restart()
     assert harness.collect_codes(60) == [f"began: link {OVERLAY} down"] * 2
     assert notification_kinds(harness.sent) == ["began", "over", "began", "began"]
-    assert harness.incident_harness.only_incident().did == "moved 1 pair to backup"
+    assert harness.incident_harness.only_incident().did == "1 pair moved to the backup"
 
 
 def test_etcd_member_still_down_after_node_recovery_is_notified() -> None:
@@ -51,7 +51,7 @@ def test_second_overlay_outage_during_an_open_incident_is_notified() -> None:
     harness.incident_harness.dead = {(PAIR, "overlay")}
     [better] = harness.run(130)
     assert (list(better.faults), len(better.recovered)) == ([f"link:{OVERLAY}"], 5)
-    assert "Recovered: overlay between austin-1 and " in better.text
+    assert "Recovered: the overlay between austin-1 and " in better.text
     harness.incident_harness.cut("overlay")
     [worse] = harness.run(40)
     assert worse.cause == CauseView(kind="link", scope="fleet", target="", path="overlay", state="down")
@@ -61,17 +61,17 @@ def test_second_overlay_outage_during_an_open_incident_is_notified() -> None:
 def test_incident_title_follows_the_current_link_states() -> None:
     harness = IncidentHarness({"x": ("a",), "y": ("b",), "z": ("c",)})
     for overlay, backup, title in (
-        ("down", "down", "every path between a and c is dead"),
-        ("down", "degraded", "overlay between a and c is dead, and backup is degraded"),
+        ("down", "down", "every path between a and c is down"),
+        ("down", "degraded", "the overlay between a and c is down, and the backup is degraded"),
         ("degraded", "degraded", "every path between a and c is degraded"),
-        ("up", "down", "backup between a and c is dead"),
-        ("up", "up", "every path between a and c has recovered (was down)"),
+        ("up", "down", "the backup between a and c is down"),
+        ("up", "up", "every path between a and c has recovered"),
     ):
         harness.link_states = {(("a", "c"), "overlay"): overlay, (("a", "c"), "backup"): backup}
         harness.run(15)
         assert harness.titles == [title]
     harness.run(30)
-    assert (harness.published[-1].state, harness.published[-1].title) == ("over", "every path between a and c is dead")
+    assert (harness.published[-1].state, harness.published[-1].title) == ("over", "every path between a and c is down")
 
 
 @pytest.mark.parametrize(
@@ -105,10 +105,10 @@ def test_notification_states_the_impact_of_a_path_that_passes_probes_but_not_tra
         "link", OVERLAY, state, severity, LinkFacts(brief="ufw on tokyo-1", remedy="run `ufw allow 2380`")
     )
     [notification] = harness.run(60)
-    impact, _, todo, why, *_ = notification.text.splitlines()
-    assert "between berlin-1 and tokyo-1" in impact
-    assert todo == "To do: run `ufw allow 2380`"
-    assert why.endswith("ufw on tokyo-1")
+    impact, todo, details, *_ = notification.text.splitlines()
+    assert "berlin-1 ↔ tokyo-1" in impact
+    assert todo == "To do: Run `ufw allow 2380`."
+    assert details.lower().endswith("ufw on tokyo-1.")
 
 
 @pytest.mark.parametrize(
@@ -117,14 +117,14 @@ def test_notification_states_the_impact_of_a_path_that_passes_probes_but_not_tra
         (
             "backup",
             {"blocked_ports": (2380,), "obstacle": "ufw on b: run `ufw allow in on wg-vagus`"},
-            "no traffic is lost, but",
+            "No traffic is lost, but",
         ),
         (
             "",
             {"blocked_ports": (2380,), "obstacle": "ufw on b: run `ufw allow 2380`"},
-            "new connections between a and b fail",
+            "New connections fail on the blocked ports for a ↔ b",
         ),
-        ("", {"diverted_to": "vpn0", "obstacle": "rule 100 comes first"}, "traffic between a and b takes a route"),
+        ("", {"diverted_to": "vpn0", "obstacle": "rule 100 comes first"}, "The traffic of a ↔ b takes a route"),
     ],
 )
 def test_notification_includes_the_cause_that_an_agent_found(path: str, defect: dict[str, Any], impact: str) -> None:
@@ -147,7 +147,7 @@ def test_second_problem_on_a_node_is_notified_once() -> None:
     for problems in (("undervoltage",), ("undervoltage", "disk-full")):
         harness.set_verdict("machine", "tokyo-1", "undervoltage", facts=Facts(problems=problems))
         [notification] = harness.run(600)
-    assert "New: undervoltage, disk full on tokyo-1" in notification.text
+    assert "New: Undervoltage, disk full on tokyo-1" in notification.text
     harness.restart()
     assert harness.run(600) == []
 
@@ -200,7 +200,7 @@ def test_new_leader_sends_reminder_and_summary_of_open_incidents() -> None:
     assert harness.run(100) == []
     harness.restart()
     assert sorted(notification_kinds(harness.run(3600))) == ["lasts", "summary"]
-    assert any("Incident 1: tokyo-1 is down" in notification.text for notification in harness.sent)
+    assert any("Incident 1: tokyo-1 is unreachable" in notification.text for notification in harness.sent)
     harness.restart()
     assert harness.run(3600) == []
 

@@ -31,7 +31,7 @@ def test_incident_and_its_first_notification_sum_both_ends() -> None:
     harness.set_peer("a", "c", rescued=1000)
     cut_with_rescues(harness, a=40, b=6)
     assert stored_counts(harness) == [46]
-    assert f"vagus: moved 1 pair to backup; {rescued_packets(46)}" in harness.notifications[0].text
+    assert f"Failover: 1 pair moved to the backup. {rescued_packets(46).capitalize()}." in harness.notifications[0].text
     output = StringIO()
     print_incident(Console(file=output), harness.outbox.incident_views[1])
     assert "copies carried 46 packets that would have been lost" in output.getvalue()
@@ -92,7 +92,7 @@ def test_count_survives_a_controller_restart_and_a_reopening() -> None:
     harness.run(HOLD_S + 15)
     view = harness.outbox.incident_views[1]
     assert (view.state, view.rescued) == ("over", 40)
-    assert rescued_packets(40) in harness.notifications[-1].text
+    assert rescued_packets(40).capitalize() in harness.notifications[-1].text
     cut_with_rescues(harness, a=45)
     harness.run(20)
     assert stored_counts(harness) == [45]

@@ -41,8 +41,18 @@ def test_spike_reason_compares_the_load_with_the_usual_load() -> None:
     machine.run(6.0, runnable=25, processes=(Process(name="tailscaled", count=1, cpu=1.8, rss_bytes=1),))
     assert machine.verdict is not None
     assert machine.verdict.reason == (
-        "25 tasks running or waiting on 4 cores (usually 1.1) for 6.0 s: CPU, tailscaled uses 1.8 cores"
+        "25 tasks are running or waiting on 4 cores (usually 1.1). Likely cause: CPU use by tailscaled (1.8 cores)"
     )
+
+
+def test_spike_reason_says_that_the_spike_is_ending_once_the_load_has_dropped() -> None:
+    machine = LoadHarness()
+    machine.run(60.0, runnable=1)
+    machine.run(20.0, runnable=25)
+    verdicts = [machine.sample(runnable=1) for _ in range(30)]
+    last = [verdict for verdict in verdicts if verdict.state == "spike"][-1]
+    assert last.facts.subsiding
+    assert last.reason.startswith("the spike is ending, with ")
 
 
 def test_spike_ends_soon_after_the_load_drops() -> None:
@@ -346,9 +356,9 @@ BUSY = Pressure(some=0.6, full=0.3)
         ({"disk_io": (DiskIo(device="sda", busy=1.0),), "blocked": 30}, "sda is 100% busy and completes no requests"),
         (
             {"runnable": 1, "blocked": 23, "disk_io": (DiskIo(device="sda", busy=0.02),)},
-            "that no local disk explains: 23 tasks",
+            "23 tasks are blocked, but no disk is busy",
         ),
-        ({"busiest": (Process(name="ffmpeg", count=4, cpu=3.4, rss_bytes=1),)}, "CPU, ffmpeg uses 3.4 cores"),
+        ({"busiest": (Process(name="ffmpeg", count=4, cpu=3.4, rss_bytes=1),)}, "CPU use by ffmpeg (3.4 cores)"),
         ({"psi_memory": BUSY}, "memory pressure"),
         ({"memory_bytes": 4 << 30, "memory_available_bytes": 50 << 20}, "memory pressure"),
         ({"cpu_steal": 0.35}, "the host takes 35%"),
@@ -396,7 +406,7 @@ def test_spike_with_many_tcp_retransmissions_names_the_relayed_link_as_a_cause()
         verdict = machine.sample(runnable=25 if index > 20 else 1, **metrics)
     cause = verdict.reason.split(": ", 1)[1]
     assert cause.startswith(
-        "TCP retransmits 300 segments per second, the link to tokyo-1 over overlay is relayed (derp)"
+        "TCP retransmissions (300 segments per second), while the link to tokyo-1 over overlay is relayed (derp)"
     )
 
 

@@ -8,10 +8,11 @@ from vagus_controller.core.detect.load.facts import SpikeCause
 
 def test_spike_reason_lists_its_causes_in_order() -> None:
     causes = (SpikeCause("process", processes=("k3s",), cores=(3.5,)), SpikeCause("throttled"))
-    assert text.spike(8.0, 0.5, 1, 4.0, causes) == (
-        "8 tasks running or waiting on 1 core (usually 0.5) for 4.0 s: CPU, k3s uses 3.5 cores; the CPU is throttled"
+    assert text.spike(8.0, 0.5, 1, causes) == (
+        "8 tasks are running or waiting on 1 core (usually 0.5). "
+        "Likely cause: CPU use by k3s (3.5 cores) and CPU throttling"
     )
 
 
 def test_spike_without_a_specific_cause_is_blamed_on_the_cpu() -> None:
-    assert text.describe(SpikeCause("cpu", 0)) == "CPU"
+    assert text.describe(SpikeCause("cpu", 0)) == "CPU use"

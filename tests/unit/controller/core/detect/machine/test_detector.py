@@ -92,7 +92,7 @@ def test_unwritable_disk_is_an_incident_until_writes_succeed() -> None:
     harness.run(20)
     incident = harness.only_incident()
     assert (incident_code(incident), incident.severity) == ("machine a unwritable-disk", Severity.WARNING)
-    assert "/var/lib/vagus-agent/state.json cannot be written: its file system is read-only" in incident.why
+    assert "/var/lib/vagus-agent/state.json cannot be written, because its file system is read-only" in incident.why
     assert "must be replaced" in incident.troubles[0].reason
     harness.restart()
     harness.run(20)
@@ -137,7 +137,7 @@ def test_incident_about_overheating_survives_a_controller_restart() -> None:
             {"b"},
             {("a", "b"): (8, 1)},
             "b",
-            " Wi-Fi is the likely cause; use a cable, or try iw dev wlan0 set power_save off",
+            " Wi-Fi is the likely cause, so use a cable, or try `sudo iw dev wlan0 set power_save off`",
         ),
         ({"a"}, {("a", "b"): (8, 8), ("a", "c"): (1, 5)}, "a", "packets to b, c are delayed by"),
         (set(), {("a", "b"): (8, 8), ("a", "c"): (8, 8)}, "a", "or for an upload that saturates the uplink"),
@@ -185,7 +185,7 @@ def test_full_disk_on_the_controller_opens_an_incident_that_names_the_controller
     harness.run(20)
     assert harness.only_incident().title == "controller brain cannot save its history"
     assert harness.only_incident().troubles[0].reason == problem
-    assert harness.only_incident().why.startswith("controller brain since ")
+    assert harness.only_incident().why.startswith("Controller brain cannot save its history. ")
     harness.incidents.on_verdicts([store_verdict(verdict, "brain", [], harness.now)])
     harness.run(40)
     assert harness.open == ()

@@ -365,7 +365,7 @@ def test_lost_quorum_evidence_names_dead_links_between_members() -> None:
         harness.report_etcd(name, links=link_reports, **TIMED_OUT)
     verdict = harness.verdict()
     assert verdict.state == "lost"
-    assert f"db-1--db-2/overlay: db-1 {wording.SEES_DOWN}: burst lost" in verdict.evidence
+    assert "db-1 reports the link db-1--db-2/overlay as down" in verdict.evidence
     assert not any("/backup" in line for line in verdict.evidence)
     assert harness.quorum.findings.impaired
 
@@ -373,7 +373,7 @@ def test_lost_quorum_evidence_names_dead_links_between_members() -> None:
 def test_quorum_evidence_names_relayed_link_between_members() -> None:
     harness = cluster(3)
     harness.report_etcd("db-3", links=(link("db-1", relay=Relay.DERP),), **TIMED_OUT)
-    assert "db-1--db-3/overlay: db-3 sees it relayed (derp)" in harness.verdict().evidence
+    assert "db-3 reports the link db-1--db-3/overlay as relayed (derp)" in harness.verdict().evidence
 
 
 # --- Agents that cannot query their etcd member ----------------------------------------------------------------------
@@ -570,7 +570,7 @@ def test_reason_for_frequent_elections_gives_their_rate_and_the_slow_links() -> 
     verdict = churn(harness, links=link_builder(harness, "db-3", rtt_s=0.21))
     assert verdict.state == "churning"
     assert f"4 {wording.LEADER_CHANGES} 5 min (one every 20 s)" in verdict.reason
-    assert "db-1--db-3/overlay: RTT 210 ms" in verdict.reason
+    assert "db-1--db-3/overlay (RTT 210 ms" in verdict.reason
     assert "db-1--db-2" not in verdict.reason
     assert "backup" not in verdict.reason, "the backup carries no etcd traffic"
     assert any("heartbeat of 100 ms and election timeout of 1000 ms" in line for line in verdict.evidence)
@@ -673,7 +673,7 @@ def test_a_dead_link_between_members_is_not_called_relayed() -> None:
     for state, description in (("up", "relayed (derp)"), ("down", "down")):
         harness.report_etcd("db-1", links=(link("db-2", state=state, relay=Relay.DERP),))
         [impairment] = members.find_impaired_links(harness.fleet, ["db-1", "db-2"], harness.now)
-        assert describe(impairment) == f"db-1--db-2/overlay: db-1 sees it {description}"
+        assert describe(impairment) == f"db-1 reports the link db-1--db-2/overlay as {description}"
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
@@ -698,8 +698,8 @@ def test_lost_quorum_names_each_missing_member_and_the_paths_that_still_reach_it
     assert f"{gone[0]}: no peer reaches its node via overlay or backup" in lines
     assert f"{gone[-1]}: peers reach its node via backup, but not via overlay" in lines
     if size == 3:
-        assert f"{gone[0]}: missing, no peer reaches its node via overlay or backup" in verdict.reason
-        assert f"{gone[-1]}: frozen, short of CPU, or unable to join, peers reach its node via backup" in verdict.reason
+        assert f"etcd on {gone[0]} is unreachable" in verdict.reason
+        assert f"etcd on {gone[-1]} is frozen, short of CPU or unable to join" in verdict.reason
 
 
 def test_host_counts_as_reachable_over_a_metered_path_that_is_rarely_probed() -> None:
@@ -716,12 +716,12 @@ def test_host_counts_as_reachable_over_a_metered_path_that_is_rarely_probed() ->
 
 @pytest.mark.parametrize(
     ("reason", "expected_text"),
-    [("127.0.0.1:2379 refused the connection", "not running"), ("no answer in 2 s", "frozen")],
+    [("127.0.0.1:2379 refused the connection", "etcd is not running on db-3"), ("no answer in 2 s", "etcd on db-3 is frozen")],
 )
 def test_frozen_and_stopped_etcd_members_get_different_reasons(reason: str, expected_text: str) -> None:
     harness = cluster(3)
     harness.report_silent_etcd("db-3", reason)
-    assert f"db-3: {expected_text}" in harness.verdict().reason
+    assert expected_text in harness.verdict().reason
 
 
 def test_nospace_alarm_explains_that_writes_are_refused() -> None:
@@ -911,7 +911,7 @@ def test_full_file_system_is_named_as_the_reason_why_a_member_stopped() -> None:
     harness = cluster(3)
     full = system(disks=(Disk(mount="/var", used=1.0, free_bytes=0),))
     harness.report("db-3", etcd=Etcd(answering=False, reason="127.0.0.1:2379 refused the connection"), system=full)
-    assert "db-3: not running, its file system /var is full" in harness.verdict().reason
+    assert "etcd is not running on db-3. On db-3, /var is full" in harness.verdict().reason
 
 
 @pytest.mark.parametrize("interval_s", [2.0, 30.0, 300.0])
@@ -998,7 +998,7 @@ def test_members_on_addresses_that_cannot_fail_over_raise_a_warning(
     for name in names:
         harness.report_etcd(name, members=member_list)
     verdict = harness.verdict()
-    warning = f"its members use Tailscale addresses, which cannot fail over {stuck}"
+    warning = f"members use Tailscale addresses, which cannot fail over {stuck}"
     assert harness.facts().problems == (("unmoved",) if stuck else ())
     if stuck:
         assert warning in verdict.reason
@@ -1031,7 +1031,7 @@ def test_member_address_that_only_one_path_carries_raises_a_warning() -> None:
     for name, remote in zip(DB[:3], ("db-3", "db-3", ""), strict=True):
         harness.report_etcd(name, members=member_list(remote))
     verdict = harness.verdict()
-    warning = "its members use addresses that only backup carries, which cannot fail over"
+    warning = "members use addresses that only backup carries, which cannot fail over"
     assert f"{warning} (192.168.7.2)" in verdict.reason
     assert isinstance(verdict.facts, QuorumFacts)
     assert verdict.facts.unmoved == warning
@@ -1060,7 +1060,7 @@ def test_etcd_alarm_or_certificate_expiry_appears_in_the_title_of_the_incident(
     trouble = Trouble(harness.verdict(), harness.now)
     assert describe_cause(own_cause(trouble.key), trouble.state, 1, trouble) == title
     chain = cause_chain(own_cause(trouble.key), [trouble], lambda _: True, lambda _: "now")
-    assert chain.startswith(f"etcd: {title.partition(': ')[2]}"), chain
+    assert chain.startswith(f"{title}. "), chain
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ from unit.controller.core.engine_harness import NODES
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.quorum.facts import EtcdFinding, Learner
 from vagus_controller.core.detect.quorum.text import describe
+from vagus_controller.models.phrases import sentence
 from vagus_controller.models.records import CauseView, Severity
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember
 
@@ -76,23 +77,25 @@ class EtcdProblemCase(NamedTuple):
 
 # The etcd problems, ordered from most to least serious.
 PROBLEMS = (
-    EtcdProblemCase("lost", change("abc", **NO_LEADER), CRITICAL, "lost", "none of 3 members serves reads"),
-    EtcdProblemCase("unknown, failing", unknown(NO_LEADER), CRITICAL, "is unknown", "only 1 of 3 members", wait_s=70),
+    EtcdProblemCase("lost", change("abc", **NO_LEADER), CRITICAL, "lost", "etcd has lost quorum"),
+    EtcdProblemCase(
+        "unknown, failing", unknown(NO_LEADER), CRITICAL, "is unknown", "etcd's state is unknown", wait_s=70
+    ),
     EtcdProblemCase("corrupt", add("alarms", "CORRUPT on a"), CRITICAL, "alarm CORRUPT", "alarm CORRUPT", "alarm"),
     EtcdProblemCase("nospace", add("alarms", "NOSPACE on a"), CRITICAL, "alarm NOSPACE", "alarm NOSPACE", "alarm"),
     EtcdProblemCase("other alarm", add("alarms", "BROKEN on a"), CRITICAL, "alarm BROKEN", "alarm BROKEN", "alarm"),
     EtcdProblemCase(
-        "stranger", change("c", cluster_id="c2"), CRITICAL, "another cluster", "c: its etcd belongs", "stranger"
+        "stranger", change("c", cluster_id="c2"), CRITICAL, "another cluster", "etcd on c belongs", "stranger"
     ),
     EtcdProblemCase("expired", certificate(1, -3), CRITICAL, "has expired", "the certificate of a at a:1", "expired"),
     EtcdProblemCase(
         "expires now", certificate(2, 0.9), CRITICAL, "within 1 day", "the certificate of a at a:2", "expiring"
     ),
-    EtcdProblemCase("churning", churn, WARNING, "keeps changing its leader", "3 leader changes"),
+    EtcdProblemCase("churning", churn, WARNING, "keeps changing its leader", "etcd had 3 leader changes"),
     EtcdProblemCase(
-        "at risk", lambda cluster: cluster.stop_etcd("b"), WARNING, "is at risk", "2 of 3 members serve reads: one"
+        "at risk", lambda cluster: cluster.stop_etcd("b"), WARNING, "is at risk", "etcd has quorum with 2 of 3"
     ),
-    EtcdProblemCase("unknown", unknown({}), WARNING, "is unknown", "reads work through a", wait_s=70),
+    EtcdProblemCase("unknown", unknown({}), WARNING, "is unknown", "etcd works on a", wait_s=70),
     EtcdProblemCase("split", change("c", leader_id="id-c"), WARNING, "split view", "split view", "split", 15),
     EtcdProblemCase(
         "quota", change("a", db_bytes=int(1.7 * GIB)), WARNING, "its quota", "the database of a", "nearquota"
@@ -156,7 +159,7 @@ def test_each_etcd_problem_alone_sets_headline_and_notification(problem: EtcdPro
     cluster.run(problem.wait_s)
     assert_ranked_first(cluster, problem)
     if problem.code:
-        assert f"To do: {cluster.engine.quorum_verdict.facts.remedy}\n" in cluster.notifications[-1].text
+        assert f"To do: {sentence(cluster.engine.quorum_verdict.facts.remedy)}\n" in cluster.notifications[-1].text
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS, ids=lambda each: each.name)
@@ -173,8 +176,8 @@ def test_more_serious_of_two_etcd_problems_is_reported_first(first: EtcdProblemC
     assert_ranked_first(cluster, first)
     if second.code and (first.name, second.name) != ("nospace", "quota"):
         assert second.code in cluster.engine.quorum_verdict.facts.problems
-        assert second.reason in cluster.engine.quorum_verdict.reason
-        assert second.reason in cluster.notifications[-1].text
+        assert second.reason.lower() in cluster.engine.quorum_verdict.reason.lower()
+        assert second.reason.lower() in cluster.notifications[-1].text.lower()
 
 
 @pytest.mark.parametrize("node_dies_first", [False, True])
@@ -188,13 +191,15 @@ def test_etcd_refusing_writes_is_reported_ahead_of_a_dead_node(node_dies_first: 
     for step in steps[::-1] if node_dies_first else steps:
         step(cluster)
         cluster.run(40)
-    assert cluster.summary[0].startswith("etcd needs attention: alarm NOSPACE on a; writes are refused, and c does not")
+    assert cluster.summary[0].startswith(
+        "etcd needs attention: alarm NOSPACE on a, so writes are refused, and c does not"
+    )
     assert CauseView(kind="liveness", scope="node", target="c", path="", state="node down") in [
         sent.cause for sent in cluster.notifications
     ]
     notification = next(sent for sent in cluster.notifications if "NOSPACE" in sent.title)
-    assert "critical: etcd needs attention: alarm NOSPACE on a; writes are refused" in notification.title
-    assert "Impact: writes are refused" in notification.text
+    assert "critical: etcd needs attention: alarm NOSPACE on a, so writes are refused" in notification.title
+    assert "Impact: Writes are refused" in notification.text
     assert "`etcdctl defrag` on one member at a time" in notification.text
     assert "`etcdctl alarm disarm`" in notification.text
 

@@ -36,7 +36,7 @@ def reason(tally: Tally, *voters: Voter, causes: QuorumCauses | None = None) -> 
         (VoterStatus.VACANT, Etcd(answering=False, reason="frozen"), "does not answer: frozen"),
         (VoterStatus.UNASKED, Etcd(answering=False, reason="no library"), "cannot be queried: no library"),
         (VoterStatus.STALE, Etcd(answering=True, age_s=9.0), "its last response is 9.0 s old"),
-        (VoterStatus.NODE_DOWN, None, "its agent is silent and no peer reaches the node"),
+        (VoterStatus.NODE_DOWN, None, "its node is unreachable"),
         (VoterStatus.NO_AGENT, None, "no agent of this fleet reports it"),
     ],
 )
@@ -50,10 +50,10 @@ def test_evidence_describes_the_state_of_each_voting_etcd_member(
 @pytest.mark.parametrize(
     ("note", "expected"),
     [
-        (Stranger("c", None), "c: its etcd is not a member of this cluster, and is ignored"),
-        (Stranger("c", "c2"), "c: its etcd belongs to another cluster (c2), with separate data"),
+        (Stranger("c", None), "etcd on c is not a member of this cluster, and is ignored"),
+        (Stranger("c", "c2"), "etcd on c belongs to another cluster (c2), with separate data"),
         (Split(2, "c", ("c",)), "split view: c follows c at term 2"),
-        (Learner("d", None), "d is a learner, does not answer: it does not vote"),
+        (Learner("d", None), "d is a learner without a vote, and does not answer"),
     ],
 )
 def test_note_about_an_etcd_member_includes_its_name(note: EtcdNote, expected: str) -> None:
@@ -62,20 +62,26 @@ def test_note_about_an_etcd_member_includes_its_name(note: EtcdNote, expected: s
 
 def test_reason_mentions_an_election_when_etcd_has_no_leader() -> None:
     assert reason(Tally(QuorumOutcome.LEADERLESS, leaderless_s=2.0), Voter("a", "a", VoterStatus.NO_LEADER)) == (
-        "no leader for 2.0 s: an election is running, or quorum is being lost: a without a leader"
+        "etcd has had no leader for 2.0 s, so an election may be running. etcd on a has no leader"
+    )
+
+
+def test_reason_names_the_member_that_has_not_reported_if_the_state_is_unknown() -> None:
+    assert reason(Tally(QuorumOutcome.NONE_HEARD), Voter("austin", "austin", VoterStatus.AWAITED)) == (
+        "etcd's state is unknown, because the agent on austin has not reported yet"
     )
 
 
 def test_reason_lists_members_that_do_not_report() -> None:
     assert reason(Tally(QuorumOutcome.NO_MARGIN), *READING, Voter("c", "c", VoterStatus.AGENT_STOPPED)) == (
-        "2 of 3 members serve reads: one more failure loses quorum; c unheard"
+        "etcd has quorum with 2 of 3 members, and would lose it with one more failure. The agent on c is stopped"
     )
 
 
 def test_reason_explains_why_a_member_cannot_be_queried() -> None:
     unasked = Voter("c", "c", VoterStatus.UNASKED, Etcd(answering=False, reason="no library"))
     assert reason(Tally(QuorumOutcome.MARGIN_UNKNOWN), *READING, unasked) == (
-        "2 of 3 members serve reads; c cannot be queried: no library"
+        "etcd has quorum with at least 2 of 3 members. etcd on c cannot be queried: no library"
     )
 
 
@@ -83,11 +89,11 @@ def test_reason_describes_a_member_as_frozen_if_its_last_response_is_old() -> No
     stale = Voter("c", "c", VoterStatus.STALE)
     causes = QuorumCauses(missing=(MissingVoter(stale, (), (), None),))
     assert reason(Tally(QuorumOutcome.NO_MARGIN), *READING, stale, causes=causes).endswith(
-        "(c: frozen, or its agent is frozen)"
+        "etcd or the agent on c is frozen"
     )
 
 
 def test_reason_for_frequent_elections_names_a_slow_disk_or_points_to_the_etcd_log() -> None:
-    assert reason(CHURNING, *READING).endswith("do not explain it: check etcd's log")
+    assert reason(CHURNING, *READING).endswith("do not explain it, so check etcd's log")
     causes = QuorumCauses(starved=(StarvedMember("b", "disk", 0.4, "mmcblk0"),))
-    assert reason(CHURNING, *READING, causes=causes).endswith("b: its disk mmcblk0 takes 400 ms per request")
+    assert reason(CHURNING, *READING, causes=causes).endswith("On b, the disk mmcblk0 takes 400 ms per request")

@@ -1,0 +1,53 @@
+"""Advice for the operator, as whole sentences. The headline and the notifications share it, so that they agree."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.failover.decision import Decision
+from vagus_controller.core.failover.guards import GuardName
+from vagus_controller.core.fleet.fleet import Pair
+
+NO_ACTION: Final = "No action is needed."
+NOT_URGENT: Final = "This is not urgent."
+CONTROLLER: Final = "Check that the MQTT broker is running, and that the controller can reach it."
+KEEP_MEMBERS: Final = "Leave the working etcd members running."
+QUORUM: Final = "On the controller, `vagusctl why quorum` shows the state of each member."
+_AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why the agent is not reporting."
+_LIVENESS: Final[dict[str, str]] = {
+    LivenessState.DOWN: "Check the power and network of {place}.",
+    LivenessState.OFFLINE: "On {node}, run `sudo systemctl start vagus-agent`, unless you stopped it on purpose.",
+    LivenessState.CUT_OFF: _AGENT_LOG,
+    LivenessState.UNKNOWN: f"Check the power and network of {{place}}. {_AGENT_LOG}",
+    LivenessState.REBOOTED: "Check the power supply of {node}. `sudo journalctl -b -1 -e` there shows its last log.",
+}
+
+
+def liveness(state: str, place: str, node: str) -> str:
+    """Return advice about absent nodes, or "" if there is none. `place` names them all, and `node` is one of them."""
+    return _LIVENESS.get(state, "").format(place=place, node=node)
+
+
+def link(pairs: Iterable[Pair], *, tailscale: bool) -> str:
+    """Return advice about failing links. It names the node that has the most of them."""
+    failures = Counter(node for pair in pairs for node in pair)
+    node = min(failures, key=lambda name: (-failures[name], name))
+    if tailscale:
+        return f"On {node}, run `tailscale status`, then `sudo vagus-agent doctor` to see what to try."
+    return f"On {node}, run `sudo vagus-agent doctor`."
+
+
+def blocked(waiting: Decision) -> str:
+    """Return why a pair does not fail over, and how to let it."""
+    if waiting.kind == "recommend":
+        return "Approve the move on the Failover page."
+    if waiting.guard is GuardName.PAUSE:
+        return "Automatic failover is paused. End the pause on the Failover page to let the traffic move."
+    return f"Failover is blocked: {waiting.brief or waiting.reason}."
+
+
+def load(node: str) -> str:
+    return f"Reduce the load on {node}."

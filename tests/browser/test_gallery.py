@@ -1,0 +1,59 @@
+"""Holds the notifications and the output of vagusctl in the gallery's situations to the rules for readable text."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from browser.gallery import capture
+from browser.gallery.site import COLUMNS
+from browser.gallery.situations import SITUATIONS
+from browser.reference_fleet import THREE
+
+# The situations run on three nodes, to be quick. "bad-day" needs more, and "node-cut" would repeat "three-nodes".
+NAMES = [name for name in SITUATIONS if name not in ("bad-day", "node-cut")]
+FLAWS = {
+    "nested parentheses": r"\([^()]*\(",
+    "an empty slot": r"\(\)|: ?[.,;]|\w ?, ?[,.]|\bNone\b|\{\w*\}",
+    "a doubled stop": r"(?<!\.)\.\.(?!\.)",
+    "a capitalised name": r"\b(Austin|Berlin|Tokyo)-\d|\bEtcd\b",
+    '"dead" instead of "down"': r"\b(is|are|was) dead\b",
+}
+PROBE_INTERNALS = re.compile(r"burst|overdue|epoch|adopt|reflex|permit|probes lost", re.IGNORECASE)
+
+
+def flaws(text: str) -> list[str]:
+    unwrapped = " ".join(text.split())
+    return [
+        f"{name}: {unwrapped[max(found.start() - 40, 0) : found.end() + 40]}"
+        for name, pattern in FLAWS.items()
+        if (found := re.search(pattern, unwrapped))
+    ]
+
+
+@pytest.mark.parametrize(
+    "text", ["up (reflex: down (5 lost))", "goes via overlay ()", "would block a move:.", "Tokyo-1 is up", "it is dead"]
+)
+def test_each_kind_of_flaw_is_found(text: str) -> None:
+    assert len(flaws(text)) == 1
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_output_is_readable(name: str) -> None:
+    situation = SITUATIONS[name]._replace(sites=THREE)
+    with capture.play(situation) as site:
+        for command in capture.commands(site, situation):
+            site.type(command)
+        faults = site.operator.fleet().faults
+    problems = []
+    messages = [f"{sent.title}\n{sent.text}" for sent in site.fleet.controller.notifications]
+    for message in (*messages, *(f"{fault.text}. {fault.advice}" for fault in faults)):
+        problems += flaws(message) + [f"{word} in: {message}" for word in PROBE_INTERNALS.findall(message)]
+    for command, output in site.transcript:
+        lines = output.splitlines()
+        found = flaws(output) + [f"too wide: {line}" for line in lines if len(line) > COLUMNS]
+        if PROBE_INTERNALS.search(lines[0]) or lines[0].startswith("vagusctl:"):
+            found.append(f"first line: {lines[0]}")
+        problems += [f"vagusctl {command}: {flaw}" for flaw in found]
+    assert not problems, "\n".join(problems)
