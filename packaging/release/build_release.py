@@ -9,8 +9,9 @@
   vagus-VERSION/systemd               systemd units
   vagus-VERSION/examples              example settings
 
-The version comes from protocol/vagus_protocol/__init__.py. Builds are reproducible: the same commit and locks produce
-the same bytes.
+VERSION comes from protocol/vagus_protocol/__init__.py. The release's own version also names the commit (see
+source_version.py), but the directory's name does not, so each build replaces the last. Builds are reproducible: the
+same commit and locks produce the same bytes.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from pathlib import Path
 from typing import Final
 
 import lock_release
+import source_version
 from compile_armv7l import compile_all
 from install_release import PARTS, Refused, Requirement
 from wheelhouse import (
@@ -36,7 +38,6 @@ from wheelhouse import (
     default_cache,
     needed_glibc,
     read_lock_file,
-    run,
     sha256_of,
     source_epoch,
     targets,
@@ -47,7 +48,7 @@ SOURCE: Final = Path(__file__).parents[2]
 
 def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget], *, may_compile: bool) -> Path:
     """Build the release and return its directory. An existing directory is replaced only after the build succeeds."""
-    epoch = source_epoch(source)
+    epoch, release_version = source_epoch(source), source_version.release_version(source)
     # Process the oldest Python first, because abi3 wheels compiled for it also work on newer ones.
     locks = {
         target: read_lock_file(target.lock)
@@ -58,16 +59,18 @@ def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Buil
         target: _collect_wheels(wheelhouse, target, target_files, may_compile=may_compile)
         for target, target_files in files.items()
     }
-    wheelhouse.echo("building vagus")
-    vagus_wheel = wheelhouse.build(source, epoch)
+    wheelhouse.echo(f"building vagus {release_version}")
+    with wheelhouse.scratch() as scratch:
+        vagus_wheel = wheelhouse.build(source_version.stamped_source(source, release_version, scratch), epoch)
     version = vagus_wheel.name.split("-")[1]
-    partial = out / f".vagus-{version}.partial"
+    final = out / f"vagus-{version.partition('+')[0]}"
+    partial = out / f".{final.name}.partial"
     shutil.rmtree(partial, ignore_errors=True)
     for target, target_files in wheels.items():
         _lay_out(partial, target, version, {**target_files, _vagus_requirement(vagus_wheel, version): vagus_wheel})
     manifest = {
         "version": version,
-        "commit": _commit(source),
+        "commit": source_version.commit(source),
         "targets": {
             str(target): {"glibc": needed_glibc((path.name for path in target_files.values()), target.python)}
             for target, target_files in wheels.items()
@@ -81,7 +84,6 @@ def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Buil
         folder.mkdir(exist_ok=True)
         shutil.copyfile(example, folder / example.name)
     _finalize(partial, epoch)
-    final = out / f"vagus-{version}"
     shutil.rmtree(final, ignore_errors=True)
     partial.replace(final)
     return final
@@ -156,15 +158,6 @@ def _finalize(folder: Path, epoch: int) -> None:
     for path in (*folder.rglob("*"), folder):
         path.chmod(0o755 if path.is_dir() or path.name == "install-release" else 0o644)
         os.utime(path, (epoch, epoch))
-
-
-def _commit(source: Path) -> str:
-    """Return the commit hash, with "+" appended if there are uncommitted changes, or "" outside a git repository."""
-    try:
-        commit = run(["git", "-C", source, "rev-parse", "HEAD"], "git rev-parse").strip()
-        return commit + ("+" if run(["git", "-C", source, "status", "--porcelain"], "git status") else "")
-    except (Refused, OSError):
-        return ""
 
 
 def format_contents(wheelhouse: Wheelhouse, wanted: Sequence[BuildTarget]) -> str:

@@ -7,7 +7,11 @@ import subprocess
 from pathlib import Path
 
 from playbook_fleet import REPOSITORY
+from source_version import release_version
 from vagus_protocol import __version__
+
+# The version of a release that is built from this repository. Its directory is named after `__version__`.
+BUILT_VERSION = release_version(REPOSITORY)
 
 
 def copy_source(directory: Path, version: str, *changes: tuple[str, str, str]) -> Path:

@@ -8,10 +8,10 @@ import pytest
 import yaml
 
 from hosts import booted
+from other_version import BUILT_VERSION
 from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source
 from snapshot import left_behind
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
-from vagus_protocol import __version__
 
 RELEASE_0_1 = "ee2775cb0dfb"
 SHOW_KEYS = (
@@ -39,7 +39,7 @@ def test_upgrade_from_release_0_1_keeps_the_keys_and_the_tunnels(fleet, tmp_path
     fleet.write_inventory()
     fleet.play("site.yml", "-e", "vagus_activate=true")
     fleet.until("/links", all_proven, DEFAULT_TIMEOUT_S)
-    assert [node["version"] for node in fleet.api_get("/nodes")] == [__version__] * 2
+    assert [node["version"] for node in fleet.api_get("/nodes")] == [BUILT_VERSION] * 2
     assert [host.ssh(SHOW_KEYS).stdout for host in fleet.nodes] == keys
     assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
 

@@ -15,6 +15,7 @@ import doc_commands
 import etcd_cluster
 from hosts import HostPlacement, booted
 from joined_fleet import JoinedFleet
+from other_version import BUILT_VERSION
 from playbook_fleet import REPOSITORY, extract_source
 from snapshot import left_behind
 from vagus_lab.harness.routers import RouterSpec
@@ -77,7 +78,7 @@ def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited
     fleet.join("austin", "--again")
     assert "autosave_interval 60" in fleet.run_on("austin", "cat /etc/vagus/broker/mosquitto.conf")
     assert "2 of 2" in fleet.join("tokyo", "--again", "--site", "Tokyo")
-    fleet.wait_for_versions(austin=__version__, tokyo=__version__)
+    fleet.wait_for_versions(austin=BUILT_VERSION, tokyo=BUILT_VERSION)
     assert [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")] == keys
     fleet.run_on("tokyo", "grep -x '# mine' /etc/vagus/agent.toml; grep -x 'site = \"Tokyo\"' /etc/vagus/agent.toml")
     assert "cap_net_raw" in fleet.run_on("tokyo", "systemctl show vagus-agent -P AmbientCapabilities")

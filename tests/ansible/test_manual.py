@@ -18,11 +18,11 @@ import pytest
 
 import doc_commands
 from hosts import BootedHost, HostPlacement, Hosts
+from other_version import BUILT_VERSION
 from playbook_fleet import REPOSITORY
 from snapshot import differences
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 from vagus_lab.polling import until
-from vagus_protocol import __version__
 
 NODES = ("tokyo", "austin", "berlin")
 # The documentation uses phrases such as "on every node" to state where a step runs. This maps each phrase to test
@@ -206,7 +206,7 @@ def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
 def test_documented_commands_build_and_install_a_release(user: ManualUser) -> None:
     user.follow("install.md", "Build a release")
     *_, output = user.follow("install.md", "Install a release")
-    assert json.loads(output)["active"] == __version__
+    assert json.loads(output)["active"] == BUILT_VERSION
 
 
 def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -> None:

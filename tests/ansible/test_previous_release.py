@@ -13,8 +13,8 @@ import pytest
 
 import doc_commands
 from joined_fleet import JoinedFleet, joined_fleet
+from other_version import BUILT_VERSION as NEW
 from playbook_fleet import build_release, extract_source
-from vagus_protocol import __version__ as NEW
 
 RELEASE_0_3, OLD = "e7067cb60534", "0.3.0"
 PAIR = "austin--tokyo"

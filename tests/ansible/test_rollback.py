@@ -10,11 +10,10 @@ from pathlib import Path
 
 import manual_install
 from hosts import BootedHost, Hosts
-from other_version import copy_source
+from other_version import BUILT_VERSION, copy_source
 from playbook_fleet import build_release
-from vagus_protocol import __version__
 
-OLD, NEW = __version__, "9.3.0"
+OLD, NEW = BUILT_VERSION, "9.3.0"
 SETTINGS = "/etc/vagus/agent.toml"
 
 
@@ -45,7 +44,7 @@ def test_rollback_restores_the_previous_release_and_its_settings(booted: Callabl
     host.ssh("useradd --system --no-create-home --shell /usr/sbin/nologin vagus-agent")
     unit = "/etc/systemd/system/vagus-agent.service"
     activate(host, releases[OLD])
-    host.ssh(f"cp /root/vagus-{OLD}/systemd/vagus-agent.service {unit}")
+    host.ssh(f"cp /root/{releases[OLD].name}/systemd/vagus-agent.service {unit}")
     manual_install.configure_agent(hosts, "tokyo", "tokyo", secrets.token_bytes(32))
     before = host.ssh(f"cat {SETTINGS}").stdout
     assert restart_agent(host) == f"releases/{OLD}"

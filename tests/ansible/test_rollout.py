@@ -15,12 +15,11 @@ import pytest
 
 import wording
 from hosts import Hosts
-from other_version import copy_source
+from other_version import BUILT_VERSION, copy_source
 from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from vagus_lab.polling import until
-from vagus_protocol import __version__
 
-OLD, NEW = __version__, "9.3.0"
+OLD, NEW = BUILT_VERSION, "9.3.0"
 # Each batch of upgraded nodes gets 60 s to become healthy, and must stay healthy for 4 s. The timeout cannot be much
 # shorter, because an incident about a crashed agent stays open for 30 s after the agent recovers.
 ROLLOUT_TIMEOUTS = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}

@@ -8,10 +8,12 @@ from __future__ import annotations
 import pytest
 
 from joined_fleet import joined_fleet
+from other_version import BUILT_VERSION as NOW
 from playbook_fleet import REPOSITORY, extract_source
-from vagus_protocol import __version__ as NOW
+from vagus_protocol import __version__
 
 RELEASE_0_2 = "2f273b39f651"
+RELEASE_DIR = f"vagus-{__version__}"
 
 
 @pytest.fixture(scope="module")
@@ -49,14 +51,14 @@ def assert_fails_over(fleet):
 
 def test_one_command_upgrades_the_controller_host(fleet):
     tunnel = fleet.run_on("austin", "cat /sys/class/net/wg-vagus/ifindex")
-    command = f"cd vagus-{NOW} && ./install-release --release . --upgrade"
+    command = f"cd {RELEASE_DIR} && ./install-release --release . --upgrade"
     assert "Restarting vagus-controller" in fleet.run_on("austin", command)
     assert fleet.parts("austin") == ["agent", "etcd", "controller"]
     fleet.run_on(
-        "austin", f"cd vagus-{NOW}/systemd; for u in /etc/systemd/system/vagus-*.service; do cmp $u ${{u##*/}}; done"
+        "austin", f"cd {RELEASE_DIR}/systemd; for u in /etc/systemd/system/vagus-*.service; do cmp $u ${{u##*/}}; done"
     )
     fleet.run_on(
-        "austin", f"diff -r vagus-{NOW} /opt/vagus/offered; test ! -e /etc/systemd/system/vagus-upgrade.service"
+        "austin", f"diff -r {RELEASE_DIR} /opt/vagus/offered; test ! -e /etc/systemd/system/vagus-upgrade.service"
     )
     assert fleet.run_on("austin", "cat /sys/class/net/wg-vagus/ifindex") == tunnel
     fleet.wait_for_versions(austin=NOW, tokyo="0.2.0")

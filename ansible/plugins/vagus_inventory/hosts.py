@@ -137,9 +137,17 @@ def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
 
 
 def release_version(directory: str) -> str:
-    """Return the release version in the name of `directory`, or "" if it is not named like a release."""
+    """Return the version of the release in `directory`, or "" if it is not named like a release.
+
+    A release that was built in a clone adds its commit to the version in the directory's name, as in `0.4.0+g1a2b3c4`.
+    """
     name = Path(directory).name
-    return name.removeprefix("vagus-") if name.startswith("vagus-") else ""
+    named = name.removeprefix("vagus-") if name.startswith("vagus-") else ""
+    try:
+        version = str(json.loads(Path(directory, "release.json").read_text())["version"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return named
+    return version if version.partition("+")[0] == named else named
 
 
 def inspect_release(directory: Path) -> tuple[list[str], list[str]]:

@@ -400,6 +400,15 @@ def test_missing_or_damaged_release_directory_is_reported(tmp_path: Any) -> None
     assert hosts.inspect_release(folder) == (["aarch64-cp311"], [])
 
 
+@pytest.mark.parametrize("name", ["vagus-0.1.0", "vagus-0.1.0+g1a2b3c4"])
+def test_version_of_a_release_from_a_clone_includes_its_commit(tmp_path: Any, name: str) -> None:
+    folder = tmp_path / name
+    folder.mkdir()
+    (folder / "release.json").write_text(json.dumps({"version": "0.1.0+g1a2b3c4", "targets": {"aarch64-cp311": {}}}))
+    assert hosts.release_version(str(folder)) == "0.1.0+g1a2b3c4"
+    assert hosts.inspect_release(folder) == (["aarch64-cp311"], [])
+
+
 @pytest.mark.parametrize(
     ("record", "has"), [({"parts": ["agent", "etcd"]}, True), ({"parts": ["controller"]}, False), ({}, False)]
 )
