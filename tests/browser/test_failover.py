@@ -34,9 +34,11 @@ def test_failover_page_hides_pairs_on_their_primary_path_by_default(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.open(page, "/failover")
-    expect(page.locator("#on-primary")).to_have_text("All 6 pairs on primary.")
+    expect(page.locator("#standing")).to_contain_text("All 6 pairs are on the primary path")
+    expect(page.locator("#standing")).to_contain_text("What to do: nothing.")
     site.publish("fleet", samples.troubled())
-    expect(page.locator("#on-primary")).to_have_text("2 pairs on primary, 4 not.")
+    expect(page.locator("#standing")).to_contain_text("3 of 6 pairs are on the backup")
+    expect(page.locator("#standing")).to_contain_text(f"Check Tailscale on {OSAKA}.")
     table = page.get_by_role("table", name="Assignments")
     expect(table.locator("tbody")).to_have_count(4)
     page.get_by_label("Include pairs on primary").check()
@@ -96,7 +98,7 @@ def test_page_shows_the_progress_of_a_staged_move_as_each_stage_ends(
     site.open(page, "/failover")
     progress = page.locator("#progress")
     expect(progress).to_contain_text("Canary 0 of 1 confirmed")
-    expect(progress).to_contain_text(f"{BERLIN} ↔ {LISBON} overlay → backup: on trial")
+    expect(progress).to_contain_text(f"{BERLIN} ↔ {LISBON} overlay → backup: testing the new path.")
     canary, rest = plan.stages
     result = replace(canary, steps=(replace(canary.steps[0], state="confirmed"),))
     tried = replace(rest, steps=(replace(rest.steps[0], state="rolled back", reason="no answer over backup"),))
@@ -104,7 +106,7 @@ def test_page_shows_the_progress_of_a_staged_move_as_each_stage_ends(
     expect(progress).to_contain_text("Canary 1 of 1 confirmed")
     operator.plan_views = (replace(plan, stages=(result, tried), state="stopped", outcome="a trial failed"),)
     expect(progress).to_contain_text("A trial failed.")
-    expect(progress).to_contain_text("rolled back No answer over backup.")
+    expect(progress).to_contain_text("rolled back. No answer over backup.")
 
 
 def test_page_shows_how_long_a_failover_drill_interrupted_traffic(
@@ -113,7 +115,7 @@ def test_page_shows_how_long_a_failover_drill_interrupted_traffic(
     operator.drill_views = (samples.drill(f"{BERLIN}--{OSAKA}"),)
     site.open(page, "/failover")
     page.locator("#progress summary").click()
-    expect(page.locator("#progress")).to_contain_text("ok; out gap 40 ms, back no gap")
+    expect(page.locator("#progress")).to_contain_text("passed. Traffic paused for 40 ms on the way out.")
     form = page.get_by_role("region", name="Drill", exact=True)
     form.get_by_label("Scope").select_option("site")
     form.get_by_label("Name").select_option("lisbon")
@@ -136,11 +138,13 @@ def test_operator_can_pause_and_resume_automatic_failover(
     form.get_by_label("Reason").fill("a new disk")
     form.get_by_role("button", name="Pause").click()
     dialog = page.get_by_role("dialog", name=f"Pause node {OSAKA}")
-    expect(dialog).to_contain_text("automatic failover is off for node pi-osaka, even for traffic on a dead path.")
+    expect(dialog).to_contain_text("automatic failover is off for node pi-osaka, even if a path goes down.")
     dialog.get_by_role("button", name="Pause for 4 hours").click()
     expect(dialog).to_be_hidden()
     site.publish("fleet", samples.troubled())
-    expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. By ines; ends in 4")
+    expect(page.locator("#pauses")).to_contain_text(
+        "Site lisbon is paused. Router swap. The pause was set by ines and ends in 4"
+    )
     page.get_by_role("button", name="Resume").click()
     resume = page.get_by_role("dialog", name="Resume")
     resume.get_by_role("button", name="Resume").click()

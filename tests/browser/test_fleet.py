@@ -45,7 +45,7 @@ def test_fleet_page_shows_the_nodes_their_links_and_recent_decisions(page: Page)
     nodes = page.get_by_role("table", name="Nodes")
     for name in (BERLIN, LISBON, OSAKA, VPS):
         expect(nodes.get_by_role("rowheader", name=name)).to_be_visible()
-    expect(page.locator("#ledger .history > li")).to_have_count(len(samples.ledger()))
+    expect(page.locator("#ledger > .history > li")).to_contain_text([f"3 pairs of {OSAKA}", "blocked", "Router swap"])
     for landmark in ("banner", "main"):
         expect(page.get_by_role(landmark)).to_be_visible()  # type: ignore[arg-type]
 
@@ -99,7 +99,7 @@ def test_quorum_panel_shows_how_many_etcd_members_may_fail(page: Page, site: Sit
     site.publish("fleet", samples.quorum_at_risk())
     quorum = page.get_by_role("region", name="Quorum")
     expect(quorum).to_contain_text("One more failure loses quorum.")
-    expect(quorum).to_contain_text(f"Slow disk? {LISBON}: mmcblk0 is busy 97 % of the time")
+    expect(quorum).to_contain_text(f"etcd on {LISBON} is waiting for its disk mmcblk0, which is busy 97 %")
 
 
 def test_page_of_standby_controller_names_the_leader(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
@@ -114,7 +114,7 @@ def test_empty_fleet_page_explains_how_to_get_started(page: Page, site: SiteHarn
     site.publish("fleet", samples.empty())
     expect(page.get_by_role("heading", level=1)).to_have_text("No node has reported yet.")
     expect(page.locator("#headline")).to_contain_text("Set up an agent on a node")
-    expect(page.locator("#links")).to_contain_text("a pair appears when two agents name each other as peers")
+    expect(page.locator("#links")).to_contain_text("Links appear here once the fleet has two nodes.")
     expect(page.locator("#nodes")).to_contain_text("No node has reported yet.")
     expect(page.get_by_role("region", name="Quorum")).to_contain_text("No etcd")
     site.publish("fleet", samples.healthy())
@@ -191,7 +191,7 @@ def test_resuming_automatic_failover_asks_for_confirmation(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.publish("fleet", samples.troubled())
-    expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. By ines; ends in 4")
+    expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. The pause was set by ines")
     page.get_by_role("button", name="Resume").click()
     page.get_by_role("dialog").get_by_role("button", name="Resume").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
@@ -203,7 +203,7 @@ def test_fleet_summary_shows_how_many_pairs_have_no_working_backup(page: Page, s
     expect(network).to_contain_text("All on primary, standbys proven.")
     site.publish("fleet", samples.stuck())
     expect(network).to_contain_text("cut off")
-    expect(network).to_contain_text("on a dead path")
+    expect(network).to_contain_text("on a path that is down")
     expect(network).not_to_contain_text("proven.")
     healthy = samples.healthy()
     site.publish("fleet", replace(healthy, pairs=tuple(replace(pair, paths=pair.paths[:1]) for pair in healthy.pairs)))
@@ -217,7 +217,7 @@ def test_fleet_page_shows_a_blocked_failover_with_a_button_to_move_the_traffic(
 ) -> None:
     blocked = page.locator("#pauses li")
     site.publish("fleet", samples.stuck())
-    expect(blocked).to_contain_text(f"Failover blocked: {BERLIN} ↔ {OSAKA}. Overlay and backup are dead.")
+    expect(blocked).to_contain_text(f"Failover blocked: {BERLIN} ↔ {OSAKA}. The overlay is down")
     expect(blocked.get_by_role("button", name="Switch over to backup")).to_be_visible()
     site.publish("fleet", samples.recommended())
     expect(blocked).to_contain_text(f"Needs approval: {LISBON} ↔ {VPS}.")
@@ -232,7 +232,7 @@ def test_open_maintenance_window_is_shown_at_top_of_page(page: Page, site: SiteH
     expect(page.get_by_role("banner")).to_contain_text("automatic")
     window = WindowView(scope="fleet", target="", at="sun 02:00-04:00", reason="router firmware")
     site.publish("fleet", replace(samples.healthy(), windows=(window,)))
-    expect(page.locator("#pauses")).to_contain_text("Maintenance window: the whole fleet. Router firmware.")
+    expect(page.locator("#pauses")).to_contain_text("The whole fleet is in a maintenance window. Router firmware.")
     expect(page.get_by_role("banner")).to_contain_text("paused")
     expect(page.locator("#vitals li[data-key=deeds]")).to_contain_text("Paused")
 
@@ -283,7 +283,7 @@ def test_links_of_a_hundred_nodes_without_sites_are_shown_as_a_matrix_of_nodes(p
     link = nodes.locator('a[href="/pairs/austin-00--austin-99"]')
     expect(link).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, direct, traffic")
     expect(matrix(page, "Sites by sites")).to_have_count(0)
-    expect(page.locator("#links")).to_contain_text("69 more pairs not shown: filter by node or site.")
+    expect(page.locator("#links")).to_contain_text("69 more pairs not shown. Filter by node or site.")
     # A changed measurement must not rebuild the matrix, so this element has to stay in the document.
     link.evaluate("link => { window.stays = link; }")
     slower = samples.one_site()

@@ -26,7 +26,7 @@ def test_incident_list_separates_open_and_past_incidents(page: Page, site: SiteH
     past = page.get_by_role("region", name="Past")
     expect(past.get_by_role("listitem")).to_have_count(1)
     expect(past).to_contain_text("Load spike on pi-berlin.")
-    expect(past).to_contain_text("over after 5 min")
+    expect(past).to_contain_text("ended after 5 min")
 
 
 def test_incident_list_updates_without_reload(page: Page, site: SiteHarness) -> None:
@@ -66,10 +66,10 @@ def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(pa
     site.open(page, "/incidents")
     page.get_by_role("link", name="Overlay of pi-osaka is dead.").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Overlay of pi-osaka is dead")
-    expect(page.locator("#standing")).to_contain_text("Critical: open for 4")
-    expect(page.locator("#standing")).to_contain_text("Automatic action: moved 3 pairs to backup.")
+    expect(page.locator("#standing")).to_contain_text("Critical, open for 4")
+    expect(page.locator("#standing")).to_contain_text("Moved 3 pairs to backup.")
     cause = page.get_by_role("region", name="Cause")
-    expect(cause.get_by_role("link", name=f"{OSAKA} ↔ {VPS} by overlay")).to_have_attribute(
+    expect(cause.get_by_role("link", name=f"{OSAKA} ↔ {VPS} (overlay)")).to_have_attribute(
         "href", f"/pairs/{OSAKA}--{VPS}"
     )
     expect(cause.get_by_text("One more failure loses it.")).to_be_hidden()
@@ -79,15 +79,15 @@ def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(pa
     site.publish("incident", replace(osaka_overlay_incident(), did="moved 3 pairs to backup and home again"))
     expect(page.locator("#standing")).to_contain_text("home again")
     expect(cause.get_by_text("One more failure loses it.")).to_be_visible()
-    expect(page.get_by_role("region", name="What happened").get_by_role("listitem").first).to_contain_text("failover")
+    expect(page.get_by_role("region", name="What happened").get_by_role("listitem").first).to_contain_text("Failover")
 
 
 def test_incident_page_shows_how_many_packets_the_copies_carried(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents/12")
-    expect(page.locator("#standing")).to_contain_text("Automatic action")
+    expect(page.locator("#standing")).to_contain_text("Moved 3 pairs to backup.")
     expect(page.locator("#standing")).not_to_contain_text("Copies")
     site.publish("incident", replace(osaka_overlay_incident(), rescued=46))
-    expect(page.locator("#standing")).to_contain_text("Copies: they carried 46 packets that would have been lost.")
+    expect(page.locator("#standing")).to_contain_text("Copies carried 46 packets that would have been lost.")
 
 
 def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: SiteHarness) -> None:

@@ -68,20 +68,22 @@ def query_params(url: str) -> dict[str, str]:
 
 def test_node_page_shows_status_and_advice(osaka_page: Page, site: SiteHarness) -> None:
     status = osaka_page.locator("#standing")
-    expect(status).to_contain_text("Needs attention: load spike, traffic to 3 of 3 peers is on backup.")
+    expect(status.locator(".state-line")).to_have_text("Needs attention")
+    expect(status).to_contain_text("pi-osaka is reporting. Traffic to all 3 peers is on the backup.")
     expect(status).to_contain_text("What to do: Not urgent. Check Tailscale on pi-osaka.")
     expect(status).to_contain_text("mmcblk0 is busy 97 %")
     expect(osaka_page.locator("#who")).to_contain_text("10.70.0.1, fd70::1")
     expect(osaka_page.locator("#who")).to_contain_text("3f1c9a52")
     site.publish("fleet", samples.healthy())
-    expect(status).to_contain_text("All well: the agent is reporting, traffic to all 3 peers is on primary.")
+    expect(status.locator(".state-line")).to_have_text("All well")
+    expect(status).to_contain_text("Traffic to all 3 peers is on the primary path.")
     expect(status).to_contain_text("What to do: nothing.")
 
 
 def test_node_page_reports_read_only_disk_and_undervoltage(osaka_page: Page, site: SiteHarness) -> None:
     site.publish("fleet", node_samples.failing_hardware())
     status = osaka_page.locator("#standing")
-    expect(status).to_contain_text("Needs attention: unwritable disk")
+    expect(status.locator(".state-line")).to_have_text("Needs attention")
     expect(status).to_contain_text("/var/lib/vagus-agent/state.json cannot be written")
     expect(status).to_contain_text("replace the power supply or its cable")
     machine = osaka_page.locator("#machine")
@@ -170,7 +172,7 @@ def test_keyboard_moves_cursor_in_all_charts_together(osaka_page: Page) -> None:
 
 
 def test_failovers_are_marked_in_charts_and_described_on_hover(osaka_page: Page, site: SiteHarness) -> None:
-    expect(osaka_page.locator("#past")).to_contain_text("failover")
+    expect(osaka_page.locator("#past")).to_contain_text(f"3 pairs of {OSAKA}")
     plot = chart(osaka_page, "Load per core").locator(".u-over")
     box = bounding_box(plot)
     plot.hover(position={"x": box["width"] - 2, "y": box["height"] / 2})
@@ -282,26 +284,28 @@ def test_period_without_history_shows_no_data_message(page: Page, site: SiteHarn
 
     page.route("**/history?**", empty_history)
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#charts-words")).to_contain_text("No data for this period")
+    expect(page.locator("#charts-words")).to_contain_text("There is no data for this period")
 
 
 def test_node_page_shows_agent_settings_links_and_services(osaka_page: Page) -> None:
-    agent = osaka_page.get_by_role("region", name="Agent settings")
+    osaka_page.get_by_text("Agent settings").click()
+    agent = osaka_page.locator("#agent")
+    expect(agent).to_be_visible()
     for text in (
-        "Reflex orphaned. Without a leading controller, the agent itself moves traffic",
+        "If a path goes down, the agent moves traffic to a proven path by itself",
         "Automatic failover is allowed.",
         "It runs an etcd member.",
-        "Applied: epoch 3, generation 12.",
-        "No drift",
+        "Applied (epoch 3, generation 12).",
+        "Routes and rules match the assignments.",
         "probed every 250 ms while in use",
-        f"{BERLIN} 10.70.0.2, fd70::2 by overlay, backup",
+        f"{BERLIN} 10.70.0.2, fd70::2 via overlay and backup",
     ):
         expect(agent).to_contain_text(text)
     links = osaka_page.get_by_role("region", name="Links to peers")
     row = links.get_by_role("row", name=re.compile(f"^{VPS}"))
     expect(row).to_contain_text("backup")
-    expect(row).to_contain_text("6 probes in a row without an answer.")
-    expect(row).to_contain_text("Verified on backup")
+    expect(row).to_contain_text("overlay down")
+    expect(row).to_contain_text("Verified on the backup.")
     expect(row.get_by_role("link", name="Details")).to_have_attribute("href", f"/pairs/{OSAKA}--{VPS}")
     expect(osaka_page.locator("#services")).to_contain_text(
         "Longhorn at pi-berlin: connection refused at 10.70.0.1:9500."
@@ -321,7 +325,7 @@ def test_node_page_warns_when_the_kernel_routes_traffic_over_the_wrong_interface
     )
     site.publish("fleet", replace(healthy, nodes=drifted, pairs=pairs))
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#agent")).to_contain_text("Drift: 10.70.0.3 goes by eth0, not by tailscale0.")
+    expect(page.locator("#agent")).to_contain_text("10.70.0.3 goes by eth0, not by tailscale0.")
     expect(page.locator("#links")).to_contain_text("no vagus route")
 
 
@@ -340,7 +344,7 @@ def test_link_charts_show_the_worst_peers_until_the_user_selects_a_peer(page: Pa
     peer = site.operator.view.nodes[7].name
     page.get_by_label("Links to", exact=True).select_option(peer)
     expect(rows).to_have_count(2)
-    expect(rows.first).to_contain_text(f"{peer} by overlay")
+    expect(rows.first).to_contain_text(f"{peer} via overlay")
 
 
 def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> None:
@@ -365,8 +369,10 @@ def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> 
 def test_page_of_a_healthy_node_names_the_peer_whose_overlay_is_down(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/nodes/{VPS}")
-    expect(page.locator("#standing")).to_contain_text("All well: traffic to 1 of 3 peers is on backup.")
-    expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down. Not urgent.")
+    expect(page.locator("#standing")).to_contain_text("All well")
+    expect(page.locator("#standing")).to_contain_text("Traffic to 1 of 3 peers is on the backup.")
+    expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down")
+    expect(page.locator("#standing")).to_contain_text("What to do: Not urgent.")
 
 
 def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
@@ -374,7 +380,7 @@ def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHar
     site.open(page, f"/nodes/{OSAKA}")
     page.get_by_role("button", name="Pause").click()
     dialog = page.get_by_role("dialog", name=f"Pause node {OSAKA}")
-    expect(dialog).to_contain_text(f"automatic failover is off for node {OSAKA}, even for traffic on a dead path.")
+    expect(dialog).to_contain_text(f"automatic failover is off for node {OSAKA}, even if a path goes down.")
     expect(dialog.get_by_label("For")).to_have_value("3600")
     dialog.get_by_role("button", name="Pause").click()
     assert operator.calls == []  # the dialog does not submit without a reason
@@ -391,7 +397,8 @@ def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHar
     site.publish("fleet", replace(healthy, pauses=(node_pause, sites, *others)))
     pauses = page.locator("#pauses li")
     expect(pauses).to_have_count(2)
-    expect(pauses.first).to_contain_text(re.compile(f"Node {OSAKA} is paused. A new disk. By ines; ends in (4|3) h"))
+    expect(pauses.first).to_contain_text(f"Node {OSAKA} is paused. A new disk.")
+    expect(pauses.first).to_contain_text(re.compile("set by ines and ends in (4|3) h"))
     expect(pauses.last).to_contain_text("Site osaka is paused. Router swap.")
     expect(page.get_by_role("button", name="Pause")).to_have_count(0)
     pauses.first.get_by_role("button", name="Resume").click()
@@ -426,14 +433,15 @@ def test_unknown_node_shows_not_found_message(page: Page, site: SiteHarness) -> 
 
 def test_node_page_warns_when_the_node_has_stopped_reporting(page: Page, site: SiteHarness) -> None:
     healthy = samples.healthy()
-    silent: Any = samples.verdict("liveness", OSAKA, "silent", Severity.WARNING, "no report for 40 s", since_s=40)
+    silent: Any = samples.verdict("liveness", OSAKA, "cut off", Severity.WARNING, "no report for 40 s", since_s=40)
     nodes = tuple(
         replace(node, liveness=silent, report=None, report_age_s=None) if node.name == OSAKA else node
         for node in healthy.nodes
     )
     site.publish("fleet", replace(healthy, nodes=nodes))
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#standing")).to_contain_text("Needs attention: silent")
+    expect(page.locator("#standing")).to_contain_text("Needs attention")
+    expect(page.locator("#standing")).to_contain_text(f"{OSAKA} is not reporting.")
     expect(page.locator("#machine")).to_contain_text("has not reported on the machine yet")
     expect(page.locator("#who")).to_contain_text("none yet")
 

@@ -23,9 +23,11 @@ def test_pair_page_shows_each_path_as_seen_from_both_nodes(page: Page, site: Sit
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{BERLIN} ↔ {OSAKA}")
     for path in ("overlay", "backup"):
         ends = page.get_by_role("table", name=f"{BERLIN_OSAKA} over {path}, both ends")
+        expect(ends).to_be_hidden()
+        page.get_by_role("region", name=path).get_by_text("Measurements").click()
         expect(ends.get_by_role("columnheader", name=f"seen from {BERLIN}")).to_be_visible()
         expect(ends.get_by_role("columnheader", name=f"seen from {OSAKA}")).to_be_visible()
-    expect(page.get_by_role("region", name="overlay")).to_contain_text("Not proven, because no answer for 41 s")
+    expect(page.get_by_role("region", name="overlay").locator(".state-line")).to_contain_text("Down")
     expect(page.get_by_role("region", name="overlay")).to_contain_text("it speaks of its control connection")
     expect(page.get_by_role("region", name="backup")).to_contain_text("carries traffic")
     expect(page.locator("#standing")).to_contain_text("On backup")
@@ -38,34 +40,36 @@ def test_page_warns_that_detecting_a_cut_takes_longer_on_a_metered_path(page: Pa
     lte = replace(backup, metered=True, idle_interval_s=5.0)
     site.publish("fleet", replace(fleet, pairs=(replace(pair, paths=(overlay, lte)), *others)))
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
-    expected = "Metered: probed every 5.0 s while idle, so detecting a cut can take that much longer."
+    expected = "This metered path is probed every 5.0 s while idle, so detecting a cut can take that much longer."
+    page.get_by_role("region", name="backup").get_by_text("Measurements").click()
     expect(page.get_by_role("region", name="backup").get_by_text(expected)).to_be_visible()
 
 
 def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
-    expect(page.locator("#standing")).to_contain_text("Last drill 3 d ago: ok, gap 40 ms.")
-    expect(page.locator("#checks")).to_contain_text("Backup proven passes: from both ends.")
-    expect(page.locator("#timeline")).to_contain_text("traffic is on the backup at both ends, 0.29 s after the cut")
+    expect(page.locator("#standing")).to_contain_text("The last drill passed 3 d ago, with a gap of 40 ms.")
+    expect(page.locator("#checks")).to_contain_text("Passes: From both ends.")
+    expect(page.locator("#timeline")).to_contain_text("the overlay is down from both ends", ignore_case=True)
     expect(page.locator("#timeline")).not_to_contain_text(VPS)
     site.publish("fleet", samples.troubled())
     expect(page.locator("#standing")).to_contain_text("On backup")
     entry = samples.ledger_entry(78, "failback", BERLIN_OSAKA, "proven for 60 s", "started")
     site.operator.ledger_entries.insert(0, entry)
     site.publish("ledger", entry)
-    expect(page.locator("#timeline li").first).to_contain_text("failback")
+    expect(page.locator("#timeline li").first).to_contain_text("proven for 60 s", ignore_case=True)
 
 
 def test_pair_charts_show_how_long_each_path_carried_the_traffic(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}?range=1h")
     charts = page.locator("#charts")
-    for title in ("Round trip, by path and end", "Loss, by path and end", "Active path, share of time"):
+    for title in ("Round trip", "Packet loss", "Path in use"):
         expect(charts).to_contain_text(title)
     for expected in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on primary, directly"):
         expect(charts).to_contain_text(expected)
     expect(charts.locator("canvas")).to_have_count(3)
-    for node in (BERLIN, OSAKA):
-        line = page.locator("#ways p", has_text=f"{node} sent")
+    lines = page.locator("#ways p")
+    expect(lines.first).to_contain_text("on the primary path for")
+    for line in lines.all():
         shares = [float(share) for share in re.findall(r"([\d.]+) %", line.inner_text())]
         assert abs(sum(shares) - 100) < 1.5
     page.get_by_text("7 d", exact=True).click()
@@ -91,7 +95,7 @@ def test_switchover_is_sent_only_after_confirmation(page: Page, site: SiteHarnes
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {BERLIN} ↔ {OSAKA} to backup")
-    expect(dialog).to_contain_text("leaves overlay and takes backup")
+    expect(dialog).to_contain_text("moves from the overlay to the backup")
     expect(dialog).to_contain_text("until an operator fails it back")
     dialog.get_by_role("button", name="Cancel").click()
     expect(dialog).to_be_hidden()
@@ -127,6 +131,7 @@ def test_forced_switchover_requires_a_reason(page: Page, site: SiteHarness, oper
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("The backup is not proven, because no answer for 41 s. Traffic may be lost.")
     dialog.get_by_label("Switch over although backup is not proven").check()
     dialog.get_by_role("button", name="Switch over").click()
     assert dialog.get_by_label("Reason").evaluate("input => input.validity.valueMissing")
@@ -174,8 +179,8 @@ def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, operator
 
 def test_pair_page_says_whether_copies_protect_the_pair(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
-    standing = page.locator("#standing")
-    expect(standing).to_contain_text("Assigned path")
+    standing = page.locator("#routing")
+    expect(standing).to_contain_text("Both nodes use the overlay.")
     expect(standing).not_to_contain_text("copies")
     ends = (CopyEnd(node=BERLIN, state="ready", rescued=40), CopyEnd(node=OSAKA, state="ready", rescued=6))
     copies = CopiesView(state="ready", text=PROTECTED, rescued=46, ends=ends)

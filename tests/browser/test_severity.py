@@ -80,7 +80,7 @@ def test_page_hides_the_metrics_of_a_node_that_is_not_reporting(
         expect(node_row(page, OSAKA).locator(f'[data-label="{column}"]')).to_have_text("—")
     expect(node_row(page, BERLIN)).to_contain_text("°C")
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#machine")).to_contain_text("No current figures")
+    expect(page.locator("#machine")).to_contain_text("there are no current figures")
     expect(page.locator("#machine")).not_to_contain_text("°C")
     expect(page.locator("#standing")).to_contain_text("Last known: 6.3 tasks per core")
 

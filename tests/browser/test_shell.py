@@ -352,6 +352,6 @@ def test_page_is_accessible_and_scales_from_phone_to_4k(page: Page, site: SiteHa
 
     banners = page.locator("#banners")
     site.publish("fleet", samples.standby())
-    expect(banners).to_contain_text("This controller is on standby: brain-1 is the leader in epoch 3.")
+    expect(banners).to_contain_text("This controller is on standby. brain-1 is the leader in epoch 3.")
     site.publish("fleet", samples.healthy())
     expect(banners).to_be_empty()

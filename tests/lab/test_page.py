@@ -233,23 +233,22 @@ def test_switchover_and_failback_buttons_move_traffic_and_keep_connections(lab: 
     since = HistorySince(lab)
     visit(page, f"{url}/pairs/{NAME}")
     moves: list[tuple[PathName, PathName, str, str, str]] = [
-        ("overlay", "backup", "Switch over to backup", "Switch over", "until an operator fails it back to overlay"),
+        ("overlay", "backup", "Switch over to backup", "Switch over", "until an operator fails it back to the overlay"),
         ("backup", "overlay", "Fail back to overlay", "Fail back", "Automatic failover then covers this pair again"),
     ]
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
         for old_path, new_path, label, action, explanation in moves:
             page.get_by_role("button", name=label).click()
             dialog = page.get_by_role("dialog", name=f"{action} pi1 ↔ pi2 to {new_path}")
-            expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 leaves {old_path} and takes {new_path}")
+            expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 moves from the {old_path} to the {new_path}")
             expect(dialog).to_contain_text(explanation)
             assert both_ends_use(lab, old_path, [PAIR]), "the pair moved before the dialog was confirmed"
             dialog.get_by_label("Reason").fill(f"trying {new_path}")
             confirm(dialog, action)
             until_settled(lab, new_path, [PAIR])
             until_traffic_flows(lab, new_path, tcp, udp)
-            expect(page.locator("#standing")).to_contain_text(
-                f"Actual path: pi1 sends by {new_path}, pi2 sends by {new_path}."
-            )
+            expect(page.locator("#standing")).to_contain_text(f"Traffic between pi1 and pi2 is on the {new_path}")
+            expect(page.locator("#routing")).to_contain_text(f"Both nodes use the {new_path}.")
         assert tcp.alive, tcp.ended()
         assert tcp.connections() == 1
     commands = [
@@ -264,12 +263,12 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
     visit(page, f"{url}/nodes/pi1")
     page.get_by_role("button", name="Pause").click()
     dialog = page.get_by_role("dialog", name="Pause node pi1")
-    expect(dialog).to_contain_text("automatic failover is off for node pi1, even for traffic on a dead path.")
+    expect(dialog).to_contain_text("automatic failover is off for node pi1, even if a path goes down.")
     dialog.get_by_label("For").select_option("15 minutes")
     dialog.get_by_label("Reason").fill("new cabling")
     confirm(dialog, "Pause")
     pauses = page.locator("#pauses li")
-    expect(pauses).to_contain_text("Node pi1 is paused. New cabling. By operator; ends in 1")
+    expect(pauses).to_contain_text("Node pi1 is paused. New cabling. The pause was set by operator and ends in 1")
     lab.cut("overlay", "pi1")
     until(
         lambda: all(pair(lab, *entry)["status"] == "waiting" for entry in pi1_pairs),
@@ -282,7 +281,7 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
     confirm(page.get_by_role("dialog", name="Resume"), "Resume")
     until_settled(lab, "backup", pi1_pairs)
     expect(pauses).to_have_count(0)
-    expect(page.locator("#standing")).to_contain_text("traffic to 2 of 2 peers is on backup")
+    expect(page.locator("#standing")).to_contain_text("Traffic to both peers is on the backup.")
     commands = [(entry["action"], entry["subject"]) for entry in since.ledger() if entry["who"] == "operator"]
     assert commands == [("pause", "node pi1"), ("resume", "node pi1")]
 
@@ -371,4 +370,4 @@ def test_user_whose_session_expired_returns_to_the_same_page_after_signing_in(la
     expect(page.get_by_role("status")).to_have_text("Your session has expired. Sign in again to continue.")
     sign_in(page, "operator", lab.password)
     expect(page).to_have_url(f"{url}/pairs/{NAME}")
-    expect(page.locator("#standing")).to_contain_text("Actual path: pi1 sends by overlay, pi2 sends by overlay.")
+    expect(page.locator("#routing")).to_contain_text("Both nodes use the overlay.")

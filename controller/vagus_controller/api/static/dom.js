@@ -20,6 +20,9 @@ export function h(tag, attributes = {}, ...children) {
   return element;
 }
 
+// Render text between backticks as code. The controller marks commands and settings that way.
+export const withCode = (sentence) => sentence.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
+
 // Make the children of `target` equal to `fresh`, keeping elements (and so focus, scroll and text selection) where the
 // tag and data-key agree.
 export function replaceChildren(target, ...fresh) {

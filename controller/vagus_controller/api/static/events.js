@@ -2,11 +2,15 @@
 
 import * as api from './api.js';
 import { replaceChildren } from './dom.js';
+import { subjectWords } from './format.js';
 import { eventsList, ledgerList, merged } from './history.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen } from './store.js';
+import { Timeline } from './timeline.js';
 
 const PAGE = 50;
+// The API's maximum for `limit`.
+const MAX_ENTRIES = 1000;
 
 const place = (id) => document.getElementById(id);
 const subject = place('subject');
@@ -53,6 +57,13 @@ class Column {
 
 const columns = [new Column('events', api.events, eventsList), new Column('ledger', api.ledger, ledgerList)];
 
+let limit = PAGE;
+const timeline = new Timeline(place('timeline'), () => ({ subject: subject.value.trim(), limit }));
+place('timeline-older').addEventListener('click', () => {
+  limit = Math.min(limit + PAGE, MAX_ENTRIES);
+  timeline.load();
+});
+
 // As the API has it: a node with its pairs, or a pair with its paths.
 function concerns(entry) {
   const wanted = subject.value.trim();
@@ -62,13 +73,17 @@ function concerns(entry) {
 
 ['event', 'ledger'].forEach((topic, index) =>
   listen(topic, (entry) => {
-    if (concerns(entry)) columns[index].entries = merged(columns[index].entries, [entry]);
+    if (!concerns(entry)) return;
+    columns[index].entries = merged(columns[index].entries, [entry]);
+    timeline.loadSoon();
   }),
 );
 
 function search() {
   const wanted = subject.value.trim();
   history.replaceState(null, '', wanted ? `?${new URLSearchParams({ subject: wanted })}` : location.pathname);
+  limit = PAGE;
+  timeline.load();
   for (const column of columns) {
     column.entries = [];
     column.load();
@@ -86,14 +101,17 @@ function draw(fleet) {
   const names = [...fleet.nodes.map((node) => node.name), ...fleet.pairs.slice(0, 500).map((pair) => pair.name)];
   const options = place('subjects');
   if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(name)));
+  const wanted = subject.value.trim();
+  timeline.draw(wanted ? `No events about ${subjectWords(wanted)}.` : 'No events yet.');
+  place('timeline-older').hidden = timeline.length < limit || limit === MAX_ENTRIES;
   for (const column of columns) column.draw();
 }
 
 for (const input of document.querySelectorAll('input[name="show"]')) {
   input.addEventListener('change', () => {
-    place('columns').dataset.show = input.value;
+    for (const view of document.querySelectorAll('[data-view]')) view.hidden = view.dataset.view !== input.value;
     drawNow();
   });
 }
 
-page({ draw, opened: () => columns.forEach((column) => column.load()) });
+page({ draw, opened: () => [timeline, ...columns].forEach((list) => list.load()) });

@@ -3,21 +3,24 @@
 import { since } from './ages.js';
 import * as api from './api.js';
 import { ask } from './dialog.js';
-import { h, icon, replaceChildren } from './dom.js';
-import { closed, plural, sentence, text } from './format.js';
+import { h, icon, redraw, replaceChildren } from './dom.js';
+import { closed, known, plural, sentence, text, worst } from './format.js';
 import { asked, choices, complain, drawTargets, where } from './forms.js';
-import { aboutFleet, ledgerList, merged } from './history.js';
+import { aboutFleet, foldedLedger, merged } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
-import { matches, moved, pairUrl, standing } from './pairs.js';
+import { matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
 import { page } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
+import { faultLines, whatIsNext } from './summary.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
 
 const LATEST = 20;
+// Enough ledger entries for one fault of all pairs of 20 nodes.
+const ENTRIES = 200;
 // While something is under way, its stages are asked for this often.
 const WATCH_MS = 1000;
 
@@ -43,7 +46,7 @@ async function load() {
 
 async function loadLedger() {
   try {
-    ledger = merged(ledger, (await api.ledger({ limit: 3 * LATEST })).filter(aboutFleet), LATEST);
+    ledger = merged(ledger, (await api.ledger({ limit: ENTRIES })).filter(aboutFleet), ENTRIES);
   } catch (error) {
     trouble = error.message;
   }
@@ -52,7 +55,7 @@ async function loadLedger() {
 
 listen('ledger', (entry) => {
   if (!aboutFleet(entry)) return;
-  ledger = merged(ledger, [entry], LATEST);
+  ledger = merged(ledger, [entry], ENTRIES);
   load();
 });
 
@@ -63,8 +66,8 @@ setInterval(() => {
 
 const MODES = {
   __proto__: null,
-  auto: 'Automatic: vagus moves traffic off bad paths by itself. Operators can move any pair.',
-  recommend: 'Recommend only: each move waits for an operator’s approval.',
+  auto: 'Automatic failover is on. You can also move any pair yourself.',
+  recommend: 'vagus only recommends moves. Each one waits for an operator’s approval.',
 };
 
 const assignments = new Table(place('assignments'), {
@@ -86,7 +89,7 @@ const assignments = new Table(place('assignments'), {
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
   key: (pair) => pair.name,
-  below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, closed(sentence(pair.reason)))),
+  below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, `${summaryOf(pair).text} ${summaryOf(pair).next}`)),
 });
 
 const ORIGINS = { __proto__: null, default: 'configuration', auto: 'vagus', operator: 'operator', reflex: 'agents' };
@@ -97,23 +100,39 @@ function draw(fleet) {
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
   const held = [...fleet.pauses, ...(fleet.windows ?? [])].some(({ scope }) => scope === 'fleet');
-  place('mode').textContent = held ? 'Paused: no traffic moves by itself. Operators can move any pair.' : MODES[fleet.mode] ?? fleet.mode;
+  place('mode').textContent = held ? 'Automatic failover is paused. You can still move any pair yourself.' : MODES[fleet.mode] ?? fleet.mode;
+  replaceChildren(place('standing'), ...standingBody(fleet));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
   place('waiting-for-you').hidden = asked.length === 0;
   replaceChildren(place('asked'), h('ul.asked', {}, asked.map(askedLine)));
   replaceChildren(place('progress'), ...progressBody(plans, drills));
   const every = place('all').checked || place('filter').value !== '';
   const shown = fleet.pairs.filter((pair) => (every || restless(pair)) && matches(place('filter').value, ...pair.nodes));
-  const away = fleet.pairs.filter(restless).length;
-  const none = !shown.length && place('filter').value !== '' ? ' No pair matches the filter.' : '';
-  const counted = away ? `${plural(fleet.pairs.length - away, 'pair')} on primary, ${away} not.` : `All ${plural(fleet.pairs.length, 'pair')} on primary.`;
-  place('on-primary').textContent = `${counted}${none}`;
+  place('no-pairs').textContent = place('filter').value !== '' ? 'No pair matches the filter.' : 'No pair has moved or is waiting to move.';
+  place('no-pairs').hidden = shown.length > 0;
   assignments.show(shown);
   place('assignments').hidden = shown.length === 0;
   replaceChildren(place('pauses'), ...pausesBody(fleet));
-  replaceChildren(place('ledger'), ledgerList(ledger));
+  redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
   for (const form of forms) drawTargets(form, fleet);
   drawPaths(fleet);
+}
+
+const FAILOVER_FAULTS = new Set(['controller', 'link', 'move', 'approval', 'single-path', 'pause']);
+
+function standingBody(fleet) {
+  const lost = fleet.pairs.filter((pair) => pair.cut_off).length;
+  const faults = fleet.faults.filter(({ kind }) => FAILOVER_FAULTS.has(kind) || (lost > 0 && kind === 'liveness'));
+  const severity = worst([...fleet.pairs.map((pair) => pair.status_severity), ...faults.map((fault) => fault.severity)].map(known));
+  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, describePairs(fleet.pairs, lost))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless))];
+}
+
+function describePairs(pairs, lost) {
+  if (!pairs.length) return 'There are no pairs yet';
+  const subject = (count) => (pairs.length === 1 ? 'The only pair is' : count === pairs.length ? `All ${count} pairs are` : `${count} of ${pairs.length} pairs ${count === 1 ? 'is' : 'are'}`);
+  const away = pairs.filter(moved).length;
+  if (lost) return `${subject(lost)} cut off`;
+  return away ? `${subject(away)} on the backup` : `${subject(pairs.length)} on the primary path`;
 }
 
 function askedLine(pair) {
@@ -161,10 +180,10 @@ function carryOut(plan, wanted) {
   ask({
     title: sentence(plan.what),
     consequence: [
-      `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Each pair is verified by both ends with real packets, and goes back if that fails; open connections stay open${warnings.length ? ', except those named below' : ''}.`,
+      `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Both nodes of each pair test the new path with real packets, and go back if it fails. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
       wanted.path ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
       ...warnings,
-      ...(wanted.force ? ['This includes paths that are not proven: traffic may be lost.'] : []),
+      ...(wanted.force ? ['This includes paths that are not proven, so traffic may be lost.'] : []),
     ],
     warn: wanted.force,
     confirm: wanted.path ? `Move ${plural(count, 'pair')} to ${wanted.path}` : `Fail back ${plural(count, 'pair')}`,

@@ -81,22 +81,46 @@ export function plural(count, one, many = `${one}s`) {
   return `${count} ${count === 1 ? one : many}`;
 }
 
-// A subject as people read it: "a--b/overlay" → "a ↔ b by overlay".
+// A subject as people read it: "a--b/overlay" → "a ↔ b (overlay)".
 export function subjectWords(subject) {
   const [name, path] = subject.split('/');
-  return name.includes('--') ? `${name.replace('--', ' ↔ ')}${path ? ` by ${path}` : ''}` : subject;
+  return name.includes('--') ? `${name.replace('--', ' ↔ ')}${path ? ` (${path})` : ''}` : subject;
 }
 
-// With a capital, except for names such as etcd and tokyo-1.
-export function sentence(words) {
-  if (/^(etcd|[\w.-]*\d)/.test(words)) return words;
-  return words ? words[0].toUpperCase() + words.slice(1) : '';
+// Words that keep their case at the start of a sentence.
+const names = new Set(['etcd', 'vagus', 'vagusctl', 'tailscaled', 'flannel']);
+
+// Add the names of nodes, sites and controllers to the words that `sentence` leaves alone.
+export function keepCase(...more) {
+  for (const name of more) names.add(name);
+}
+
+// Capitalise the first word, unless it is a name. `subject` adds the nodes of a history entry, which may have left the fleet.
+export function sentence(words, subject = '') {
+  const first = /^[\p{L}\p{N}_./-]*/u.exec(words)[0].replace(/\.$/, '');
+  const isName = names.has(first) || subject.split(/--|\//, 2).includes(first) || /[\d_./]|--|^vagus-/.test(first);
+  return isName || !first ? words : words[0].toUpperCase() + words.slice(1);
+}
+
+// "a", "a and b", "a, b and c".
+export function joinAnd(parts) {
+  return parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : (parts[0] ?? '');
+}
+
+// "the overlay", "the backup", or "path lte" for a path that the user named.
+export function pathName(path) {
+  return path === 'overlay' || path === 'backup' ? `the ${path}` : `path ${path}`;
 }
 
 // A reason that ends like a sentence, whatever the detector wrote.
 export function closed(words) {
   return words === '' || /[.!?…]$/.test(words) ? words : `${words}.`;
 }
+
+// Labels for the state codes that are not plain English.
+const STATES = { __proto__: null, 'direct-but-dead': 'down', unproven: 'not proven' };
+
+export const stateLabel = (state) => STATES[state] ?? state.replaceAll('-', ' ');
 
 const RELAYS = {
   __proto__: null,

@@ -1,10 +1,10 @@
 // Draws the top of the fleet page: the worst fault with its advice, then one row for each other fault.
 
 import { since } from './ages.js';
-import { h, icon, redraw } from './dom.js';
-import { details } from './faults.js';
+import { h, icon, redraw, withCode } from './dom.js';
 import { closed, known, plural } from './format.js';
 import { MOODS } from './shell.js';
+import { faultLink } from './summary.js';
 
 // Maximum number of extra fault rows shown unfolded. More would push the fleet below the fold.
 const MOST_ROWS = 2;
@@ -31,8 +31,8 @@ export function drawHeadline(target, fleet) {
         {},
         h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
         h('strong', {}, 'What to do: '),
-        first?.advice || empty || 'nothing.',
-        first && link(first),
+        withCode(first?.advice || empty || 'nothing.'),
+        first && faultLink(first),
       ),
       others.length > 0 && rows(others.slice(0, MOST_ROWS)),
       others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(others.length - MOST_ROWS, 'more fault')), rows(others.slice(MOST_ROWS))),
@@ -43,15 +43,9 @@ export function drawHeadline(target, fleet) {
 const firstStep = () =>
   document.body.dataset.joins === 'yes' ? 'Add your first node: “Add node” gives you a line to paste on it.' : 'Set up an agent on a node; it appears here with its first report.';
 
-/** @param {Api.FaultView} fault */
-export function link(fault) {
-  const more = details(fault);
-  return more && [' ', h('a', { href: more.href }, more.words)];
-}
-
 /** @param {Api.FaultView[]} faults */
 function rows(faults) {
   const row = (/** @type {Api.FaultView} */ fault) =>
-    h('li', {}, icon(known(fault.severity), known(fault.severity), 16), h('p', {}, h('strong', {}, closed(fault.text)), ` ${fault.advice}`, link(fault)));
+    h('li', {}, icon(known(fault.severity), known(fault.severity), 16), h('p', {}, h('strong', {}, closed(fault.text)), ' ', withCode(fault.advice), faultLink(fault)));
   return h('ul.faults', {}, faults.map(row));
 }

@@ -1,7 +1,7 @@
 // Lines of history: events and decisions.
 
 import { h, icon } from './dom.js';
-import { clock, closed, known, sentence, subjectWords } from './format.js';
+import { clock, closed, known, plural, sentence, subjectWords } from './format.js';
 
 // `entries` with `more` in their places: by id, newest first, none twice, at most `most`.
 export function merged(entries, more, most = Infinity) {
@@ -14,82 +14,86 @@ export const aboutFleet = (entry) => !['sign-in', 'sign-out', 'accounts'].includ
 
 // `about`: whom the list was filtered for, "" for all. An empty list of one name says nothing of the others.
 export function eventsList(entries, about = '') {
-  if (!entries.length) return h('p.empty', {}, about ? `No event about ${subjectWords(about)}.` : 'No events yet.');
+  if (!entries.length) return h('p.empty', {}, about ? `No events about ${subjectWords(about)}.` : 'No events yet.');
   return h('ol.history', { 'data-key': 'list' }, entries.map(eventLine));
+}
+
+// The subject of a line, beside or above its text. `note` follows the text in a muted colour.
+export function entryBody(subject, words, note) {
+  return h('span.entry', {}, subject && [h('strong', {}, subject), ' '], h('span', {}, words, note && h('span.muted', {}, ` ${note}`)));
 }
 
 function eventLine(entry) {
   const severity = known(entry.severity);
+  const source = entry.source !== entry.subject && entry.source !== 'controller' && `Reported by ${entry.source}.`;
   return h(
     'li',
     { 'data-key': entry.id },
     when(entry.at),
     icon(severity === 'ok' ? 'up' : severity, severity, 14),
-    h(
-      'p',
-      {},
-      h('strong', {}, subjectWords(entry.subject)),
-      ` ${closed(entry.text)} `,
-      h('span.muted', {}, entry.source === entry.subject ? entry.kind : `${entry.kind}, from ${entry.source}`),
-    ),
+    entryBody(subjectWords(entry.subject), closed(sentence(entry.text, entry.subject)), source),
   );
 }
 
 export function ledgerList(entries, about = '') {
-  if (!entries.length) return h('p.empty', {}, about ? `No decision about ${subjectWords(about)}.` : 'No decision yet.');
+  if (!entries.length) return h('p.empty', {}, about ? `No decisions about ${subjectWords(about)}.` : 'No decisions yet.');
   return h('ol.history.decisions', { 'data-key': 'list' }, entries.map((entry) => ledgerLine(entry)));
 }
 
 // Decisions within this time, of one kind and by one decider, are one fault's.
 const TOGETHER_S = 15;
-const FOLD_FROM = 4;
 
 // The newest `most` lines, where a run of like decisions is one line.
 export function foldedLedger(entries, most) {
   const runs = [];
   for (const entry of entries) {
     const last = runs.at(-1)?.at(-1);
-    if (last && last.action === entry.action && last.who === entry.who && entry.subject.includes('--') && last.at - entry.at < TOGETHER_S) runs.at(-1).push(entry);
+    if (last && last.action === entry.action && last.who === entry.who && [last, entry].every(({ subject }) => subject.includes('--')) && last.at - entry.at < TOGETHER_S) runs.at(-1).push(entry);
     else runs.push([entry]);
   }
-  const lines = runs.flatMap((run) => (run.length < FOLD_FROM ? run.map((entry) => [entry, 0]) : [[run[0], run.length - 1]])).slice(0, most);
-  return lines.length ? h('ol.history.decisions', { 'data-key': 'list' }, lines.map(([entry, more]) => ledgerLine(entry, more))) : ledgerList([]);
+  const lines = runs.slice(0, most);
+  return lines.length ? h('ol.history.decisions', { 'data-key': 'list' }, lines.map((run) => (run.length > 1 ? runLine(run) : ledgerLine(run[0])))) : ledgerList([]);
 }
 
-function ledgerLine(entry, more = 0) {
+// Labels for the ledger actions whose codes mean little to an operator.
+const ACTIONS = { __proto__: null, adopt: 'failover', revert: 'rollback', hold: 'blocked', refuse: 'refused' };
+
+export const actionLabel = (action) => ACTIONS[action] ?? action;
+
+const decidedBy = ({ who }) => who !== 'vagus' && `By ${who}.`;
+
+function runLine(run) {
+  const [newest] = run;
+  const subjects = [...new Set(run.map((entry) => entry.subject))];
+  const reasons = new Set(run.map((entry) => entry.reason));
+  const shared = subjects[0].split('--').find((node) => subjects.every((subject) => subject.split('--').includes(node)));
+  const title = subjects.length === 1 ? subjectWords(subjects[0]) : `${plural(subjects.length, 'pair')}${shared ? ` of ${shared}` : ''}`;
+  const words = reasons.size === 1 ? closed(sentence(newest.reason, newest.subject)) : `For ${subjectWords(newest.subject)}, ${closed(newest.reason)}`;
   return h(
     'li',
-    { 'data-key': entry.id },
-    when(entry.at),
-    h('span.chip', {}, entry.action),
-    h(
-      'div',
-      {},
-      h('p', {}, h('strong', {}, aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, more > 0 && ` and ${more} more`), ` ${closed(sentence(entry.reason))} `, h('span.muted', {}, `by ${entry.who}`)),
-      entry.outcome && h('p.muted', {}, closed(sentence(entry.outcome))),
-      entry.evidence.length > 0 &&
-        h('details.why', {}, h('summary', {}, 'Evidence'), h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, line)))),
-    ),
+    { 'data-key': `run ${run.at(-1).id}` },
+    when(newest.at),
+    h('span.chip', {}, actionLabel(newest.action)),
+    h('details.expands', {}, h('summary', {}, entryBody(title, words, decidedBy(newest))), ledgerList(run)),
   );
+}
+
+function ledgerLine(entry) {
+  const outcome = entry.outcome !== 'done' && closed(sentence(entry.outcome, entry.subject));
+  const note = [outcome, decidedBy(entry)].filter(Boolean).join(' ');
+  const body = entryBody(aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, closed(sentence(entry.reason, entry.subject)), note);
+  const evidence = entry.evidence.length > 0 && h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, line)));
+  return h('li', { 'data-key': entry.id }, when(entry.at), h('span.chip', {}, actionLabel(entry.action)), evidence ? h('details.expands', {}, h('summary', {}, body), evidence) : body);
 }
 
 export function when(at) {
   return h('time', { datetime: new Date(at * 1000).toISOString(), title: new Date(at * 1000).toISOString() }, clock(at));
 }
 
-// Both, as one line of time, newest first.
-export function timeline(events, ledger) {
-  const lines = [
-    ...events.map((entry) => [entry.at, 'e', entry.id, eventLine(entry)]),
-    ...ledger.map((entry) => [entry.at, 'l', entry.id, ledgerLine(entry)]),
-  ].sort(([a], [b]) => b - a);
-  if (!lines.length) return h('p.empty', {}, 'No events or decisions yet.');
-  return h(
-    'ol.history.timeline',
-    { 'data-key': 'list' },
-    lines.map(([, kind, id, line]) => {
-      line.dataset.key = kind + id;
-      return line;
-    }),
-  );
+// Events and decisions in one list, oldest first.
+export function rowList(events, ledger) {
+  const rows = [...events.map((entry) => [entry.at, eventLine(entry)]), ...ledger.map((entry) => [entry.at, ledgerLine(entry)])];
+  // Events and decisions are numbered separately, so their ids can collide.
+  for (const [, line] of rows.slice(events.length)) line.dataset.key = `ledger ${line.dataset.key}`;
+  return h('ol.history.decisions', { 'data-key': 'rows' }, rows.sort(([a], [b]) => a - b).map(([, line]) => line));
 }

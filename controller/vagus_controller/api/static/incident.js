@@ -3,12 +3,17 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { closed, duration, known, plural, sentence } from './format.js';
-import { when } from './history.js';
+import { closed, duration, known, plural, sentence, subjectWords } from './format.js';
+import { entryBody, when } from './history.js';
 import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { MOODS, page } from './shell.js';
-import { drawSoon, listen } from './store.js';
+import { drawSoon, listen, named } from './store.js';
+import { labelled, whatIsNext, whatToDo } from './summary.js';
 import { toast } from './toast.js';
+
+// Steps about pairs that follow each other within this many seconds belong to one failover.
+const SAME_MOVE_S = 20;
+const CAUSES_SHOWN = 3;
 
 const place = (id) => document.getElementById(id);
 const id = Number(location.pathname.split('/')[2]);
@@ -47,30 +52,40 @@ function draw(fleet) {
   say('trouble', trouble && closed(sentence(trouble)));
   place('known').hidden = incident === null;
   if (!incident) return;
-  place('name').textContent = sentence(incident.title);
+  place('name').textContent = sentence(incident.title, incident.subject);
   replaceChildren(place('actions'), ...actions());
-  replaceChildren(place('standing'), ...standingBody());
+  replaceChildren(place('standing'), ...standingBody(fleet));
   drawCause(fleet);
-  const steps = [...incident.timeline].reverse();
-  replaceChildren(place('timeline'), steps.length ? h('ol.history.decisions', {}, steps.map((step, index) => stepLine(step, steps.length - index, fleet))) : h('p.empty', {}, 'No entries in this period.'));
-  replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No note yet.'));
+  const groups = groupSteps(incident.timeline).reverse();
+  replaceChildren(place('timeline'), groups.length ? h('ol.history', {}, groups.map((steps, index) => groupLine(steps, groups.length - index, fleet))) : h('p.empty', {}, 'Nothing was recorded.'));
+  replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No notes yet.'));
   place('note-form').hidden = incident.state !== 'open';
 }
 
-function standingBody() {
+function standingBody(fleet) {
   const severity = severityOf(incident);
-  const mood = incident.state === 'open' ? MOODS[severity] : 'Past';
-  const back = incident.reopened ? `, came back ${plural(incident.reopened, 'time')}` : '';
+  const open = incident.state === 'open';
+  const [first, ...rest] = standing(incident, heard);
+  const reopened = incident.reopened ? ` It came back ${incident.reopened === 1 ? 'once' : `${incident.reopened} times`}.` : '';
+  const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, `${mood}: `, ...standing(incident, heard), back)),
-    h('p', {}, 'Began ', when(incident.at), incident.ended_at ? [', ended ', when(incident.ended_at)] : '', `. At its worst: ${known(incident.worst)}.`),
-    incident.why && h('p', {}, h('strong', {}, 'Why: '), closed(incident.why), ownClock(incident.at)),
+    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
+    incident.why && h('p', {}, closed(sentence(incident.why, incident.subject))),
+    h('p', { 'data-key': 'did' }, incident.did ? closed(sentence(incident.did)) : 'vagus took no automatic action.', incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
+    whatToDo(open ? advice(fleet) : ''),
+    open && whatIsNext(pairs),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), closed(doubt))),
-    h('p', {}, h('strong', {}, 'Automatic action: '), closed(incident.did || 'none')),
-    incident.rescued > 0 && h('p', {}, h('strong', {}, 'Copies: '), `they carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
-    incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} is on it`), incident.acknowledged_at ? [', since ', when(incident.acknowledged_at)] : '', '.'),
-    incident.resolution && h('p', {}, h('strong', {}, 'Resolved: '), closed(sentence(incident.resolution))),
+    incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
+    incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
+    h('p.muted', { 'data-key': 'times' }, 'The incident began at ', when(incident.at), incident.ended_at ? [' and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
   ].filter(Boolean);
+}
+
+function advice(fleet) {
+  const faults = fleet.faults.filter((fault) => fault.incident === id);
+  if (faults.length) return [...new Set(faults.map((fault) => fault.advice))].join(' ').trim();
+  const cleared = incident.troubles.every((one) => one.over);
+  return cleared ? 'nothing. The problem has cleared, and the incident closes by itself.' : 'check the cause below.';
 }
 
 function drawCause(fleet) {
@@ -80,7 +95,8 @@ function drawCause(fleet) {
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
   replaceChildren(
     place('cause'),
-    causes.length ? troubleList(causes, fleet, heard) : h('p.empty', {}, 'Its findings are no longer stored.'),
+    causes.length ? troubleList(causes.slice(0, CAUSES_SHOWN), fleet, heard) : h('p.empty', {}, 'The details are no longer stored.'),
+    causes.length > CAUSES_SHOWN && h('details.consequences', { 'data-key': 'more' }, h('summary', {}, `${causes.length - CAUSES_SHOWN} more with the same cause`), troubleList(causes.slice(CAUSES_SHOWN), fleet, heard)),
     causesLeft > 0 && h('p.muted', { 'data-key': 'causes' }, `${causesLeft} more with the same cause are not listed.`),
     others.length + left > 0 &&
       h(
@@ -93,17 +109,40 @@ function drawCause(fleet) {
   );
 }
 
-const STEPS = { __proto__: null, verdict: 'found', action: 'vagus', person: 'person', incident: 'incident' };
+const isAboutPair = (step) => step.subject.includes('--') && (step.kind === 'verdict' || step.kind === 'action');
 
-function stepLine(step, number, fleet) {
+// Group the steps of each failover or failback. Every other step is a group of its own. Groups are ordered oldest first.
+function groupSteps(steps) {
+  const groups = [];
+  let move = null;
+  for (const step of [...steps].sort((a, b) => a.at - b.at)) {
+    if (!isAboutPair(step)) groups.push([step]);
+    else if (move && step.at - move.at(-1).at < SAME_MOVE_S) move.push(step);
+    else groups.push((move = [step]));
+  }
+  return groups;
+}
+
+function groupLine(steps, key, fleet) {
+  if (steps.length === 1) return stepLine(steps[0], key, fleet);
+  // The latest decision tells how the group ended.
+  const main = steps.findLast((step) => step.kind === 'action') ?? steps.at(-1);
+  const pairs = new Set(steps.map((step) => step.subject.split('/')[0]));
+  const title = `${subjectWords(main.subject)}${pairs.size > 1 ? ` and ${plural(pairs.size - 1, 'more pair')}` : ''}`;
+  const rows = h('ol.history', {}, steps.map((step, index) => stepLine(step, index, fleet)));
+  return h('li', { 'data-key': key }, when(steps[0].at), stepIcon(main), h('details.expands', {}, h('summary', {}, entryBody(title, stepText(main))), rows));
+}
+
+const stepText = (step) => closed(sentence(step.text, step.subject));
+
+function stepIcon(step) {
   const severity = known(step.severity);
-  return h(
-    'li',
-    { 'data-key': number },
-    when(step.at),
-    h('span.chip', {}, STEPS[step.kind] ?? step.kind),
-    h('p', {}, icon(severity === 'ok' ? 'up' : severity, severity, 12), ' ', h('strong', {}, subjectLink(step.subject, fleet)), ` ${closed(step.text)}`),
-  );
+  return icon(severity === 'ok' ? 'up' : severity, severity, 14);
+}
+
+function stepLine(step, key, fleet) {
+  const subject = step.kind === 'incident' || step.kind === 'person' || !step.subject ? 'Incident' : step.subject === fleet.fleet ? 'Fleet' : subjectLink(step.subject, fleet);
+  return h('li', { 'data-key': key }, when(step.at), stepIcon(step), entryBody(subject, stepText(step)));
 }
 
 // --- what a person may say -------------------------------------------------------------------------------------------------
@@ -127,7 +166,7 @@ const commands = {
   resolve() {
     ask({
       title: 'Resolve',
-      consequence: ['This closes the incident, although its findings may persist. A new or worse one reopens it.'],
+      consequence: ['This closes the incident, even if the problem is still there. A new or worse problem reopens it.'],
       reason: 'required',
       confirm: 'Resolve',
       act: async ({ reason }) => take(await api.resolveIncident(id, reason)),
@@ -162,5 +201,5 @@ page({ draw, opened: load, title: () => (incident ? `#${id} ${incident.title}` :
 // The controller writes times of day in UTC, and the page shows all others on the viewer's clock.
 function ownClock(at) {
   const ahead = -new Date(at * 1000).getTimezoneOffset();
-  return ahead !== 0 && h('span.muted', {}, ` Your clock is ${duration(60 * Math.abs(ahead))} ${ahead > 0 ? 'ahead of' : 'behind'} UTC.`);
+  return ahead !== 0 && ` Your clock is ${duration(60 * Math.abs(ahead))} ${ahead > 0 ? 'ahead of' : 'behind'} UTC.`;
 }

@@ -17,12 +17,12 @@ export function subjectLink(subject, fleet) {
   return fleet?.nodes.some((node) => node.name === subject) ? h('a', { href: `/nodes/${encodeURIComponent(subject)}` }, subject) : subject;
 }
 
-// How it stands: "open for 3 min", "over after 5 min".
+// How it stands: "open for 3 min", "ended after 5 min".
 export function standing(incident, heard) {
   if (incident.state === 'open') return ['open for ', since(incident.duration_s, heard)];
   if (incident.state === 'merged') return ['part of ', h('a', { href: incidentUrl(incident.merged_into) }, `incident ${incident.merged_into}`)];
   const after = ` after ${duration(incident.duration_s)}`;
-  return incident.state === 'resolved' ? [`resolved by ${incident.resolved_by}${after}`] : [`over${after}`];
+  return incident.state === 'resolved' ? [`resolved by ${incident.resolved_by}${after}`] : [`ended${after}`];
 }
 
 export const severityOf = (incident) => (incident.state === 'open' ? known(incident.severity) : 'ok');
@@ -45,12 +45,12 @@ function line(one, heard) {
     h(
       'div',
       {},
-      h('p', {}, h('a.title', { href: incidentUrl(one.id) }, closed(sentence(one.title))), ' ', h('span.muted', {}, `#${one.id}, `, known(one.worst), ', ', ...standing(one, heard))),
+      h('p', {}, h('a.title', { href: incidentUrl(one.id) }, closed(sentence(one.title, one.subject))), ' ', h('span.muted', {}, `#${one.id} · ${known(one.worst)} · `, ...standing(one, heard))),
       h(
         'p.muted',
         {},
         when(one.at),
-        '  ',
+        ' · ',
         one.did ? `${closed(sentence(one.did))} ` : 'No automatic action. ',
         consequences > 0 && `${plural(consequences, 'related problem')}. `,
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
@@ -65,7 +65,6 @@ export function troubleList(troubles, fleet, heard) {
 
 function trouble(one, fleet, heard) {
   const severity = one.over ? 'ok' : known(one.severity);
-  const state = one.state.replaceAll('-', ' ');
   return h(
     'li',
     { 'data-key': `${one.kind} ${one.subject}` },
@@ -73,8 +72,8 @@ function trouble(one, fleet, heard) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, subjectLink(one.subject, fleet), `: ${one.kind} ${state}`), ' ', h('span.muted', {}, one.over ? ['over'] : ['for ', since(one.since_s, heard)])),
-      h('p.muted', {}, closed(sentence(one.reason))),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['for ', since(one.since_s, heard)])),
+      h('p', { class: one.over ? 'over' : null }, closed(sentence(one.reason, one.subject))),
     ),
   );
 }

@@ -5,7 +5,7 @@ import { since } from './ages.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
-import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing } from './pairs.js';
+import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, summaryOf } from './pairs.js';
 import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
@@ -31,7 +31,7 @@ export function drawLinks(place, fleet, ui) {
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
       (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),
   );
-  const words = fleet.pairs.length ? counted(fleet.pairs, wanted.length) : 'No pair of nodes yet: a pair appears when two agents name each other as peers.';
+  const words = fleet.pairs.length ? counted(fleet.pairs, wanted.length) : 'There are no pairs yet. Links appear here once the fleet has two nodes.';
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
   replaceChildren(place('links-transports'), transportLines(fleet));
   const cells = many ? siteCells(fleet.pairs) : null;
@@ -44,7 +44,7 @@ export function drawLinks(place, fleet, ui) {
   const left = wanted.length - shown.length;
   redraw(place('links-pairs'), [many, ui.filter, left, folded.length, ...shown], () => [
     shown.length > 0 && pairTable(shown),
-    left > 0 && h('p.empty', { 'data-key': 'rest' }, `${plural(left, 'more pair')} not shown: ${place('links-sites').firstChild ? 'choose a cell above, or ' : ''}filter by node or site.`),
+    left > 0 && h('p.empty', { 'data-key': 'rest' }, `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`),
     fleet.pairs.length > 0 && !shown.length && !folded.length && h('p.empty', { 'data-key': 'none' }, ui.filter ? 'No pair matches the filter.' : 'No pair needs attention.'),
   ]);
 }
@@ -154,7 +154,7 @@ function standingCell(pair) {
     { role: 'cell', 'data-label': 'Traffic' },
     h('span.status-line', {}, icon(shape, severity, 14), h('span', {}, words)),
     h('span.muted.below', {}, pair.origin === 'auto' ? 'automatic, ' : pair.origin === 'reflex' ? 'by the agents, ' : pair.origin === 'operator' ? 'by an operator, ' : '', 'for ', since(pair.since_s, pair.heard)),
-    waits && h('span.below.text-warning', {}, closed(sentence(pair.reason))),
+    waits && summaryOf(pair).brief && h('span.below.text-warning', {}, closed(sentence(summaryOf(pair).brief))),
   );
 }
 
@@ -190,7 +190,7 @@ function siteMatrix(cells, ui) {
   if (names.length < 2 || names.length > MOST_SITES) return null;
   return matrix({
     key: 'sites',
-    caption: 'Pairs between sites: the worst state, and how many are impaired or moved. Choose one to see its nodes.',
+    caption: 'Each cell shows the worst state between two sites, and how many pairs have a problem or have moved. Choose a cell to see its nodes.',
     label: 'Sites by sites',
     dense: names.length > 12,
     lines: names,
@@ -266,7 +266,7 @@ function nodeMatrix(pairs, [one, other]) {
   if (!cells.size || lines.size * columns.size > MOST_CELLS) return null;
   return matrix({
     key: 'nodes',
-    caption: `${one === other ? `Within ${one}` : `${one} and ${other}`}: each pair's paths in their order; the one that carries traffic is framed, a diamond is relayed.`,
+    caption: `Each cell shows the paths of one pair ${one === other ? `within ${one}` : `between ${one} and ${other}`}, primary first. A frame marks the path in use, and a diamond marks a relayed path.`,
     label: 'Nodes by nodes',
     dense: columns.size > 6,
     lines: [...lines].sort(),

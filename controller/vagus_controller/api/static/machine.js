@@ -2,7 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
-import { ABSENT, bytes, celsius, closed, duration, known, number, plural, sentence, share, text } from './format.js';
+import { ABSENT, bytes, celsius, closed, duration, joinAnd, known, number, plural, sentence, share, text } from './format.js';
 import { reading, SENSORS } from './metrics.js';
 
 const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
@@ -27,11 +27,11 @@ export function machineBody(node) {
   const told = node.report?.system;
   const unwritten = node.report?.unwritten;
   if (!told) return [none('The agent has not reported on the machine yet.')];
-  if (node.stale) return [none('No current figures: the node is not reporting. The charts show the last ones.')];
+  if (node.stale) return [none('The node is not reporting, so there are no current figures. The charts show the last ones.')];
   const fullest = Math.max(...(told.disks ?? []).map((disk) => disk.used));
   const kinds = [['cores', told.psi_cpu], ['disks', told.psi_io], ['memory', told.psi_memory]];
   const used = told.memory_bytes && told.memory_available_bytes != null ? 1 - told.memory_available_bytes / told.memory_bytes : null;
-  const states = [['programs', told.cpu_user], ['kernel', told.cpu_system], ['disk awaited', told.cpu_iowait], ['stolen', told.cpu_steal]];
+  const states = [['user', told.cpu_user], ['system', told.cpu_system], ['I/O wait', told.cpu_iowait], ['steal', told.cpu_steal]];
   const pressures = kinds.filter(([, psi]) => psi);
   return [
     h(
@@ -84,8 +84,8 @@ function power(flags) {
 
 const REFLEXES = {
   __proto__: null,
-  orphaned: 'Without a leading controller, the agent itself moves traffic off dead paths to proven ones.',
-  always: 'The agent itself moves traffic off dead paths to proven ones at once, with or without a controller.',
+  orphaned: 'If a path goes down, the agent moves traffic to a proven path by itself, provided that the controller has allowed this in advance or is unreachable.',
+  always: 'The agent itself moves traffic to a proven path as soon as a path goes down, with or without a controller.',
   off: 'The agent never moves traffic by itself.',
 };
 
@@ -95,7 +95,7 @@ export function agentBody(node, agent) {
   const { steering } = agent;
   return [
     h('ul.list', {}, [
-      h('li', {}, icon(agent.reflex === 'off' ? 'info' : 'ok', agent.reflex === 'off' ? 'info' : 'ok', 14), h('span', {}, h('strong', {}, `Reflex ${text(agent.reflex)}. `), REFLEXES[agent.reflex] ?? '')),
+      h('li', {}, icon(agent.reflex === 'off' ? 'info' : 'ok', agent.reflex === 'off' ? 'info' : 'ok', 14), h('span', {}, REFLEXES[agent.reflex] ?? '', agent.reflex && h('span.muted', {}, ` (reflex = "${agent.reflex}")`))),
       h('li', {}, icon(agent.automatic ? 'ok' : 'info', agent.automatic ? 'ok' : 'info', 14), h('span', {}, agent.automatic ? 'Automatic failover is allowed.' : 'Only operators may move its traffic (automatic = false).')),
       agent.etcd_member && h('li', {}, icon('info', 'info', 14), h('span', {}, 'It runs an etcd member.')),
     ]),
@@ -105,17 +105,17 @@ export function agentBody(node, agent) {
     h('ol.list', {}, agent.paths.map((path) => h('li', { 'data-key': path.name }, h('span.grow', {}, h('strong', {}, path.name), path.metered ? ' metered' : ''), h('span.muted', {}, `probed every ${duration(path.idle_interval_s)} while in use`)))),
     h('h3', {}, plural(agent.peers.length, 'peer')),
     agent.peers.length
-      ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, peer.name), ` ${peer.addresses.join(', ')} by ${peer.paths.join(', ')}`, peer.prefixes.length ? `; with it ${peer.prefixes.join(', ')}` : ''))))
+      ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, peer.name), ` ${[...peer.addresses, ...peer.prefixes].join(', ')} via ${joinAnd(peer.paths)}`))))
       : none('No peers are configured.'),
   ];
 }
 
 function assignments(node, { state, reason }) {
   const severity = state === 'applied' ? 'ok' : 'warning';
-  const words = `${sentence(state)}: epoch ${node.epoch}, generation ${node.generation}`;
+  const words = `${sentence(state)} (epoch ${node.epoch}, generation ${node.generation}).`;
   return h('ul.list', {}, [
-    h('li', {}, icon(severity, severity, 14), h('span', {}, reason ? `${words}: ${closed(reason)}` : `${words}.`)),
-    node.drift.length ? node.drift.map((line) => h('li', {}, icon('warning', 'warning', 14), h('span', {}, `Drift: ${closed(line)}`))) : h('li', {}, icon('ok', 'ok', 14), h('span', {}, 'No drift: routes and rules match the desired state.')),
+    h('li', {}, icon(severity, severity, 14), h('span', {}, words, reason && ` ${closed(sentence(reason))}`)),
+    node.drift.length ? node.drift.map((line) => h('li', {}, icon('warning', 'warning', 14), h('span', {}, closed(sentence(line))))) : h('li', {}, icon('ok', 'ok', 14), h('span', {}, 'Routes and rules match the assignments.')),
   ]);
 }
 
@@ -134,23 +134,23 @@ export function overlayBody(fleet, node) {
 
 function etcdBody(fleet, node, etcd) {
   if (!etcd) return [none('The agent reports no etcd member.')];
-  if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, closed(`Member state unknown: ${etcd.reason}`)))];
+  if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, 'The state of the etcd member is unknown. ', closed(sentence(etcd.reason ?? ''))))];
   const severity = known(fleet.quorum.members.find((member) => member.node === node.name)?.severity);
-  if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, closed(`The etcd member does not answer${etcd.reason ? `: ${etcd.reason}` : ''}`)))];
+  if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, 'The etcd member does not answer. ', closed(sentence(etcd.reason ?? ''))))];
   const learner = etcd.learner ? 'learner' : 'voter';
   const leads = fleet.quorum.leader === node.name;
   return [
     h(
       'dl.facts',
       {},
-      fact('Role', leads ? `${learner}, leads` : learner),
+      fact('Role', leads ? 'leader' : learner),
       fact('Version', text(etcd.version)),
       fact('Member', h('code', {}, text(etcd.member_id))),
       fact('Term', number(etcd.term)),
       fact('Linearizable read', etcd.read_s == null ? `failed${etcd.read_error ? `: ${etcd.read_error}` : ''}` : duration(etcd.read_s)),
       fact('Database', bytes(etcd.db_bytes)),
       fact('Apply lag', etcd.raft_index != null && etcd.applied_index != null ? plural(etcd.raft_index - etcd.applied_index, 'entry', 'entries') : ABSENT),
-      fact('Asked', since(etcd.age_s ?? 0, node.heard, 'ago')),
+      fact('Last checked', since(etcd.age_s ?? 0, node.heard, 'ago')),
       fact('Alarms', etcd.alarms?.length ? h(`span.text-${severity}`, {}, etcd.alarms.join(', ')) : 'none'),
     ),
   ];
@@ -166,7 +166,7 @@ function tailscaleBody(tailscale, node) {
       {},
       fact('State', text(tailscale.backend_state)),
       fact('Key', left == null ? 'does not expire, or not reported' : left < 0 ? h('span.text-critical', {}, 'expired') : `expires in ${duration(left - (performance.now() - node.heard) / 1000)}`),
-      fact('Health', tailscale.health?.length ? h('span.text-warning', {}, tailscale.health.join('; ')) : 'no complaint'),
+      fact('Health', tailscale.health?.length ? h('span.text-warning', {}, tailscale.health.join('; ')) : 'no warnings'),
     ),
   ];
 }

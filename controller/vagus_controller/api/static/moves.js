@@ -4,9 +4,9 @@ import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
 import { isGone } from './faults.js';
-import { closed, sentence } from './format.js';
+import { closed, pathName, sentence } from './format.js';
 import { moveWarnings } from './movewarnings.js';
-import { blocker, home, pairUrl } from './pairs.js';
+import { home, notProven, pairUrl, summaryOf } from './pairs.js';
 import { covering } from './pauses.js';
 import { named, store } from './store.js';
 import { toast } from './toast.js';
@@ -43,7 +43,7 @@ export function blockedList(fleet) {
         'li',
         { 'data-key': pair.name },
         icon(severity, severity, 16),
-        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pair.nodes.join(' ↔ ')), '. '), closed(sentence(blocker(pair)))),
+        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pair.nodes.join(' ↔ ')), '. '), summaryOf(pair).text),
         h('div.actions', { 'data-command': true }, moveButtons(pair)),
       );
     }),
@@ -56,7 +56,7 @@ export function askApproval(name) {
   if (!pair) return;
   ask({
     title: `Approve the move of ${pair.nodes.join(' ↔ ')}`,
-    consequence: [closed(sentence(pair.reason)), `Traffic of this pair leaves ${pair.assigned} within about a second; both ends verify the new path with real packets, and go back if it fails.`, ...moveWarnings([pair])],
+    consequence: [closed(sentence(pair.reason)), `Traffic leaves ${pathName(pair.assigned)} within about a second. Both nodes test the new path with real packets, and go back if it fails.`, ...moveWarnings([pair])],
     reason: true,
     confirm: 'Approve',
     async act({ reason }) {
@@ -107,13 +107,13 @@ export function askMove(name, to) {
   const target = pair.paths.find((path) => path.path === to);
   const warnings = moveWarnings([pair]);
   const consequence = [
-    `Traffic between ${a} and ${b} leaves ${pair.assigned} and takes ${to}, in both directions, within about a second. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
+    `Traffic between ${a} and ${b} moves from ${pathName(pair.assigned)} to ${pathName(to)} within about a second. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
     back
       ? `Automatic failover then covers this pair again.`
-      : `The pair stays on ${to} until an operator fails it back to ${home(pair)}.`,
+      : `The pair stays on ${pathName(to)} until an operator fails it back to ${pathName(home(pair))}.`,
     ...warnings,
   ];
-  if (target && !target.proven) consequence.push(`${to} is not proven, because ${target.unproven || 'no reason was given'}. Traffic may be lost.`);
+  if (target && !target.proven) consequence.push(`${notProven(target)} Traffic may be lost.`);
   ask({
     title: back ? `Fail back ${a} ↔ ${b} to ${to}` : `Switch over ${a} ↔ ${b} to ${to}`,
     consequence,

@@ -12,7 +12,7 @@ export function moveWarnings(pairs) {
   const warnings = pairs.flatMap((pair) => pair.move_warnings ?? []);
   warnings.sort((a, b) => Number(b.code === 'tailscale-session') - Number(a.code === 'tailscale-session'));
   const texts = [...new Set(warnings.map((warning) => warning.text))];
-  const more = texts.length > MAX_SHOWN ? ['The page Survival lists the other warnings.'] : [];
+  const more = texts.length > MAX_SHOWN ? ['The Survival page lists the other warnings.'] : [];
   const lines = [...texts.slice(0, MAX_SHOWN), ...more].map((text) => h('p.warn-text', {}, text));
   return lines.length ? [h('div', {}, lines)] : [];
 }

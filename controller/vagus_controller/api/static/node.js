@@ -7,18 +7,20 @@ import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { closed, duration, known, plural, text, worst } from './format.js';
-import { link } from './headline.js';
-import { timeline } from './history.js';
 import { incidentList } from './incidentlines.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { linksBody } from './nodelinks.js';
 import { OverTime, beside, ofNode } from './overtime.js';
-import { moved, needsAttention } from './pairs.js';
+import { moved, needsAttention, sitesOf } from './pairs.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
+import { faultLines, whatIsNext } from './summary.js';
+import { Timeline } from './timeline.js';
 import { relayBody } from './transports.js';
+
+const TIMELINE_ENTRIES = 10;
 
 const place = (id) => document.getElementById(id);
 const name = subject();
@@ -32,6 +34,9 @@ let watching = false;
 
 const time = new OverTime(place('range'), { load, subject: () => name, file: api.nodeFile(name) });
 const charts = new NodeCharts(place('charts'), time);
+const timeline = new Timeline(place('past'), () => ({ subject: name, limit: TIMELINE_ENTRIES, since: time.shown[0], until: time.zoomed ? time.shown[1] : undefined }));
+// The charts' history when the timeline was last loaded. Both cover the same period, and change together.
+let timelineFor = time.past;
 
 async function load(words) {
   const mine = api.nodeHistory(name, { ...words, peer: charts.peers(myPairs(store.fleet), name) });
@@ -101,36 +106,43 @@ function say(id, words) {
 // --- how it is -----------------------------------------------------------------------------------------------------------
 
 function standing(fleet, node, pairs) {
-  const sites = (pair) => pair.nodes.map((end) => named(fleet.nodes, end)?.site).sort().join('--');
   const own = fleet.faults.filter(({ nodes }) => nodes.includes(name));
   const member = fleet.quorum.members.some((one) => one.node === name);
   const related = fleet.faults.filter(
-    (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sites(pair)))),
+    (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sitesOf(fleet, pair)))),
   );
   // A fault that is blamed on another node is that node's mark, not this one's.
   const severity = worst([node.severity, ...related.filter((fault) => fault.kind === 'link' && !fault.nodes.length).map((fault) => known(fault.severity))]);
-  const advised = [...own, ...related].filter(({ advice }) => advice).slice(0, 3);
+  const faults = [...own, ...related];
   // Advice quotes the verdict of a fault's first node.
-  const quoted = advised.filter(({ nodes, kind }) => nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
-  const todo = (fault) => h('span', {}, own.includes(fault) ? '' : `${closed(fault.title)} `, fault.advice, link(fault), ' ');
+  const quoted = own.filter(({ nodes, kind, advice }) => advice && nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, `${MOODS[severity]}: ${inWords(node, pairs)}`)),
-    h('p', {}, h('strong', {}, 'What to do: '), advised.length ? advised.map(todo) : 'nothing.'),
+    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, MOODS[severity])),
+    h('p', {}, describeNode(node), ' ', describeTraffic(pairs)),
+    ...faultLines(faults),
+    whatIsNext(pairs),
     h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, words)))),
   ];
 }
 
-function inWords(node, pairs) {
-  const away = pairs.filter(moved).length;
-  const parts = node.liveness.state === 'fresh' ? [] : [node.liveness.state.replaceAll('-', ' ')];
-  if (known(node.load.severity) !== 'ok' && node.report && !node.stale) parts.push(`load ${node.load.state}`);
-  if (node.machine && !node.stale) parts.push(node.machine.state.replaceAll('-', ' '));
-  if (!parts.length && !away) parts.push('the agent is reporting');
+const LIVENESS = {
+  __proto__: null,
+  late: 'is late with its report',
+  offline: 'is offline',
+  'cut off': 'is not reporting',
+  'node down': 'is unreachable',
+  unknown: 'is not reporting',
+};
+
+const describeNode = ({ liveness }) => `${name} ${LIVENESS[liveness.state] ?? 'is reporting'}.`;
+
+function describeTraffic(pairs) {
+  if (!pairs.length) return 'It has no peers.';
+  const peers = (count) => (pairs.length === 1 ? 'its only peer' : count === pairs.length ? (count === 2 ? 'both peers' : `all ${count} peers`) : `${count} of ${plural(pairs.length, 'peer')}`);
   const lost = pairs.filter((pair) => pair.cut_off).length;
-  if (lost) parts.push(`traffic to ${lost} of ${plural(pairs.length, 'peer')} is down`);
-  else if (pairs.length) parts.push(away ? `traffic to ${away} of ${plural(pairs.length, 'peer')} is on backup` : `traffic to ${pairs.length === 1 ? 'its peer' : `all ${pairs.length} peers`} is on primary`);
-  else parts.push('it has no peers');
-  return closed(parts.join(', '));
+  if (lost) return `Traffic to ${peers(lost)} is down.`;
+  const away = pairs.filter(moved).length;
+  return away ? `Traffic to ${peers(away)} is on the backup.` : `Traffic to ${peers(pairs.length)} is on the primary path.`;
 }
 
 function who(node) {
@@ -154,13 +166,16 @@ function who(node) {
 function drawTime(node) {
   say('charts-trouble', time.trouble && `${closed(time.trouble)} Retrying in 15 s.`);
   const empty = time.data && !time.data.at.length;
-  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'No data for this period: the controller was off, or the node had not joined yet.' : '';
+  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the node had not joined yet.' : '';
   place('charts').classList.toggle('loading', time.loading);
   charts.drawCompared(store.fleet.nodes);
   charts.draw(node);
-  const { ledger, events, incidents } = time.past;
-  replaceChildren(place('incidents'), incidentList(incidents, 'No incidents on this node in this period.', time.pastHeard));
-  replaceChildren(place('past'), ledger.length || events.length ? timeline(events, ledger) : h('p.empty', {}, 'No events or decisions in this period.'));
+  if (timelineFor !== time.past) {
+    timelineFor = time.past;
+    timeline.load();
+  }
+  replaceChildren(place('incidents'), incidentList(time.past.incidents, 'No incidents on this node in this period.', time.pastHeard));
+  timeline.draw('Nothing happened in this period.');
   place('all').href = `/events?${new URLSearchParams({ subject: name })}`;
 }
 

@@ -146,7 +146,7 @@ export class NodeCharts {
     for (const [title, metric] of [['Round trip, by link', 'rtt'], ['Loss, by link', 'loss']]) {
       const series = links
         .filter((link) => link.metric === metric && chosen.includes(link.peer))
-        .map((link) => ({ ...link, name: `${link.peer} by ${link.path}`, colour: chosen.indexOf(link.peer), dash: paths.indexOf(link.path) }))
+        .map((link) => ({ ...link, name: `${link.peer} via ${link.path}`, colour: chosen.indexOf(link.peer), dash: paths.indexOf(link.path) }))
         .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
       this.#charts.get(title).show({ ...common, series });
     }

@@ -1,13 +1,13 @@
 // The links of a node: each peer, the path that its traffic takes, what was wanted, and every path's state.
 
 import { h, icon } from './dom.js';
-import { ABSENT, closed, duration, rank, sentence, share, text } from './format.js';
+import { ABSENT, closed, duration, pathName, rank, sentence, share, stateLabel } from './format.js';
 import { nodeUrl } from './nodes.js';
-import { home, pairUrl, roundTrip, standing } from './pairs.js';
+import { pairUrl, roundTrip, standing } from './pairs.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
-const COLUMNS = ['Peer', 'Actual path', 'Assigned path', 'Paths, as this node sees them', 'Last trial'];
+const COLUMNS = ['Peer', 'Actual path', 'Assigned path', 'Paths, as this node sees them', 'Last move'];
 
 // Of many, those that need attention first, and the rest folded.
 export function linksBody(node, pairs, agent) {
@@ -39,8 +39,8 @@ function row(node, pair, agent) {
     'tr',
     { role: 'row', 'data-key': pair.name },
     h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, peer)),
-    cell(1, observed ? observed : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, `moved by the agent itself: ${reflex}`)),
-    cell(2, h('span.status-line', {}, icon(shape, severity, 14), pair.assigned), h('span.muted.below', {}, pair.assigned === home(pair) && pair.status === 'settled' ? 'on primary' : words)),
+    cell(1, observed ? observed : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
+    cell(2, h('span.status-line', {}, icon(shape, severity, 14), pair.assigned), pair.status !== 'settled' && h('span.muted.below', {}, words)),
     cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(pair, path, end)))),
     cell(4, trial ? trialWords(trial) : ABSENT, h('a.below', { href: pairUrl(pair) }, 'Details')),
   );
@@ -48,16 +48,16 @@ function row(node, pair, agent) {
 
 function pathLine(pair, path, end) {
   const { link, severity } = path.ends[end];
-  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), `loss ${share(link.loss_10s)}`, (link.transport || link.relay) && transport(link)].filter(Boolean).join(', ') : 'no report';
+  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'no report';
   return h(
     'li',
     { 'data-key': path.path },
     icon(link?.state ?? 'unknown', severity, 14),
-    h('span', {}, h('strong', {}, path.path), ` ${link ? link.state : ''} `, h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, closed(sentence(link.obstacle))), link?.reason && h('span.muted.below', {}, closed(link.reason))),
+    h('span', {}, h('strong', {}, path.path), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, closed(sentence(link.obstacle)))),
   );
 }
 
 function trialWords(trial) {
-  const words = `${sentence(trial.state)} on ${text(trial.path)}`;
-  return h(`span.${trial.state === 'failed' ? 'warn-text' : 'plain'}`, {}, trial.reason ? `${words}: ${closed(trial.reason)}` : words);
+  const words = `${sentence(trial.state)} on ${pathName(trial.path)}.`;
+  return trial.state === 'failed' ? h('span.warn-text', {}, words, trial.reason && ` ${closed(sentence(trial.reason))}`) : words;
 }

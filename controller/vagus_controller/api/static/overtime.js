@@ -3,6 +3,7 @@
 import * as api from './api.js';
 import { h, replaceChildren } from './dom.js';
 import { clock, subjectWords } from './format.js';
+import { actionLabel } from './history.js';
 import { drawSoon, serverTime } from './store.js';
 
 const RANGES = { __proto__: null, '1h': 3600, '24h': 86400, '7d': 7 * 86400, '30d': 30 * 86400 };
@@ -85,15 +86,15 @@ export function joined(old, fresh, from) {
   return { at: [...kept.map((slot) => old.at[slot]), ...gap, ...fresh.at], step: fresh.step, columns };
 }
 
-// Moves of a node's pairs, or of a pair, and incidents, as charts draw them; `ledger`, `events` for the list below.
+// Moves of a node's pairs, or of a pair, and incidents, as charts draw them.
 export async function happened(subject, since, until) {
   const words = { subject, since, until, limit: MOST_MARKS };
-  const [ledger, events, incidents] = await Promise.all([api.ledger(words), api.events(words), api.incidents({ subject, until, limit: MOST_MARKS, show: 'all' })]);
+  const [ledger, incidents] = await Promise.all([api.ledger(words), api.incidents({ subject, until, limit: MOST_MARKS, show: 'all' })]);
   const moves = ledger.filter((entry) => MOVES.has(entry.action));
-  const marks = moves.map((entry) => ({ at: entry.at, severity: entry.action === 'failback' ? 'ok' : 'info', words: `${entry.action}: ${subjectWords(entry.subject)}` }));
+  const marks = moves.map((entry) => ({ at: entry.at, severity: entry.action === 'failback' ? 'ok' : 'info', words: `${actionLabel(entry.action)}: ${subjectWords(entry.subject)}` }));
   const during = incidents.filter((one) => one.state !== 'merged' && (one.ended_at ?? until) > since);
   const spans = during.map((one) => ({ from: one.at, until: one.ended_at, severity: one.worst, words: `incident: ${one.title}` }));
-  return { marks, spans, ledger, events, incidents: during };
+  return { marks, spans, incidents: during };
 }
 
 const MOVES = new Set(['failover', 'failback', 'switchover', 'revert', 'adopt', 'drill']);
@@ -102,7 +103,7 @@ export class OverTime {
   data = null;
   trouble = '';
   loading = false;
-  past = { marks: [], spans: [], ledger: [], events: [], incidents: [] };
+  past = { marks: [], spans: [], incidents: [] };
   // The page's own time when it came.
   pastHeard = 0;
   #asked = 0;
@@ -139,7 +140,11 @@ export class OverTime {
     return [now - RANGES[this.range], now];
   }
 
-  // The same; until somebody chooses, without the time before the first data.
+  get zoomed() {
+    return this.#zoom !== null;
+  }
+
+  // The same as `shown`; until somebody chooses, without the time before the first data.
   get span() {
     const [from, until] = this.shown;
     return [this.#free ? Math.max(from, Math.min(this.data?.at[0] ?? from, until - LEAST_SPAN_S)) : from, until];

@@ -68,7 +68,7 @@ function network({ nodes, pairs: all }) {
   const gone = new Set(nodes.filter(isGone).map(({ name }) => name));
   const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
   if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
-  if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair appears when two agents name each other.'];
+  if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair needs two nodes.'];
   const [lost, ill, away, bare, single] = [
     (pair) => pair.cut_off,
     (pair) => rank(pair.severity) > rank('info') && !pair.paths.some(dead),
@@ -82,7 +82,7 @@ function network({ nodes, pairs: all }) {
   if (bare) parts.push(`${bare} without a proven standby`);
   if (single) parts.push(`${single} without a backup path`);
   if (pairs.length < all.length) parts.push(`${all.length - pairs.length} more with a node down`);
-  const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? 'Their traffic is on a dead path.' : 'All on primary, standbys proven.';
+  const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? 'Their traffic is on a path that is down.' : 'All on primary, standbys proven.';
   const severity = worst(pairs.map((pair) => pair.network_severity));
   return ['network', 'Network', severity, lost ? `${plural(lost, 'pair')} cut off` : `${plural(pairs.length, 'pair')} connected`, words];
 }
@@ -104,7 +104,7 @@ function deeds(fleet, ledger, moving, blocked) {
   const severity = known(fleet.failover_severity);
   if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
   if (!fleet.leads) return ['deeds', 'Failover', severity, 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
-  if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even on a dead path.'];
+  if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even if a path goes down.'];
   if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'Show them'), '.', paused];
   const word = fleet.mode === 'auto' ? 'Automatic' : 'Needs approval';
   const last = ledger.find(({ action }) => action in DID);

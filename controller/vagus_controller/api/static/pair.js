@@ -3,16 +3,20 @@
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { ABSENT, closed, duration, plural, sentence, share, text } from './format.js';
-import { timeline } from './history.js';
+import { covers } from './faults.js';
+import { ABSENT, closed, duration, pathName, plural, sentence, share, text } from './format.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { lastDrill, ORIGINS, pathShape, pathState, roundTrip, senders, standing } from './pairs.js';
+import { figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, summaryOf } from './pairs.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
+import { faultLink, labelled, whatToDo } from './summary.js';
+import { Timeline } from './timeline.js';
 import { transport } from './transports.js';
+
+const TIMELINE_ENTRIES = 5;
 
 const place = (id) => document.getElementById(id);
 const asked = subject();
@@ -20,6 +24,7 @@ const reversed = asked.split('--').reverse().join('--');
 
 const time = new OverTime(place('range'), { load: async (words) => ofPair(await api.pairHistory(drawn?.name ?? asked, words)), subject: () => drawn?.name ?? asked, file: api.pairFile(asked) });
 const charts = new PairCharts(place('charts'), place('ways'), time);
+const timeline = new Timeline(place('timeline'), () => ({ subject: drawn.name, limit: TIMELINE_ENTRIES }), { showTitles: false });
 
 let why = null;
 let trouble = '';
@@ -51,6 +56,7 @@ for (const topic of ['event', 'ledger']) {
   listen(topic, (entry) => {
     if (entry.subject.split('/')[0] !== drawn?.name) return;
     ask();
+    timeline.loadSoon();
     time.again();
   });
 }
@@ -70,27 +76,44 @@ function draw(fleet) {
   if (drawn === null || drawn.status !== pair.status || drawn.assigned !== pair.assigned || drawn.reason !== pair.reason) ask();
   const first = drawn === null;
   drawn = pair;
-  if (first) time.refresh();
+  if (first) {
+    time.refresh();
+    timeline.load();
+  }
   replaceChildren(place('actions'), ...moveButtons(pair), h('button', { type: 'button', 'data-command': true, 'data-action': 'drill', 'data-pair': pair.name, 'data-key': 'drill' }, 'Drill'));
-  replaceChildren(place('standing'), ...standingBody(pair));
+  replaceChildren(place('standing'), ...standingBody(fleet, pair));
   replaceChildren(place('paths'), ...pair.paths.map((path) => pathCard(pair, path)));
   drawTime(pair);
+  timeline.draw('Nothing has happened to this pair yet.');
+  replaceChildren(place('routing'), ...routingFacts(pair));
   drawWhy();
   place('all').href = `/events?${new URLSearchParams({ subject: pair.name })}`;
 }
 
 const joined = ([a, b]) => [h('a', { href: `/nodes/${encodeURIComponent(a)}` }, a), h('span.between', { 'aria-label': 'and' }, ' ↔ '), h('a', { href: `/nodes/${encodeURIComponent(b ?? '')}` }, b ?? '')];
 
-function standingBody(pair) {
+function standingBody(fleet, pair) {
   const [shape, severity, words] = standing(pair);
-  const [a, b] = pair.nodes;
-  const kernel = (node, path) => `${node} sends by ${path || 'no vagus route'}`;
+  const summary = summaryOf(pair);
+  const fault = needsAttention(pair) && fleet.faults.find((one) => covers(one, pair, sitesOf(fleet, pair)));
   return [
     h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(pair.since_s, pair.heard))),
-    h('p', {}, closed(sentence(pair.reason))),
-    h('p.muted', {}, `Assigned path: ${text(pair.assigned)}, ${ORIGINS[pair.origin] ?? pair.origin}. Actual path: ${kernel(a, pair.observed[0])}, ${kernel(b, pair.observed[1])}.`),
+    h('p', {}, summary.text, fault && faultLink(fault)),
+    // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
+    whatToDo(summary.advice || fault?.advice),
+    summary.next && labelled('Next', summary.next),
+    h(`p.${pair.drill?.ok === false ? 'warn-text' : 'muted'}`, { 'data-key': 'drill' }, lastDrill(pair.drill)),
+  ];
+}
+
+function routingFacts(pair) {
+  const uses = (path) => (path ? `uses ${pathName(path)}` : 'has no vagus route');
+  const [[a, b], [fromA, fromB]] = [pair.nodes, pair.observed];
+  const actual = fromA && fromA === fromB ? `Both nodes use ${pathName(fromA)}.` : `${a} ${uses(fromA)}, and ${b} ${uses(fromB)}.`;
+  return [
+    h('p', {}, pair.assigned && `The pair is assigned to ${pathName(pair.assigned)} ${ORIGINS[pair.origin]}. `, actual),
+    pair.origin !== 'default' && pair.reason && labelled('Reason', closed(pair.reason)),
     pair.copies && h('p', { 'data-key': 'copies' }, pair.copies.text, pair.copies.rescued > 0 && ` Since the agents started, copies carried ${plural(pair.copies.rescued, 'packet')} that would have been lost.`),
-    pair.drill ? h(`p.${pair.drill.ok ? 'muted' : 'warn-text'}`, {}, lastDrill(pair.drill)) : h('p.muted', {}, 'Not drilled yet.'),
   ];
 }
 
@@ -104,7 +127,7 @@ const FIGURES = [
   ['Loss, 10 s', (link) => share(link.loss_10s)],
   ['Loss, 60 s', (link) => share(link.loss_60s)],
   ['Last reply', (link, pair) => since(link.proven_s, pair.heard, 'ago')],
-  ['Other end reports', (link) => text(link.peer_state)],
+  ['State at the other end', (link) => text(link.peer_state)],
   ['In this state for', (link, pair) => since(link.since_s ?? 0, pair.heard)],
 ];
 
@@ -122,33 +145,46 @@ function pathCard(pair, path) {
       carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'carries traffic' : `carries traffic from ${carriers[0]}`),
     ),
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(path.verdict.since_s, pair.heard))),
-    h('p', {}, closed(sentence(path.verdict.reason))),
-    h(`p.note.${path.proven ? 'ok' : 'warning'}`, {}, icon(path.proven ? 'ok' : 'warning', path.proven ? 'ok' : 'warning', 16), h('span', {}, path.proven ? 'Proven from both ends by real packets.' : `Not proven, because ${closed(path.unproven || 'no reason was given')}`)),
-    path.idle_interval_s > 1 && h('p.muted', {}, `${path.metered ? 'Metered: p' : 'P'}robed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
+    pathFacts(path),
+    // A path that is down needs no second explanation of why it is not proven.
+    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, notProven(path))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Both nodes have proven this path with real packets.' : closed(sentence(path.verdict.reason))),
     h(
-      'table.ends',
-      { role: 'table', 'aria-label': `${pair.name} over ${path.path}, both ends` },
-      h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${end.node}`)))),
-      h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair, end.severity) : title === 'State' ? 'no report' : ABSENT))))),
+      'details.fold',
+      { 'data-key': 'measurements' },
+      h('summary', {}, 'Measurements'),
+      h(
+        'table.ends',
+        { role: 'table', 'aria-label': `${pair.name} over ${path.path}, both ends` },
+        h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${end.node}`)))),
+        h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair, end.severity) : title === 'State' ? 'no report' : ABSENT))))),
+      ),
+      path.idle_interval_s > 1 && h('p.muted.below', {}, `This ${path.metered ? 'metered ' : ''}path is probed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
+      // The evidence has their reasons.
+      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, `${end.node}: ${closed(words)}`))),
+      proof,
     ),
-    // The evidence has their reasons.
-    path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, `${end.node}: ${closed(words)}`))),
-    proof,
   );
+}
+
+function pathFacts(path) {
+  const { rtt, loss } = figures(path);
+  if (rtt === null) return null;
+  const facts = [`${duration(rtt)} round trip`, loss !== null && `${share(loss)} loss`, path.transport && transport(path)];
+  return h('p.muted', { 'data-key': 'facts' }, facts.filter(Boolean).join(' · '));
 }
 
 function drawTime(pair) {
   place('charts-trouble').textContent = time.trouble && `${closed(time.trouble)} Retrying in 15 s.`;
   place('charts-trouble').hidden = time.trouble === '';
   const empty = time.data && !time.data.at.length;
-  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'No data for this period: the controller was off, or the pair did not exist yet.' : '';
+  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the pair did not exist yet.' : '';
   place('charts').classList.toggle('loading', time.loading);
   charts.draw(pair);
 }
 
 // --- why ---------------------------------------------------------------------------------------------------------------
 
-const CHECKS = { __proto__: null, pass: ['ok', 'ok', 'passes'], block: ['warning', 'warning', 'blocks'], info: ['info', 'info', ''] };
+const CHECKS = { __proto__: null, pass: ['ok', 'ok', 'Passes'], block: ['warning', 'warning', 'Blocks'], info: ['info', 'info', ''] };
 
 function drawWhy() {
   place('trouble').textContent = trouble;
@@ -156,12 +192,16 @@ function drawWhy() {
   if (!why) return;
   const checks = why.checks.map((check) => {
     const [shape, severity, words] = CHECKS[check.result] ?? CHECKS.info;
-    return h('li', {}, icon(shape, severity, 16), h('p', {}, h('strong', {}, `${sentence(check.what)} `), words && h('span.sr', {}, `${words}: `), h('span', {}, closed(check.text))));
+    return h('li', {}, icon(shape, severity, 16), h('p', {}, words && h('span.sr', {}, `${words}: `), closed(sentence(check.text))));
   });
-  replaceChildren(place('checks'), checks.length ? h('ol.checks', {}, checks) : h('p.empty', {}, 'This pair has one path: there is nothing to decide.'));
-  replaceChildren(place('timeline'), timeline(why.events, why.ledger));
+  replaceChildren(place('checks'), checks.length ? h('ol.checks', {}, checks) : h('p.empty', {}, 'This pair has only one path, so there is nothing to decide.'));
 }
 
 document.addEventListener('click', onMoveClick);
 
-page({ draw, opened: ask, title: () => asked.replace('--', ' ↔ ') });
+function opened() {
+  ask();
+  if (drawn) timeline.load();
+}
+
+page({ draw, opened, title: () => asked.replace('--', ' ↔ ') });

@@ -2,7 +2,7 @@
 
 import { Chart } from './chart.js';
 import { h, replaceChildren } from './dom.js';
-import { duration, share } from './format.js';
+import { duration, joinAnd, share } from './format.js';
 
 const NONE = 'This pair was not measured in this period.';
 const WAYS = [
@@ -22,9 +22,9 @@ export class PairCharts {
       root.append(chart.element);
       return chart;
     };
-    this.rtt = add('Round trip, by path and end', { unit: 's', format: duration, absent: NONE });
-    this.loss = add('Loss, by path and end', { unit: 'share', format: share, absent: NONE });
-    this.way = add('Active path, share of time', { unit: 'share', format: share, top: 1, stack: true, absent: 'The active path was not recorded in this period.' });
+    this.rtt = add('Round trip', { unit: 's', format: duration, absent: NONE });
+    this.loss = add('Packet loss', { unit: 'share', format: share, absent: NONE });
+    this.way = add('Path in use', { unit: 'share', format: share, top: 1, stack: true, absent: 'The active path was not recorded in this period.' });
   }
 
   draw(pair) {
@@ -50,15 +50,18 @@ export class PairCharts {
   }
 
   #drawShares(pair, data) {
-    replaceChildren(
-      this.ways,
-      pair.nodes.map((node) => {
-        const told = WAYS.map(([name, words]) => [mean(data.columns.get(`way ${node} ${name}`)?.mean), words]);
-        const known = told.some(([value]) => value !== null);
-        return h('p', { 'data-key': node }, h('strong', {}, `${node} sent `), known ? told.filter(([value]) => value > 0).map(([value, words], at) => [at ? ', ' : '', h('strong', {}, share(value)), ` ${words}`]) : 'by an unknown path in this period', '.');
-      }),
-    );
+    const [a, b] = pair.nodes.map((node) => describeShares(node, data));
+    const lines = a === b ? [`Traffic ${a}`] : [`Traffic from ${pair.nodes[0]} ${a}`, `Traffic from ${pair.nodes[1]} ${b}`];
+    replaceChildren(this.ways, lines.map((line) => h('p', {}, line)));
   }
+}
+
+const PLACES = { __proto__: null, direct: 'on the primary path', relayed: 'relayed on the primary path', backup: 'on the backup' };
+
+function describeShares(node, data) {
+  const shares = WAYS.map(([way]) => [way, mean(data.columns.get(`way ${node} ${way}`)?.mean)]).filter(([, value]) => value > 0);
+  if (!shares.length) return 'was not recorded in this period.';
+  return `was ${joinAnd(shares.map(([way, value]) => `${PLACES[way]} for ${share(value)}`))} of this period.`;
 }
 
 // Of what is known, null when nothing is.

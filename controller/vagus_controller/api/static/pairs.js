@@ -1,7 +1,7 @@
 // What there is to say of a pair of nodes, from its view; see views.py.
 
-import { ago, closed, duration, rank } from './format.js';
-import { serverTime } from './store.js';
+import { ago, closed, duration, pathName, rank, sentence, stateLabel } from './format.js';
+import { named, serverTime } from './store.js';
 
 // A pair's primary path.
 export const home = (pair) => pair.paths[0]?.path ?? '';
@@ -26,21 +26,10 @@ export function figures(path) {
 // A link that works through a relay looks the same on every network: up, with the relay's shape.
 const worksRelayed = (path) => path.verdict.severity === 'ok' && path.transport === 'relayed';
 export const pathShape = (path) => (worksRelayed(path) ? 'relayed' : path.verdict.state);
-export const pathState = (path) => (worksRelayed(path) ? 'up' : path.verdict.state.replaceAll('-', ' '));
+export const pathState = (path) => (worksRelayed(path) ? 'up' : stateLabel(path.verdict.state));
 
 // A path that loses some or all of this pair's traffic, as the controller judges it.
 export const dead = (path) => path.unusable;
-
-// Whether no path is left to move to.
-export const lost = (pair) => pair.paths.length > 0 && pair.paths.every(dead);
-
-// Why its traffic cannot leave a dead path, in a line; the pair's page has the evidence.
-export function blocker(pair) {
-  const answers = (path) => path.ends.every(({ link }) => link?.state === 'up' || link?.state === 'degraded');
-  const defective = pair.paths.find((path) => dead(path) && answers(path));
-  if (defective && !covered(pair)) return `${defective.path}: ${defective.verdict.reason}`;
-  return lost(pair) ? `${pair.paths.length > 1 ? `${pair.paths.map(({ path }) => path).join(' and ')} are` : `${home(pair)} is`} dead` : pair.reason;
-}
 
 // Whether a path that carries nothing now could take over.
 export const covered = (pair) => pair.paths.some((path) => path.path !== pair.assigned && path.proven && !dead(path));
@@ -49,6 +38,11 @@ export function matches(filter, ...names) {
   const wanted = filter.trim().toLowerCase();
   return wanted === '' || names.some((name) => name.toLowerCase().includes(wanted));
 }
+
+// The pair's two sites, as "x--y".
+export const sitesOf = (fleet, pair) => pair.nodes.map((end) => named(fleet.nodes, end)?.site).sort().join('--');
+
+export const summaryOf = (pair) => pair.summary ?? { text: closed(sentence(pair.reason)), advice: '', next: '', brief: pair.reason };
 
 export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 
@@ -63,22 +57,29 @@ export function standing(pair) {
 const STANDINGS = {
   __proto__: null,
   moving: 'Moving',
-  waiting: 'Waiting',
+  waiting: 'Cannot move',
   recommended: 'Needs approval',
   held: 'Moved by operator',
 };
 
 export const ORIGINS = {
   __proto__: null,
-  default: 'as configured',
-  auto: 'moved automatically',
-  operator: 'moved by an operator',
-  reflex: 'moved by the agents',
+  default: 'by default',
+  auto: 'after an automatic move',
+  operator: 'by an operator',
+  reflex: 'after a move by its agents',
 };
 
-// "Last drill 3 d ago: ok, gap 40 ms."
-export function lastDrill({ at, ok, words, gap_s: gap }) {
-  const when = at ? ` ${ago(Math.max(serverTime() - at, 0))}` : '';
-  const seen = gap === null ? 'gap not measured' : gap ? `gap ${duration(gap)}` : 'no gap';
-  return closed(`Last drill${when}: ${ok ? `ok, ${seen}` : `aborted, ${words}`}`);
+export function notProven({ path, unproven }) {
+  return closed(sentence(`${pathName(path)} is not proven${unproven ? `, because ${unproven}` : ''}`));
+}
+
+// Describe the result of a pair's last drill, which is null if there was none.
+export function lastDrill(drill) {
+  if (!drill) return 'This pair has not been drilled yet.';
+  const { at, ok, words, gap_s: gap } = drill;
+  const elapsed = Math.max(serverTime() - at, 0);
+  const when = at ? ` ${elapsed < 1.5 ? 'just now' : ago(elapsed)}` : '';
+  if (!ok) return `The last drill stopped early${when}. ${closed(sentence(words))}`;
+  return `The last drill passed${when}${gap === null ? '' : gap ? `, with a gap of ${duration(gap)}` : ', with no gap in traffic'}.`;
 }

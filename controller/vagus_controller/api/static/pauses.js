@@ -31,7 +31,7 @@ export function heldList(fleet, node = null) {
           'li',
           { 'data-key': `${scope} ${target} ${at}` },
           icon('warning', 'warning', 16),
-          h('p', {}, h('strong', {}, `Maintenance window: ${(SCOPES[scope] ?? ((name) => name))(target).toLowerCase()}. `), reason && `${closed(sentence(reason))} `, h('span.muted', {}, `${withZone(at)}. Nothing moves automatically until it ends.`)),
+          h('p', {}, h('strong', {}, `${(SCOPES[scope] ?? ((name) => name))(target)} is in a maintenance window. `), reason && `${closed(sentence(reason))} `, h('span.muted', {}, `${withZone(at)}. Nothing moves automatically until it ends.`)),
           h('a', { href: '/settings', 'data-command': true }, 'Change'),
         ),
       ),
@@ -61,7 +61,7 @@ function pauseList(fleet, pauses) {
           {},
           h('strong', {}, `${(SCOPES[pause.scope] ?? ((target) => target))(pause.target)} is paused. `),
           `${closed(sentence(pause.reason))} `,
-          h('span.muted', {}, `By ${pause.who}; ends in ${duration(Math.max(0, pause.expires_s - elapsed(fleet)))}.`),
+          h('span.muted', {}, `The pause was set by ${pause.who} and ends in ${duration(Math.max(0, pause.expires_s - elapsed(fleet)))}.`),
         ),
         h('button', { type: 'button', 'data-action': 'resume', 'data-id': pause.id, 'data-command': true }, 'Resume'),
       ),
@@ -73,7 +73,7 @@ export const pauseButton = (node) => h('button', { type: 'button', 'data-action'
 
 // What a pause of `where` means.
 export const pauseMeans = (where) =>
-  `automatic failover is off for ${where}, even for traffic on a dead path. Plans and drills there stop. Agents that lose every controller still move their own traffic.`;
+  `automatic failover is off for ${where}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic.`;
 
 // Clicks on the buttons above.
 export function onPauseClick(event) {
@@ -86,7 +86,7 @@ function askResume(id) {
   const pause = store.fleet.pauses.find((one) => one.id === id);
   ask({
     title: 'Resume',
-    consequence: [`Automatic failover of ${pause?.target || 'the whole fleet'} starts again at once: traffic may move within seconds.`],
+    consequence: [`Automatic failover of ${pause?.target || 'the whole fleet'} starts again at once, so traffic may move within seconds.`],
     confirm: 'Resume',
     async act() {
       await api.resume(id);

@@ -2,7 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
-import { ABSENT, closed, duration, plural, sentence } from './format.js';
+import { closed, duration, joinAnd, pathName, plural, sentence } from './format.js';
 
 const LATEST = 5;
 
@@ -24,6 +24,19 @@ const STATES = {
   'taken out': ['unknown', 'unknown'],
 };
 
+const STATE_LABELS = {
+  __proto__: null,
+  waits: 'waiting',
+  'on trial': 'testing the new path',
+  out: 'on the standby',
+  back: 'moving back',
+  ok: 'passed',
+  'not begun': 'not started',
+  'taken out': 'replaced by another move',
+};
+
+const label = (state) => STATE_LABELS[state] ?? state;
+
 const OVERALL = { __proto__: null, 'under way': ['info', 'info'], done: ['ok', 'ok'], stopped: ['warning', 'warning'], 'dry run': ['info', 'info'] };
 
 // The ones under way, and the last that ended.
@@ -31,7 +44,7 @@ export function progressBody(plans, drills) {
   const all = [...plans.map((plan) => ['plan', plan]), ...drills.map((drill) => ['drill', drill])].sort(
     ([, a], [, b]) => (b.state === 'under way') - (a.state === 'under way') || a.age_s - b.age_s,
   );
-  if (!all.length) return [h('p.empty', {}, 'No plan or drill yet.')];
+  if (!all.length) return [h('p.empty', {}, 'No plans or drills yet.')];
   return all.slice(0, LATEST).map(([kind, one]) => (kind === 'plan' ? planBody(one) : drillBody(one)));
 }
 
@@ -76,12 +89,18 @@ function stepLine(step) {
     'li',
     { 'data-key': step.pair },
     icon(shape, severity, 15),
-    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, step.pair.replace('--', ' ↔ ')), ` ${step.was} → ${step.path}: ${step.state}`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
+    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, step.pair.replace('--', ' ↔ ')), ` ${step.was} → ${step.path}: ${label(step.state)}.`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
   );
 }
 
+function describeGaps({ gap_s: out, gap_back_s: back }) {
+  const gaps = [[out, 'on the way out'], [back, 'on the way back']].filter(([seconds]) => seconds !== null);
+  if (!gaps.length) return '';
+  const pauses = gaps.filter(([seconds]) => seconds > 0).map(([seconds, leg]) => `for ${duration(seconds)} ${leg}`);
+  return pauses.length ? ` Traffic paused ${joinAnd(pauses)}.` : ' There was no gap in traffic.';
+}
+
 function drillBody(drill) {
-  const gap = (seconds) => (seconds === null ? ABSENT : seconds === 0 ? 'no gap' : `gap ${duration(seconds)}`);
   return frame(
     'drill',
     { ...drill, what: `drill of ${drill.what}` },
@@ -90,8 +109,7 @@ function drillBody(drill) {
       {},
       drill.pairs.map((one) => {
         const [shape, severity] = STATES[one.state] ?? ['unknown', 'unknown'];
-        const measured = one.gap_s === null && one.gap_back_s === null ? '' : `; out ${gap(one.gap_s)}, back ${gap(one.gap_back_s)}`;
-        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${one.pair.replace('--', ' ↔ ')} by ${one.path || 'its standby'}: ${one.state}${measured}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
+        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${withPairs(one.pair)} via ${one.path ? pathName(one.path) : 'its standby'}: ${label(one.state)}.${describeGaps(one)}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
       }),
     ),
   );

@@ -9,7 +9,7 @@ import { named } from './store.js';
 // The margin in words: how many more members may fail.
 export function margin(quorum) {
   if (quorum.margin === null) return 'Failure tolerance is unknown.';
-  if (quorum.margin < 0 || quorum.verdict.state === 'lost') return 'No majority: etcd accepts no writes.';
+  if (quorum.margin < 0 || quorum.verdict.state === 'lost') return 'etcd accepts no writes without a majority.';
   if (quorum.margin === 0) return 'One more failure loses quorum.';
   return `Survives the loss of ${plural(quorum.margin, 'member')}.`;
 }
@@ -50,8 +50,8 @@ function card(fleet, slow) {
 function slowDisks(fleet) {
   const found = [];
   for (const { node: name, etcd, busy_disk: disk, busy_share: busy, slow_read: slowRead } of fleet.quorum.members) {
-    if (disk) found.push(`Slow disk? ${name}: ${disk} is busy ${Math.round(busy * 100)} % of the time; etcd waits for it.`);
-    else if (slowRead) found.push(`Slow disk or link? A read through ${name} takes ${duration(etcd.read_s)}.`);
+    if (disk) found.push(`etcd on ${name} is waiting for its disk ${disk}, which is busy ${Math.round(busy * 100)} % of the time.`);
+    else if (slowRead) found.push(`A read through ${name} takes ${duration(etcd.read_s)}. Its disk or one of its links may be slow.`);
   }
   return found;
 }

@@ -120,10 +120,10 @@ function drawBanners() {
     const lost = fleet.broker
       ? 'Too few nodes reach the controller. Automatic failover is off.'
       : ['Controller lost its MQTT broker', aside(since(observer.since_s, fleet.heard, 'ago')), '. Automatic failover is off.'];
-    const words = `${closed(sentence(observer.reason))} Node data is stale; agents still move their own traffic off dead paths.`;
+    const words = `${closed(sentence(observer.reason))} The data below is out of date. Agents still move their own traffic if a path goes down.`;
     banners.push(banner('blind', 'critical', lost, words));
   } else if (fleet && !fleet.leads) {
-    banners.push(banner('standby', 'info', 'This controller is on standby:', `${closed(fleet.standing)} Use the page of the leading controller for commands.`));
+    banners.push(banner('standby', 'info', 'This controller is on standby.', `${closed(sentence(fleet.standing))} Use the page of the leading controller for commands.`));
   }
   document.body.classList.toggle('blind', fleet?.observer.state === 'blind');
   replaceChildren(place('banners'), ...banners);

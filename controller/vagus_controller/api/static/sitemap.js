@@ -14,7 +14,7 @@ import { labelPlace, linksOf, MOST_LINKED, NARROW, ring, sitesOf } from './sites
  */
 
 /** @type {Record<State, string>} */
-const WORDS = { direct: 'direct', relayed: 'relayed', backup: 'on backup', impaired: 'impaired', dead: 'dead', unknown: 'unknown' };
+const WORDS = { direct: 'direct', relayed: 'relayed', backup: 'on backup', impaired: 'impaired', dead: 'down', unknown: 'unknown' };
 // Sizes in pixels. They must match fleet.css.
 const [HEIGHT, CARD_HEAD, NOTE, PILL, STRAND] = [384, 34, 17, 22, 6];
 const MOST_NOTES = 3;
@@ -179,7 +179,7 @@ const line = ({ state, severity }, d) => h(`g.strand.${state}.is-${severity}`, {
 function pill({ a, b, strands: parts, pairs, rtt }, single) {
   const [worst] = parts;
   const partlyDead = worst.state === 'dead' && parts.length > 1;
-  const text = partlyDead ? `${worst.pairs} dead` : rtt === null || worst.state === 'dead' ? WORDS[worst.state] : duration(rtt);
+  const text = partlyDead ? `${worst.pairs} down` : rtt === null || worst.state === 'dead' ? WORDS[worst.state] : duration(rtt);
   const counts = parts.map(({ state, pairs: count }) => (pairs > 1 ? `${count} ${WORDS[state]}` : WORDS[state]));
   const label = `${a} ↔ ${b}: ${counts.join(', ')}${rtt === null ? '' : `; round trip ${duration(rtt)}`}`;
   const attributes = { title: label, 'aria-label': label, 'data-state': worst.state };

@@ -3,6 +3,7 @@
 // A picture's nodes and pairs are arrays in the order of their names. Each of them, and the picture itself, carries
 // `heard`, the page's own time when it was so: its ages (`*_s`) count from then.
 
+import { keepCase } from './format.js';
 import { Stream } from './stream.js';
 
 // Changes that arrive faster than this are not all drawn.
@@ -36,6 +37,8 @@ function take(fleet) {
   const heard = performance.now();
   fleet.heard = fleet.quorum.heard = heard;
   for (const part of [...fleet.nodes, ...fleet.pairs]) part.heard = heard - 1000 * part.drawn_s;
+  keepCase(fleet.fleet, fleet.controller);
+  for (const node of fleet.nodes) keepCase(node.name, node.site);
   store.fleet = fleet;
 }
 
@@ -44,6 +47,7 @@ function change({ head, nodes, pairs, gone_nodes: goneNodes, gone_pairs: gonePai
   if (!fleet) return;
   const heard = performance.now();
   for (const part of [head, head.quorum, ...nodes, ...pairs]) part.heard = heard;
+  for (const node of nodes) keepCase(node.name, node.site);
   head.nodes = merged(fleet.nodes, nodes, goneNodes);
   head.pairs = merged(fleet.pairs, pairs, gonePairs);
   store.fleet = head;

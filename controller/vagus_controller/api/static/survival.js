@@ -2,7 +2,7 @@
 // All sentences come from the controller.
 
 import { call } from './api.js';
-import { h, icon, redraw } from './dom.js';
+import { h, icon, redraw, withCode } from './dom.js';
 import { ABSENT } from './format.js';
 import { page } from './shell.js';
 import { drawSoon } from './store.js';
@@ -38,10 +38,6 @@ async function load() {
   due = began + (trouble ? 0 : Math.min(REST * (performance.now() - began), 60_000));
   drawSoon();
 }
-
-// Render text between backticks as code. The controller marks commands and settings that way.
-/** @param {string} sentence */
-const withCode = (sentence) => sentence.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
 
 /** @param {Api.RiskView[]} risks */
 function riskList(risks) {
