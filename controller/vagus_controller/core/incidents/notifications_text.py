@@ -225,7 +225,8 @@ def remedy(view: IncidentReport) -> str:
     blocked = next((item.facts.remedy for item in own if item.kind == "stuck" and item.facts.remedy), "")
     known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
     etcd = _etcd(view)
-    stopped = f"start etcd on {join_limited(etcd.stopped)}" if etcd.stopped and not known else ""
+    explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
+    stopped = f"start etcd on {join_limited(etcd.stopped)}" if etcd.stopped and not explained else ""
     calm = view.severity is Severity.WARNING and all(item.kind == "link" and not item.in_use for item in faults)
     return _sentences(
         view,
@@ -233,7 +234,7 @@ def remedy(view: IncidentReport) -> str:
         blocked,
         stopped,
         *(limit_lines(known, 3) or [_check(view, faults)]),
-        advice.KEEP_MEMBERS * (not known and (view.quorum_lost or view.cause.kind == "quorum")),
+        advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum")),
     )
 
 

@@ -244,7 +244,7 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
     reason, brief = text.describe(link)
     facts = LinkFacts(
         brief=brief,
-        remedy=text.obstacles(link) if link.defect else "",
+        remedy=text.obstacles(link) if link.defect or link.outage else "",
         problems=link.defect.seen.link.obstacles if link.defect else (),
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
         relays=() if last_connection.tailscale_relay else last_connection.relays,
