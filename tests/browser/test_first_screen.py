@@ -51,7 +51,7 @@ def test_top_of_the_fleet_page_shows_all_nodes_without_scrolling(
 
 def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page, site: SiteHarness) -> None:
     show_scene(page, site, scenes.node_cut)
-    expect(page.locator("#headline")).to_contain_text("What to do: Not urgent. Check Tailscale on tokyo-1.")
+    expect(page.locator("#headline")).to_contain_text("This is not urgent. On tokyo-1, run")
     expect(page.locator("#links-faults p")).to_have_count(1)
     expect(page.locator("#ledger > .history > li")).to_have_count(1)
     expect(page.locator("#ledger")).to_contain_text("17 pairs of tokyo-1")

@@ -89,7 +89,7 @@ def test_dead_node_causes_only_one_incident_even_if_the_controller_crashes(lab: 
         lambda: notification_titles(lab)[before:],
         lambda: f"a recovery notification is sent: {notification_titles(lab)} {critical(lab)}",
     )
-    assert notification_titles(lab)[-1].startswith("[lab] over after ")
+    assert notification_titles(lab)[-1].startswith("[lab] resolved after ")
     assert notification_titles(lab)[-1].endswith(": pi3 is unreachable")
 
 

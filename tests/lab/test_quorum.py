@@ -53,7 +53,7 @@ def test_pair_on_a_relayed_overlay_moves_to_the_backup_when_etcd_loses_quorum(la
         )  # The reason may name another member first: if the leader dies, reads fail everywhere for a second.
         assert not since.moves()
         lab.process("pi2", "etcd").freeze()
-        until_quorum("lost", "2 must agree")
+        until_quorum("lost", "needs 2 of its 3 members")
         until_settled(lab, "backup", [PAIR])
         assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}
         assert "no quorum" in since.ledger("failover")[0]["reason"]

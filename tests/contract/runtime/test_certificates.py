@@ -125,7 +125,7 @@ def test_operator_is_notified_when_the_broker_certificate_nears_expiry_expires_a
             restart_with(-1)
             wait_for_notification("critical", "lost its MQTT broker", f"{name} has expired", remedy)
             restart_with(90)
-            wait_for_notification("over after", "certificate")
+            wait_for_notification("resolved after", "certificate")
         finally:
             controller.stop()
             webhook.stop()

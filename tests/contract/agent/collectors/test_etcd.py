@@ -570,7 +570,7 @@ def test_notification_blames_a_lost_quorum_on_the_expired_etcd_peer_certificate(
         lost = next_notification(-1, lambda etcd: (etcd.absence, etcd.fault) == ("gone", "late"))
         assert pager.engine.quorum_verdict.state == "lost"
         assert "has expired" in lost
-        assert "renew the certificate" in lost
+        assert "To do: Renew the certificate" in lost
         restart_with(60)
         next_notification(60, read_works)
         assert pager.notifications[-1].what == "over"

@@ -558,7 +558,7 @@ def test_summary_calls_pairs_unprotected_when_tailscale_uses_the_backup() -> Non
 def test_fleet_summary_does_not_claim_all_is_well_during_an_incident() -> None:
     harness = ControllerHarness()
     ongoing = msgspec.structs.replace(
-        brief(past_spike_incident()), title="overlay between a and b is degraded", troubles=1
+        brief(past_spike_incident()), title="the overlay between a and b is degraded", troubles=1
     )
     quiet = msgspec.structs.replace(ongoing, troubles=0)
 
@@ -567,18 +567,18 @@ def test_fleet_summary_does_not_claim_all_is_well_during_an_incident() -> None:
         return shown.summary, shown.severity
 
     assert head(quiet)[0].startswith("All is well")
-    assert head(ongoing, quiet) == ("Overlay between a and b is degraded", ongoing.severity)
+    assert head(ongoing, quiet) == ("The overlay between a and b is degraded", ongoing.severity)
     # The summary already describes the dead overlay. An incident about the same fault must neither be added to the
     # summary nor raise its severity.
     harness.cut("overlay", "a--b")
     harness.run(5)
     dead = msgspec.structs.replace(
         ongoing,
-        title="overlay between a and b is dead",
+        title="the overlay between a and b is down",
         severity=Severity.CRITICAL,
         cause=CauseView(kind="link", scope="pair", target="a--b", path="overlay", state="down"),
     )
-    assert head(dead) == ("The overlay of a ↔ b is down; traffic moved to the backup", Severity.WARNING)
+    assert head(dead) == ("The overlay between a and b is down; traffic moved to the backup", Severity.WARNING)
 
 
 def test_high_load_is_no_longer_shown_as_a_fault_after_the_agent_shuts_down() -> None:

@@ -52,7 +52,7 @@ def test_blocked_backup_is_a_warning_while_primary_still_works() -> None:
     harness.run(5)
     text, severity = summary(harness)
     assert severity is Severity.WARNING
-    assert "a ↔ b" in text
+    assert "between a and b" in text
     [backup] = [path for path in harness.pair(PAIR_NAME).paths if path.path == "backup"]
     assert (backup.proven, backup.verdict.state, backup.verdict.severity) == (False, "unproven", Severity.WARNING)
     assert backup.unproven.startswith(f"a: {DROP_OBSTACLE}")

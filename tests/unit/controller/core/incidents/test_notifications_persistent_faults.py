@@ -155,7 +155,7 @@ def test_certificate_causes_a_warning_before_it_expires_and_is_blamed_for_a_late
     assert harness.summary[1] is Severity.WARNING
     harness.mute.add("a")
     after = harness.collect_notifications(90)
-    assert any("cut off" in notification for notification in after)
+    assert any("is not reporting" in notification for notification in after)
     assert all("has expired" in notification and "To do: Renew" in notification for notification in after)
     assert "has expired" in harness.summary[0]
     harness.extra.clear()

@@ -342,10 +342,10 @@ BUSY = Pressure(some=0.6, full=0.3)
     ("metrics", "expected"),
     [
         ({}, "CPU"),
-        ({"processes": (Process(name="etcd", count=1, cpu=0.1, rss_bytes=1),)}, "CPU, from unmonitored processes"),
-        ({"processes": (Process(name="etcd", count=1, cpu=2.5, rss_bytes=1),)}, "CPU, etcd uses 2.5 cores"),
+        ({"processes": (Process(name="etcd", count=1, cpu=0.1, rss_bytes=1),)}, "vagus does not monitor"),
+        ({"processes": (Process(name="etcd", count=1, cpu=2.5, rss_bytes=1),)}, "CPU use by etcd (2.5 cores)"),
         ({"throttling": Throttling(undervoltage=True)}, "under-voltage"),
-        ({"throttling": Throttling(throttled=True), "temperature_c": 85.2}, "the CPU is throttled at 85 °C"),
+        ({"throttling": Throttling(throttled=True), "temperature_c": 85.2}, "CPU throttling at 85 °C"),
         ({"psi_io": BUSY, "disk_io": (DiskIo(device="sda", busy=0.2), DiskIo(device="mmcblk0", busy=0.97))}, "mmcblk0"),
         ({"cpu_iowait": 0.4}, "I/O"),
         ({"runnable": 2, "blocked": 23}, "I/O"),
