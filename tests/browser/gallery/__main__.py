@@ -52,7 +52,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--page", action="append", default=[], help="only this page, such as fleet, pair or incident")
     parser.add_argument("--width", type=int, default=1280, help="width of the browser in pixels")
     parser.add_argument("--run", action="append", default=[], metavar="COMMAND", help="only this vagusctl command")
-    options = parser.parse_intermixed_args()
+    options = parser.parse_args()
     if unknown := set(options.situations) - set(SITUATIONS):
         parser.error(f"no situation {', '.join(sorted(unknown))}; choose from {', '.join(SITUATIONS)}")
     return options
