@@ -50,13 +50,12 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
         for entry in since.ledger("failover"):
             assert entry["outcome"].startswith(wording.MOVE_DONE), entry
             assert entry["who"] == "vagus"
-            assert "overlay is down" in entry["reason"]
-            assert "backup is proven from both ends" in entry["reason"]
-            assert entry["evidence"]
+            assert entry["reason"] == wording.WENT_DOWN
+            assert "the backup was proven from both ends" in entry["evidence"]
         for name in names:
             assert since.downs(f"{name}/overlay"), f"no agent event for {name}"
             assert since.events("link", "down:", f"{name}/overlay"), f"no verdict for {name}"
-            assert since.events("failover", "now via backup", name), (
+            assert since.events("failover", "traffic moved to the backup", name), (
                 f"no event reports that the move of {name} finished"
             )
 
@@ -72,8 +71,8 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
         )
         assert since_restore.moves() == {("failback", name) for name in names}
         for entry in since_restore.ledger("failback"):
-            held = float(entry["reason"].rpartition(" for ")[2].removesuffix(" s"))
-            assert held >= FAILBACK_HOLD_S, entry["reason"]
+            held = float(entry["evidence"][0].rpartition(" for ")[2].removesuffix(" s"))
+            assert held >= FAILBACK_HOLD_S, entry
         for stream in streams:
             assert stream.alive, stream.ended()
             assert stream.connections() == 1

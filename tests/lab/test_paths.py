@@ -227,9 +227,9 @@ def test_traffic_to_a_lan_fails_over_through_three_paths_without_breaking_connec
     moves = [entry for entry in since.ledger(subject=pair_name(*PAIR)) if entry["action"] in ("failover", "failback")]
     assert [entry["action"] for entry in moves] == ["failover", "failover", "failover", "failback"]
     reason = moves[2]["reason"]
-    assert f"backup {wording.PROVEN_LONG_ENOUGH}" in reason
-    assert reason.endswith(f"{wording.PREFERRED_TO} lte")
-    assert float(reason.partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
+    assert f"backup {wording.RECOVERED}" in reason
+    assert reason.endswith(f"{wording.PREFERRED_TO} path lte")
+    assert float(moves[2]["evidence"][0].partition(" for ")[2].partition(" s")[0]) >= FAILBACK_HOLD_S
 
 
 def test_copies_carry_traffic_to_and_from_a_lan(three: FleetWithLan) -> None:

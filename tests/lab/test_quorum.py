@@ -56,7 +56,7 @@ def test_pair_on_a_relayed_overlay_moves_to_the_backup_when_etcd_loses_quorum(la
         until_quorum("lost", "needs 2 of its 3 members")
         until_settled(lab, "backup", [PAIR])
         assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}
-        assert "no quorum" in since.ledger("failover")[0]["reason"]
+        assert "etcd lost quorum" in since.ledger("failover")[0]["reason"]
         lab.process("pi2", "etcd").thaw()
         until_quorum("at-risk")
     finally:
@@ -80,7 +80,7 @@ def test_etcd_members_leave_a_relayed_overlay_and_return_once_it_is_direct_again
     lab.degrade(*PAIR, delay_s=0.035, jitter_s=0.005)
     until_settled(lab, "backup", [PAIR])
     reasons = [entry["reason"] for entry in since.ledger("failover", pair_name(*PAIR))]
-    assert any("is relayed" in reason and wording.BETTER_PATH in reason for reason in reasons), since.ledger()
+    assert any("relayed" in reason and wording.BETTER_PATH in reason for reason in reasons), since.ledger()
     lab.restore("overlay", *PAIR)
     restart_agents(lab, *PAIR)
     until_settled(lab, "overlay", [PAIR])

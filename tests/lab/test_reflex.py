@@ -51,7 +51,7 @@ def test_agents_fail_over_without_the_controller_which_moves_them_back_after_its
         until_settled(lab, "backup")
         assert since.moves() == {("adopt", name) for name in names}
         for entry in since.ledger("adopt"):
-            assert wording.ADOPTED in entry["reason"]
+            assert any(wording.ADOPTED in line for line in (entry["reason"], *entry["evidence"]))
             assert entry["outcome"].startswith(wording.MOVE_DONE)
         for item in pairs(lab):
             assert pair(lab, *item)["origin"] == "reflex"

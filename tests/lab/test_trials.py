@@ -190,7 +190,7 @@ def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead(shared: Lab
     leader.assign("backup", trial=True)
     leader.until("verified")
     until(
-        lambda: all("staying on it" in verification.reason for verification in leader.verifications() if verification),
+        lambda: all("but the overlay is down" in each.reason for each in leader.verifications() if each),
         "the trial times out",
     )
     assert both_ends_use(shared, "backup", [PAIR])

@@ -28,6 +28,7 @@ from typing import Literal
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.pace import BUSY_S
 from vagus_protocol.messages import LinkState
+from vagus_protocol.path_names import path_name
 from vagus_protocol.usability import ALIVE, Usability
 
 ReflexMode = Literal["orphaned", "always", "off"]
@@ -64,7 +65,7 @@ def decide(
     if current is None or not current.usability.unusable:
         return None
     if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
-        return ReflexMove(peer, None, f"{describe_failure(current)} and {assigned} answers")
+        return ReflexMove(peer, None, f"{describe_failure(current)} and {path_name(assigned)} answers")
     if mode == "off":
         return None
     dead = current.usability is Usability.DEAD
@@ -82,7 +83,7 @@ def decide(
         authority = "the controller has permitted the move"
     else:
         return None
-    return ReflexMove(peer, best.path, f"{describe_failure(current)}, {best.path} answers, and {authority}")
+    return ReflexMove(peer, best.path, f"{describe_failure(current)}, {path_name(best.path)} answers, and {authority}")
 
 
 def _is_urgent(link: LinkMonitor) -> bool:
@@ -101,10 +102,10 @@ def describe_failure(link: LinkMonitor) -> str:
     """Describe why the link is unusable, for use in events."""
     match link.usability:
         case Usability.BLACK_HOLE:
-            return f"{link.path} drops large packets"
+            return f"{path_name(link.path)} drops large packets"
         case Usability.BLOCKED:
-            return f"{link.path} blocks new connections to TCP port {link.blocked_ports[0]}"
-    return f"{link.path} is down ({link.reason})"
+            return f"{path_name(link.path)} blocks new connections to TCP port {link.blocked_ports[0]}"
+    return f"{path_name(link.path)} is down"
 
 
 def remaining_moves(

@@ -52,6 +52,7 @@ from vagus_protocol.messages import (
     Observed,
     ObservedState,
 )
+from vagus_protocol.path_names import path_name
 from vagus_runtime.rate_limit import RateLimiter
 
 
@@ -332,10 +333,7 @@ class PathSelector:
             return
         self._accepted = verdict
         self._dirty = True
-        self._reasons = {
-            peer: f"on trial: {assignment.reason}" if assignment.trial else assignment.reason
-            for peer, assignment in message.assignments.items()
-        }
+        self._reasons = {peer: assignment.reason for peer, assignment in message.assignments.items()}
         repeated = {
             peer: trial
             for peer, trial in self._trials.items()
@@ -357,7 +355,7 @@ class PathSelector:
             if peer in self._reflex_paths:
                 trial.running = False
                 failure = reflex.describe_failure(next(link for link in self._links[peer] if link.path == path))
-                self._fail_trial(peer, trial, f"{failure}, and {self._reflex_paths[peer]} answers: staying on it")
+                self._fail_trial(peer, trial, f"{failure}, so traffic stays on {path_name(self._reflex_paths[peer])}")
             elif message.assignments[peer].drill:
                 self._measure_requests.append(MeasureRequest(peer, path))
         self._start_verifications()
@@ -394,7 +392,8 @@ class PathSelector:
         self._kernel_error = failed
         for peer, path in self._requested.items():
             if peer in self._links and before.get(peer) != path:
-                text = f"{peer} goes via {paths.get(peer) or 'none of our paths'} ({self.reason(peer)})"
+                reason = self.reason(peer)
+                text = f"traffic to {peer} now uses {_route_name(paths.get(peer))}" + (f": {reason}" if reason else "")
                 self._events.append(SelectorEvent(EventKind.STEERING, text, peer=peer))
         self._start_verifications()
 
@@ -422,7 +421,7 @@ class PathSelector:
             return
         trial.record_checks(failed)
         if failed:
-            text = f"{peer} via {trial.path}: {', '.join(failed)} passed before the move, but not now"
+            text = f"{', '.join(failed)} passed before traffic to {peer} moved to {path_name(path)}, but not now"
             self._events.append(SelectorEvent(EventKind.TRIAL, text, "warning", peer))
 
     def tick(self, now: float) -> None:
@@ -445,8 +444,8 @@ class PathSelector:
             if actual_path is None:
                 continue
             if actual_path != trial.path:
-                cause = self._kernel_error or f"the kernel routes it via {actual_path or 'none of our paths'}"
-                self._fail_trial(peer, trial, f"{trial.path} cannot carry {peer}: {cause}")
+                cause = self._kernel_error or f"the kernel uses {_route_name(actual_path)}"
+                self._fail_trial(peer, trial, cause)
             elif not trial.started:
                 trial.start()
                 trial.checked = peer not in self._checked_peers
@@ -455,7 +454,12 @@ class PathSelector:
     def _fail_trial(self, peer: str, trial: Trial, reason: str) -> None:
         trial.fail(reason)
         self._events.append(
-            SelectorEvent(EventKind.TRIAL, f"{peer} via {trial.path} failed its trial: {reason}", "warning", peer)
+            SelectorEvent(
+                EventKind.TRIAL,
+                f"traffic to {peer} could not move to {path_name(trial.path)}: {reason}",
+                "warning",
+                peer,
+            )
         )
 
     def _expire_trial(self, peer: str, trial: Trial) -> None:
@@ -469,23 +473,31 @@ class PathSelector:
             trial.running = False
             return
         links = {link.path: link for link in self._links[peer]}
-        timeout_text = f"not confirmed within {trial.within_s:g} s"
+        timeout_text = f"the move was not confirmed within {trial.within_s:g} s"
         confirmed_link = links.get(confirmed_path)
         if confirmed_link is not None and links[trial.path].can_replace(confirmed_link):
             trial.running = False
-            trial.reason = f"{timeout_text}, but {reflex.describe_failure(confirmed_link)}: staying on it"
+            trial.reason = f"{timeout_text}, but {reflex.describe_failure(confirmed_link)}"
             self._reflex_paths[peer] = trial.path
-            self._reasons[peer] = f"reflex: {trial.reason}"
+            self._reasons[peer] = trial.reason
             self._events.append(
-                SelectorEvent(EventKind.TRIAL, f"{peer} by {trial.path}: {trial.reason}", "warning", peer)
+                SelectorEvent(
+                    EventKind.TRIAL,
+                    f"traffic to {peer} stays on {path_name(trial.path)}: {trial.reason}",
+                    "warning",
+                    peer,
+                )
             )
             return
         reason = timeout_text if trial.state != "failed" else f"{timeout_text}, and it failed: {trial.reason}"
         trial.revert(reason)
-        self._reasons[peer] = f"the trial of {trial.path} was {timeout_text}"
+        self._reasons[peer] = timeout_text
         self._events.append(
             SelectorEvent(
-                EventKind.TRIAL, f"{peer} rolls back from {trial.path} to {confirmed_path}: {reason}", "warning", peer
+                EventKind.TRIAL,
+                f"traffic to {peer} moves back to {path_name(confirmed_path)}: {reason}",
+                "warning",
+                peer,
             )
         )
 
@@ -517,8 +529,8 @@ class PathSelector:
                 self._reflex_paths.pop(peer, None)
             else:
                 self._reflex_paths[peer] = move.path
-            self._reasons[peer] = f"reflex: {move.reason}"
-            text = f"{peer} → {move.path or assigned}: {move.reason}"
+            self._reasons[peer] = move.reason
+            text = f"traffic to {peer} moves to {path_name(move.path or assigned)}, because {move.reason}"
             self._events.append(SelectorEvent(EventKind.REFLEX, text, "warning", peer))
             self._dirty = True
 
@@ -544,6 +556,10 @@ class PathSelector:
 
     def _has_path(self, peer: str, path: str) -> bool:
         return any(link.path == path for link in self._links.get(peer, ()))
+
+
+def _route_name(path: str | None) -> str:
+    return path_name(path) if path else "a route outside the configured paths"
 
 
 def _checked_peers(config: Config) -> set[str]:

@@ -10,6 +10,7 @@ from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import ControllerPresence, Event, Observed
 
 STOPS: Final = "controller stopping"
+LEADS: Final = "is the leader"
 
 
 def broker(reason: str, *, connected: bool) -> str:
@@ -21,7 +22,7 @@ def stalled(for_s: float) -> str:
 
 
 def leadership(change: RoleChange) -> str:
-    return (f"is the leader in epoch {change.epoch}" if change.leads else "is on standby") + f": {change.reason}"
+    return (f"{LEADS} in epoch {change.epoch}" if change.leads else "is on standby") + f": {change.reason}"
 
 
 def agent_event(event: Event) -> str:

@@ -8,6 +8,7 @@ from typing import Final
 
 from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import Relay
+from vagus_protocol.path_names import path_name as path_name
 
 # Agents of releases 0.1 and 0.2 report only the kind of relay, not its name. These labels are shown in place of the
 # name.
@@ -41,11 +42,6 @@ def join_and(names: Iterable[str]) -> str:
     """Join names as in "a, b and c"."""
     items = list(names)
     return " and ".join(filter(None, (", ".join(items[:-1]), *items[-1:])))
-
-
-def path_name(path: str) -> str:
-    """Return a path's name as it is used in a sentence: "the overlay", "the backup" or "path lte"."""
-    return f"the {path}" if path in ("overlay", "backup") else f"path {path}"
 
 
 def pair_name(pair: Iterable[str]) -> str:

@@ -15,7 +15,7 @@ _REASONS: Final[dict[str, str]] = {
     "stopped": "the agent on {node} is stopped",
     "old-agent": "the agent on {node} is older than release 0.4",
     CopySupport.OFF: "copies.enabled or steering.enabled is false on {node}",
-    CopySupport.UNAVAILABLE: "the kernel of {node} refused the rules{error}. Run `vagus-agent doctor` there",
+    CopySupport.UNAVAILABLE: "the kernel of {node} refused the rules{error}. Run `sudo vagus-agent doctor` there",
     CopyState.NO_STANDBY: "{node} has no other working path to {peer}",
     CopyState.METERED: "every other working path from {node} to {peer} is metered",
     CopyState.PEER_UNSUPPORTED: "{node} has not heard from {peer} that it accepts copies",

@@ -1,14 +1,16 @@
 """Explains why a pair's traffic does or does not move, by listing each check that the failover policy makes.
 
-The explanation calls the same functions as the policy, so the two cannot disagree.
+The explanation calls the same functions as the policy, so the two cannot disagree. Each check's text is a
+clause that can be shown without the check's name.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from vagus_controller.core.detect.link.status import LinkStatus
-from vagus_controller.core.detect.link.text import describe, failure, impairments, reading
+from vagus_controller.core.detect.link.text import describe, headline, impairments, reading
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.guards import Guard, approval_setting, check_guards, check_running_plan
@@ -20,8 +22,15 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import parse_pair
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import format_ms
+from vagus_controller.models.phrases import format_ms, path_name
 from vagus_controller.models.views import CheckView
+
+_CHOSEN_BY: Final = {
+    "default": "by default",
+    "auto": "by an automatic move",
+    "operator": "by an operator",
+    "reflex": "by an agent's own move",
+}
 
 
 def explain_pair(engine: Engine, name: str, now: float) -> tuple[CheckView, ...]:
@@ -55,38 +64,43 @@ def explain(
 
 
 def _assigned(intent: Intent, now: float) -> CheckView:
-    text = f"{intent.path} ({intent.origin}" + (f", for {seconds(now - intent.since)})" if intent.since else ")")
+    text = f"{path_name(intent.path)} is assigned {_CHOSEN_BY[intent.origin]}" if intent.path else "no path is assigned"
+    if intent.since:
+        text += f", and has been for {seconds(now - intent.since)}"
     if intent.trial_from:
-        text += f", on trial; falls back to {intent.trial_from}"
-    return _info("assigned", text + (f": {intent.reason}" if intent.reason else ""))
+        text += f". The move is being verified, and can be rolled back to {path_name(intent.trial_from)}"
+    return _info("assigned", text + (f". Last change: {intent.reason}" if intent.reason else ""))
 
 
 def _path_checks(
     failover: FailoverPolicy, fleet: Fleet, situation: Situation, candidate: Candidate, intent: Intent, now: float
 ) -> Iterator[CheckView]:
     link, trial = candidate
-    pair, path = link.pair, link.path
+    pair, path, name = link.pair, link.path, path_name(link.path)
     for node, peer in (pair, pair[::-1]):
-        yield _info(f"{path} at {node}", _describe_report(fleet.link(node, peer, path), now))
-    yield _check(f"{path} proven", unproven(candidate), "from both ends")
-    yield _check(f"{path} alive", "; ".join(failure(link)) if link.unusable else "", "not down at both ends")
+        yield _info(f"{path} at {node}", _describe_report(node, name, fleet.link(node, peer, path), now))
+    why = unproven(candidate)
+    yield _check(f"{path} proven", why and f"{name} is not proven, because {why}", f"{name} is proven from both ends")
+    yield _check(f"{path} alive", headline(link) if link.unusable else "", f"{name} has no confirmed failure")
     if trial is not None:
-        times = "its last trial" if trial.failures == 1 else f"its last {trial.failures} trials"
-        when = f"retrying in {seconds(trial.retry_s)}" if trial.retry_s else "it can be retried"
-        yield _info(f"{path} trials", f"failed {times}, {seconds(trial.ago_s)} ago: {trial.reason}; {when}")
+        times = "move" if trial.failures == 1 else f"{trial.failures} moves"
+        when = f"in {seconds(trial.retry_s)}" if trial.retry_s else "now"
+        failed = f"the last {times} to {name} failed {seconds(trial.ago_s)} ago, because {trial.reason}"
+        yield _info(f"{path} trials", f"{failed}. It can be retried {when}")
     quality = failover.quality
     if quality.mode(situation.members.issuperset(pair)) == "off":
         return
-    figures = reading(link.figures.reading)
     if link.figures.reading is None:
-        yield _info(f"{path} quality", figures)
+        yield _info(f"{path} quality", f"there is no current measurement of {name}")
         return
+    figures = reading(link.figures.reading)
     problems = impairments(link.figures, quality.impairments(pair, path))
-    passed = f"{problems}, but not for long enough to act; {figures}" if problems else figures
-    yield _check(f"{path} quality", f"{problems}; {figures}" if quality.troubles(pair, path) else "", passed)
+    passed = f"{problems}, but not for long enough to act" if problems else "performs well"
+    passed = f"{name} {passed}: {figures}"
+    yield _check(f"{path} quality", f"{name} {problems}: {figures}" if quality.troubles(pair, path) else "", passed)
     if path != intent.path and quality.impairments(pair, intent.path):
         block = _not_better(failover, link, failover.links.status(fleet, pair, intent.path, now))
-        yield _check(f"{path} better", block, f"than {intent.path}, by the required margin and for long enough")
+        yield _check(f"{path} better", block, f"{name} has been clearly better than {path_name(intent.path)}")
 
 
 def _not_better(failover: FailoverPolicy, link: LinkStatus, current: LinkStatus) -> str:
@@ -94,21 +108,22 @@ def _not_better(failover: FailoverPolicy, link: LinkStatus, current: LinkStatus)
     if quality.has_been_better(pair, path, current.path):
         return ""
     if quality.is_better(pair, path, current.path):
-        return f"{path} has not been better for long enough"
+        return f"{path_name(path)} has not been better for long enough"
     if worse := [
         kind for kind in quality.impairments(pair, path) if kind not in quality.impairments(pair, current.path)
     ]:
-        return f"{path} {impairments(link.figures, worse)}"
+        return f"{path_name(path)} {impairments(link.figures, worse)}"
     reach = " against ".join(
         format_ms(each.figures.reading.reach_s) for each in (link, current) if each.figures.reading
     )
-    return f"{path} is not better by {failover.settings.quality.margin:.0%}: 99 of 100 messages within {reach}"
+    margin = failover.settings.quality.margin
+    return f"{path_name(path)} is not better by {margin:.0%}: 99% of messages arrive within {reach}"
 
 
 def _failback_progress(failover: FailoverPolicy, paths: Paths, current: LinkStatus, intent: Intent) -> Iterator[str]:
     """Describe a pair's progress toward failing back to its primary path, or to the next best path."""
     if intent.origin == "operator" and intent.path != next(iter(paths)):
-        yield f"an operator switched it to {intent.path}: fail it back manually"
+        yield f"an operator moved the traffic to {path_name(intent.path)}, so only an operator can move it back"
     for path in preferred_paths(list(paths), intent):
         target = paths[path]
         match failover.failback_blocker(target, current):
@@ -118,45 +133,53 @@ def _failback_progress(failover: FailoverPolicy, paths: Paths, current: LinkStat
                 why = describe(target.link)[0]
             case "impaired":
                 problems = impairments(target.link.figures, failover.quality.impairments(current.pair, path))
-                why = f"it {problems}, and {current.path} is better"
+                why = f"it {problems}, and {path_name(current.path)} is better"
             case None:
                 good_s = failover.good_for_s(current.pair, path, current.at) or 0.0
                 hold_s, usual = failover.damping.hold_s(current.pair), failover.settings.failback_hold_s
                 longer = (
-                    f", more than {seconds(usual)} because the last failback did not hold" if hold_s > usual else ""
+                    f". The wait is longer than the usual {seconds(usual)}, because the last failback did not hold"
+                    if hold_s > usual
+                    else ""
                 )
-                yield f"{path} has been good for {seconds(good_s)} of {seconds(hold_s)}{longer}"
+                yield f"{path_name(path)} has worked for {seconds(good_s)} of the required {seconds(hold_s)}{longer}"
                 return
-        yield f"{path} is not good enough to fail back to: {why}"
+        yield f"traffic cannot move back to {path_name(path)}, because {why}"
 
 
 def _next_move_checks(
     failover: FailoverPolicy, fleet: Fleet, situation: Situation, pair: Pair, intent: Intent, now: float
 ) -> Iterator[CheckView]:
     if intent.trial_from:
-        yield _info("next move", "none while a move is on trial")
+        yield _info("next move", "no other move starts until this one is verified")
         return
     paths = failover.candidates(fleet, pair, now)
     proposal = failover.propose(fleet, situation, pair, paths, now)
-    failback = "; ".join(
+    failback = ". Also, ".join(
         _failback_progress(failover, paths, failover.links.status(fleet, pair, intent.path, now), intent)
     )
     if failback:
         yield _info("failback", failback)
     if proposal is None:
-        yield _info("next move", f"none, it stays on {intent.path}; these would block a non-urgent move:")
+        yield _info("next move", f"traffic stays on {path_name(intent.path)} for now")
     elif proposal.kind == "hold":
         yield _check("next move", proposal.reason, "")
     else:
-        urgent = ", urgent" if proposal.urgent else ""
-        yield _info("next move", f"{proposal.kind} to {proposal.path}{urgent}: {proposal.reason}")
+        urgent = "at once " if proposal.urgent else ""
+        yield _info(
+            "next move", f"traffic should move {urgent}to {path_name(proposal.path)}, because {proposal.reason}"
+        )
     if pair in situation.planned and (proposal is None or not proposal.urgent):
-        yield _info("plan", "it is queued in a later stage of the running plan")
+        yield _info("plan", "the move is queued in a later stage of the running plan")
     context = failover.context(fleet, situation, now)
     for guard in check_guards(context, pair, proposal):
         yield _guard(guard)
     approval = approval_setting(context, pair, proposal) if proposal is not None else None
-    yield _check("approval", f"an operator must approve: {APPROVAL[approval]}" if approval else "", "none is needed")
+    yield _check(
+        "approval",
+        f"an operator must approve the move, because {APPROVAL[approval]}" if approval else "",
+        "no move needs approval",
+    )
     yield _guard(check_running_plan(context, proposal))
 
 
@@ -164,19 +187,15 @@ def _guard(guard: Guard) -> CheckView:
     return CheckView(what=guard.name.value, result="block" if guard.blocks else "pass", text=describe_guard(guard))
 
 
-def _describe_report(seen: LinkSeen | None, now: float) -> str:
-    """Format one node's report of a link as text."""
+def _describe_report(node: str, path: str, seen: LinkSeen | None, now: float) -> str:
+    """Describe one node's last report of a link. `path` is the path's name as it appears in a sentence."""
     if seen is None:
-        return "does not report it"
+        return f"{node} does not report {path}"
     link = seen.link
-    parts = [f"{link.state.value} for {seconds(link.since_s + now - seen.at)}"]
-    if link.reason:
-        parts.append(link.reason)
+    text = f"{node} has seen {path} as {link.state.value} for {seconds(link.since_s + now - seen.at)}"
     if link.proven_s is not None:
-        parts.append(f"last reply {seconds(link.proven_s + now - seen.at)} ago")
-    if link.obstacle:
-        parts.append(link.obstacle)
-    return ", ".join(parts) + f" (reported {seconds(now - seen.at)} ago)"
+        text += f", and had its last reply {seconds(link.proven_s + now - seen.at)} ago"
+    return f"{text} (reported {seconds(now - seen.at)} ago)"
 
 
 def _info(what: str, text: str) -> CheckView:

@@ -5,13 +5,15 @@ The summary depends only on the present state, so it never describes a fault tha
 
 from __future__ import annotations
 
+from vagus_controller.core.detect.link.status import UNUSABLE, LinkStatus
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Intent, Situation
 from vagus_controller.core.failover.policy import Paths, preferred_paths
-from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import SummaryView
 from vagus_controller.views import pair_summary_text as text
+from vagus_protocol.messages import LinkState, Report
 
 
 def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, now: float) -> SummaryView:
@@ -33,24 +35,49 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
         return text.needs_approval(current.link, waiting)
     if waiting is not None and waiting.guard:
         return text.blocked(current.link, waiting)
+    is_down = current.link.unusable or current.link.condition in UNUSABLE
+    if is_down and silent and not any(candidate.proven for candidate in others):
+        return text.unreachable(pair, silent[0])
     if current.link.unusable:
-        if silent and not any(candidate.proven for candidate in others):
-            return text.unreachable(pair, silent[0])
-        return text.cut_off(current.link, others, held=intent.origin == "operator")
+        return text.cut_off(current.link, others, _advice(engine.fleet, current.link), held=intent.origin == "operator")
     if intent.path != next(iter(paths)):
         return _off_primary(engine, situation, paths, current, intent, now)
-    return _on_primary(current, others)
+    return _on_primary(engine.fleet, current, others)
 
 
-def _on_primary(current: Candidate, others: list[Candidate]) -> SummaryView:
+def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate]) -> SummaryView:
     if not _is_working(current):
-        return text.unconfirmed(current)
+        return text.unconfirmed(current.link, _node_to_check(fleet, current.link))
     standby = next(filter(_is_working, others), None)
     if current.link.severity in (Severity.WARNING, Severity.CRITICAL):
-        return text.degraded(current.link, standby)
+        return text.degraded(current.link, standby, _advice(fleet, current.link) if standby is None else "")
     if standby is None:
-        return text.unprotected(current.link, others)
+        return text.unprotected(current.link, others, _advice(fleet, others[0].link) if others else "")
     return text.healthy(current.link, standby.link)
+
+
+def _node_to_check(fleet: Fleet, link: LinkStatus) -> str:
+    """Return the end that has diagnosed a cause, or else the end that has more links down on the same path."""
+
+    def suspicion(node: str) -> tuple[bool, int]:
+        end, report = link.ends[link.pair.index(node)], _report(fleet, node)
+        links = report.links if report is not None else ()
+        down = sum(each.path == link.path and each.state is LinkState.DOWN for each in links)
+        return end is not None and bool(end.link.obstacle), down
+
+    return max(link.pair, key=suspicion)
+
+
+def _report(fleet: Fleet, node: str) -> Report | None:
+    state = fleet.nodes.get(node)
+    return None if state is None else state.report
+
+
+def _advice(fleet: Fleet, link: LinkStatus) -> str:
+    node = _node_to_check(fleet, link)
+    report = _report(fleet, node)
+    is_tailscale = report is not None and report.tailscale is not None and link.path == fleet.paths_of(link.pair)[0]
+    return text.diagnose(node, tailscale=is_tailscale and link.dead)
 
 
 def _is_working(candidate: Candidate) -> bool:
@@ -74,4 +101,5 @@ def _off_primary(
         left_s = max(hold_s - good_s, failover.damping.flaps(pair, now).left_s)
         return text.recovering(current.link, target.link, left_s, terms)
     primary = preferred[0]
-    return text.failed_over(current.link, primary, failover.failback_blocker(primary, current.link), terms)
+    advice = _advice(engine.fleet, primary.link) if primary.link.unusable else ""
+    return text.failed_over(current.link, primary, failover.failback_blocker(primary, current.link), terms, advice)

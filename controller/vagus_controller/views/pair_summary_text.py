@@ -11,6 +11,7 @@ from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, FailbackBlocker, Intent
 from vagus_controller.core.failover.guards import Guard, GuardName
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.incidents import advice_text
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.views import SummaryView
@@ -65,12 +66,11 @@ def unreported(pair: Pair) -> SummaryView:
     )
 
 
-def unconfirmed(current: Candidate) -> SummaryView:
-    link = current.link
+def unconfirmed(link: LinkStatus, node: str) -> SummaryView:
     return SummaryView(
         state="unknown",
         text=f"{_is_on(link)}, but the two nodes have not both confirmed that it works.",
-        advice=f"If this lasts for more than a minute, run {_doctor(link)}.",
+        advice=f"If this lasts for more than a minute, run `sudo vagus-agent doctor` on {node}.",
         brief=f"{path_name(link.path)} is not proven",
     )
 
@@ -122,8 +122,8 @@ def unreachable(pair: Pair, node: str) -> SummaryView:
     )
 
 
-def cut_off(current: LinkStatus, others: Sequence[Candidate], *, held: bool) -> SummaryView:
-    advice, following = f"Run {_doctor(current)}.", "Traffic resumes over the first path that works again."
+def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, held: bool) -> SummaryView:
+    following = "Traffic resumes over the first path that works again."
     target = next((each.link for each in others if each.can_replace(current)), None)
     if current.usability is Usability.DIVERTED:
         rest = following = ""
@@ -142,21 +142,18 @@ def healthy(current: LinkStatus, standby: LinkStatus) -> SummaryView:
     return SummaryView(state="ok", text=f"{_is_on(current)}, and {path_name(standby.path)} is ready.")
 
 
-def unprotected(current: LinkStatus, others: Sequence[Candidate]) -> SummaryView:
+def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -> SummaryView:
     return SummaryView(
         state="unprotected",
         text=f"{_is_on(current)}. It could not fail over, because {_no_standby(others)}.",
-        advice=f"Run {_doctor(others[0].link)}." if others else "Set up a backup network for both nodes.",
+        advice=advice if others else "Set up a backup network for both nodes.",
         brief=_why_not(others[0]) if others else "no backup path",
     )
 
 
-def degraded(current: LinkStatus, standby: Candidate | None) -> SummaryView:
-    text = f"Traffic {_between(current.pair)} still flows, but {headline(current)}."
-    if standby is None:
-        text, advice = f"{text} No other path is proven.", f"Run {_doctor(current)}."
-    else:
-        text, advice = f"{text} {sentence(f'{path_name(standby.link.path)} is ready')}", ""
+def degraded(current: LinkStatus, standby: Candidate | None, advice: str) -> SummaryView:
+    other = "no other path is proven" if standby is None else f"{path_name(standby.link.path)} is ready"
+    text = f"Traffic {_between(current.pair)} still flows, but {headline(current)}. {sentence(other)}"
     return SummaryView(state="degraded", text=text, advice=advice, brief=headline(current))
 
 
@@ -171,7 +168,7 @@ def held(current: LinkStatus) -> SummaryView:
 
 
 def failed_over(
-    current: LinkStatus, primary: Candidate, blocker: FailbackBlocker | None, terms: Failback
+    current: LinkStatus, primary: Candidate, blocker: FailbackBlocker | None, terms: Failback, advice: str
 ) -> SummaryView:
     name = path_name(primary.link.path)
     cause = {
@@ -183,6 +180,7 @@ def failed_over(
     return SummaryView(
         state="failed-over",
         text=f"{_is_on(current)}, because {cause}.",
+        advice=advice,
         next=_moves_back(f"once {name} has worked for {seconds(terms.hold_s)}", terms),
         brief=cause,
     )
@@ -199,9 +197,14 @@ def recovering(current: LinkStatus, target: LinkStatus, left_s: float, terms: Fa
     )
 
 
+def diagnose(node: str, *, tailscale: bool) -> str:
+    """Return the same advice as the headline gives if all failing links end at `node`."""
+    return advice_text.link([(node, node)], tailscale=tailscale)
+
+
 def _moves_back(when: str, terms: Failback) -> str:
     if terms.guard is not None:
-        return f"Traffic does not move back while {guards_text.brief(terms.guard)}."
+        return f"Traffic does not move back automatically, because {guards_text.brief(terms.guard)}."
     return f"vagus recommends moving back {when}." if terms.needs_approval else f"Traffic moves back {when}."
 
 
@@ -230,9 +233,3 @@ def _why_not(candidate: Candidate) -> str:
 
 def _no_standby(others: Sequence[Candidate]) -> str:
     return join_and(map(_why_not, others)) or "there is no other path"
-
-
-def _doctor(link: LinkStatus) -> str:
-    """Name the doctor's command, and the nodes on which it can explain the link's problem."""
-    with_cause = [node for node, end in zip(link.pair, link.ends, strict=True) if end and end.link.obstacle]
-    return f"`sudo vagus-agent doctor` on {join_and(with_cause or link.pair)}"

@@ -14,9 +14,10 @@ from __future__ import annotations
 from collections.abc import Container, Hashable, Iterable, Sequence
 from typing import Final
 
-from vagus_controller.models.phrases import count, pair_name, path_name, sentence
+from vagus_controller.models.phrases import count, pair_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, TimelineEntry
+from vagus_controller.views import timeline_text
 
 Row = EventEntry | LedgerEntry
 
@@ -81,7 +82,11 @@ def _episodes(rows: Iterable[Row]) -> list[list[Row]]:
     """Split rows into episodes, in the order of their first rows. An episode has at most one move."""
     episodes: list[list[Row]] = []
     current: dict[str, list[Row]] = {}
+    last_moved: list[Row] = []
     for row in rows:
+        if _is_plan_done(row) and last_moved and row.at - last_moved[0].at <= MAX_EPISODE_S:
+            last_moved.append(row)
+            continue
         if not _is_about_traffic(row):
             episodes.append([row])
             continue
@@ -90,7 +95,14 @@ def _episodes(rows: Iterable[Row]) -> list[list[Row]]:
             episode = current[_pair(row)] = []
             episodes.append(episode)
         episode.append(row)
+        if _is_result(row):
+            last_moved = episode
     return episodes
+
+
+def _is_plan_done(row: Row) -> bool:
+    """Return whether the row only records that all the moves of a plan have succeeded."""
+    return isinstance(row, EventEntry) and _is_result(row) and not _pair(row) and row.severity is Severity.INFO
 
 
 def _continues(episode: list[Row], row: Row) -> bool:
@@ -98,14 +110,18 @@ def _continues(episode: list[Row], row: Row) -> bool:
         return False
     if _is_result(row):
         return not any(map(_is_result, episode))
-    if row.at - episode[-1].at > GAP_S:
-        return False
+    is_close = row.at - episode[-1].at <= GAP_S
     if isinstance(row, LedgerEntry):
-        return not any(map(_is_move, episode))
-    # If a link changes its state again, for example by recovering, that is news and gets its own entry.
+        return is_close and not any(map(_is_move, episode))
     events = (each for each in reversed(episode) if isinstance(each, EventEntry))
     earlier = next((each for each in events if _is_same_link_report(each, row)), None)
-    return earlier is None or (earlier.severity is not Severity.OK and row.severity is Severity.CRITICAL)
+    if earlier is None:
+        return is_close
+    # A closer diagnosis of a link that is down is the same occurrence, even if it comes later. Any other change, such
+    # as a recovery, is news and gets its own entry.
+    if row.severity is not Severity.CRITICAL:
+        return False
+    return earlier.severity is Severity.CRITICAL or (is_close and earlier.severity is not Severity.OK)
 
 
 def _is_same_link_report(earlier: EventEntry, row: EventEntry) -> bool:
@@ -119,11 +135,13 @@ def _lead(episode: Sequence[Row]) -> Row:
     """Return the row that says most: a move's result, a decision, the controller's verdict, or an agent's move."""
 
     def importance(row: Row) -> int:
+        if not _pair(row):
+            return -2
         if isinstance(row, LedgerEntry):
             return 4
         if row.source == "controller":
             return 5 if _is_result(row) else 3 if row.severity is Severity.CRITICAL else 2
-        return int(row.kind != "link")
+        return {"steering": -1, "link": 0}.get(row.kind, 1)
 
     return max(reversed(episode), key=importance)
 
@@ -151,11 +169,11 @@ def _entry(group: Sequence[Sequence[Row]], nodes: Container[str]) -> TimelineEnt
     ledger = tuple(row for row in rows if isinstance(row, LedgerEntry))
     who = next((row.who for row in ledger if row.who != "vagus"), "")
     subject = lead.subject if len(pairs) < 2 else _common_node(pairs) or "fleet"
-    text = _text(lead)
+    text = _text(lead, nodes)
     first_word = text.partition(" ")[0].removesuffix("'s").rstrip(":,")
     is_name = first_word in nodes or first_word in (who, *_pair(lead).split("--"), lead.subject)
     shown = sentence(text, (first_word,) if is_name else ())
-    if any(_text(each) != text for each in leads):
+    if any(_text(each, nodes) != text for each in leads):
         shown += f" {count(len(leads) - 1, 'other pair')} changed at the same time."
     if isinstance(lead, LedgerEntry):
         kind, severity = lead.action, Severity.WARNING if lead.action in _WARNING_ACTIONS else Severity.INFO
@@ -166,7 +184,7 @@ def _entry(group: Sequence[Sequence[Row]], nodes: Container[str]) -> TimelineEnt
         at=rows[0].at,
         kind=kind,
         subject=subject,
-        title=_title(subject, pairs, lead.subject.partition("/")[2]),
+        title="etcd" if kind == "quorum" else _title(subject, pairs),
         text=shown,
         severity=severity,
         who=who,
@@ -180,23 +198,12 @@ def _common_node(pairs: Sequence[str]) -> str:
     return min(set.intersection(*(set(pair.split("--")) for pair in pairs)), default="")
 
 
-def _title(subject: str, pairs: Sequence[str], path: str) -> str:
+def _title(subject: str, pairs: Sequence[str]) -> str:
     if not pairs:
         return subject
     title = pair_name(pairs[0].split("--")) if len(pairs) == 1 else f"{len(pairs)} pairs"
-    if len(pairs) > 1 and subject != "fleet":
-        title += f" of {subject}"
-    return f"{title} over {path_name(path)}" if path else title
+    return f"{title} of {subject}" if len(pairs) > 1 and subject != "fleet" else title
 
 
-def _text(row: Row) -> str:
-    if isinstance(row, EventEntry):
-        return row.text
-    if row.action in _WARNING_ACTIONS:
-        return row.reason
-    if row.action == "pause":
-        return f"{row.who} paused automatic moves: {row.reason}"
-    if row.action == "resume":
-        return f"automatic moves resumed: {row.reason}"
-    text = f"{'failover' if row.action == 'adopt' else row.action}: {row.reason}"
-    return text if row.outcome in ("", "done") else f"{text}. {sentence(row.outcome, row.subject.split('--'))}"
+def _text(row: Row, nodes: Container[str]) -> str:
+    return timeline_text.event(row, nodes) if isinstance(row, EventEntry) else timeline_text.decision(row)

@@ -1,4 +1,7 @@
-"""Text that explains why each check in `guards.py` allows or blocks a move."""
+"""Text that explains why each check in `guards.py` allows or blocks a move.
+
+Each text is a clause that can stand alone or follow "because".
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,7 @@ from vagus_controller.core.failover.guards import (
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows_text import maintenance
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import count, join_and, path_name
 
 BLIND: Final = "the controller lost contact with the fleet"
 APPROVAL: Final = {
@@ -29,9 +33,9 @@ APPROVAL: Final = {
 }
 _NOTHING_FOUND: Final = {
     GuardName.OPT_OUT: "both nodes allow automatic moves",
-    GuardName.PAUSE: "no pause covers either node",
-    GuardName.WINDOW: "no open window covers either node",
-    GuardName.PLAN: "none",
+    GuardName.PAUSE: "neither node is paused",
+    GuardName.WINDOW: "neither node is in a maintenance window",
+    GuardName.PLAN: "no other moves are under way",
 }
 
 
@@ -41,9 +45,9 @@ def describe(guard: Guard) -> str:
         case None:
             return _NOTHING_FOUND[name]
         case Verdict():
-            return f"{BLIND} ({facts.reason})" if blocks else facts.reason
+            return f"{brief(guard)}: {facts.reason}" if blocks else "the controller has contact with the fleet"
         case OptOut() if blocks:
-            return f"{brief(guard)} (automatic = false in its agent.toml)"
+            return f"{facts.node} has `automatic = false` in its agent.toml"
         case OptOut():
             return f"{brief(guard)}, but this fails back a move that an agent made on its own"
         case Pause():
@@ -53,27 +57,23 @@ def describe(guard: Guard) -> str:
         case ClockNotSet():
             return "the clock is not set, so maintenance windows are ignored"
         case MoveCount(made, maximum, window_s):
-            within = f"automatic moves in {seconds(window_s)}"
-            return (
-                f"{made} {within}, which is the limit: investigate first" if blocks else f"{made} of {maximum} {within}"
-            )
+            limit = "which is the limit" if blocks else f"and the limit is {maximum}"
+            return f"vagus has made {count(made, 'automatic move')} in {seconds(window_s)}, {limit}"
         case DegradedShare(degraded, maximum, pairs):
-            limit = (
-                f"more than {maximum}: this suggests a common cause, investigate first"
-                if blocks
-                else f"limit {maximum}"
-            )
-            return f"{degraded} of {pairs} pairs moved or would move for poor quality alone, {limit}"
+            limit = f"and more than {maximum} suggest a common cause" if blocks else f"and the limit is {maximum}"
+            return f"{degraded} of {count(pairs, 'pair')} need to move for poor quality alone, {limit}"
         case Flapping():
             return _flapping(facts, blocks)
         case PlanSummary() | CoolDown():
-            plan = describe_plan(facts)
-            return f"waiting for the running plan: {plan}" if blocks else f"{plan}, and this is urgent"
+            plan = describe_plan(facts) if isinstance(facts, CoolDown) else f"the {describe_plan(facts)} is under way"
+            return plan if blocks else f"{plan}, but an urgent move does not wait"
 
 
 def brief(guard: Guard) -> str:
     """Return a short reason why `guard` blocks a move."""
     match guard.facts:
+        case Verdict(state="settling"):
+            return "the controller has only just connected"
         case Verdict():
             return BLIND
         case OptOut(node):
@@ -83,28 +83,26 @@ def brief(guard: Guard) -> str:
         case DegradedShare():
             return "too many pairs are degraded at once"
         case Flapping(flaps):
-            return f"damped for another {seconds(flaps.left_s)}: its paths are flapping"
+            return f"its paths are flapping, which blocks moves for another {seconds(flaps.left_s)}"
     return describe(guard)
 
 
 def describe_plan(plan: PlanSummary | CoolDown) -> str:
     if isinstance(plan, CoolDown):
-        return f"the last one was stopped {plan.stopped}; the next starts in {seconds(plan.left_s)}"
+        return f"the next automatic moves must wait for {seconds(plan.left_s)}. The last ones stopped {plan.stopped}"
     subject = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
-    return f"{' and '.join(sorted(plan.kinds))} of {subject} to {' or '.join(sorted(plan.paths))}"
+    kinds = join_and(sorted({"failover" if kind == "adopt" else kind for kind in plan.kinds}))
+    return f"{kinds} of {subject} to {' or '.join(map(path_name, sorted(plan.paths)))}"
 
 
 def _flapping(facts: Flapping, blocks: bool) -> str:
     penalty, left_s, settings = facts.flaps
     if penalty is None:
-        return "no penalty"
-    figures = f"penalty {penalty:.0f} from moves and primary failures"
+        return "its paths are not flapping"
     if not left_s:
-        return f"{figures}, damped above {settings.suppress:.0f}"
-    damped = f"damped: {figures}; it can move again in {seconds(left_s)}, once below {settings.reuse:.0f}"
-    exempt = (
-        "damping never keeps a pair on a dead path"
-        if facts.urgent
-        else "damping never keeps an etcd member on an impaired path while quorum is lost"
-    )
-    return damped if blocks else f"{damped}; but {exempt}"
+        return f"its paths are not flapping (penalty {penalty:.0f}, limit {settings.suppress:.0f})"
+    figures = f"penalty {penalty:.0f}, must fall below {settings.reuse:.0f}"
+    if blocks:
+        return f"its paths are flapping, so it can move again in {seconds(left_s)} ({figures})"
+    exempt = "leave an unusable path" if facts.urgent else "move to restore etcd's quorum"
+    return f"its paths are flapping ({figures}), but a pair may always {exempt}"

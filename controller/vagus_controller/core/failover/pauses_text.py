@@ -19,7 +19,11 @@ def scope_name(pause: Pause) -> str:
 
 
 def describe(pause: Pause) -> str:
-    return f"{scope_name(pause)} paused by {pause.who}: {pause.reason or 'no reason given'}"
+    return f"{pause.who} paused {scope_name(pause)}{_note(pause)}"
+
+
+def _note(pause: Pause) -> str:
+    return f" ({pause.reason})" if pause.reason else ""
 
 
 def started(pause: Pause, for_s: float) -> str:
@@ -27,7 +31,7 @@ def started(pause: Pause, for_s: float) -> str:
 
 
 def ended(pause: Pause) -> str:
-    return f"ends the pause set by {pause.who} ({pause.reason})"
+    return f"ends the pause set by {pause.who}{_note(pause)}"
 
 
 def stops_drill(pause: Pause) -> str:
@@ -36,8 +40,8 @@ def stops_drill(pause: Pause) -> str:
 
 def stops_plan(pause: Pause, *, inherited: bool = False) -> str:
     if inherited:
-        return f"{describe(pause)}: request the remaining moves again after the pause"
-    return f"{stops_drill(pause)}: request the remaining moves again when you are ready"
+        return f"{describe(pause)}. Request the remaining moves again after the pause"
+    return f"{stops_drill(pause)}. Request the remaining moves again when you are ready"
 
 
 def bad_scope(scope: str, target: str) -> str:

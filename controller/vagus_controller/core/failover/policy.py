@@ -475,14 +475,17 @@ class FailoverPolicy:
             if best and chosen.can_replace(current) and (self.settings.adopt_reflex or not current.proven):
                 if ordinary and _must_leave(current, intent):
                     return None
-                if ordinary and chosen.proven and self.agent_moves.followed_outage(node, peer, current.path):
-                    return _make_move(paths, chosen.link, text.brief_outage(current.path, path))
-                reason, evidence = text.adopted(node, peer, path, current)
+                after_outage = self.agent_moves.followed_outage(node, peer, current.path)
+                if ordinary and chosen.proven and after_outage:
+                    return _make_move(paths, chosen.link, *text.brief_outage(current.path, path))
+                reason, evidence = text.adopted(node, path, current, after_outage=after_outage)
                 return Decision(kind="adopt", pair=pair, path=path, origin="reflex", reason=reason, evidence=evidence)
             if current.can_replace(chosen.link):
-                reason = text.reverted(node, peer, chosen, current)
-                return Decision(kind="revert", pair=pair, path=intent.path, origin=intent.origin, reason=reason)
-            return _make_hold(pair, intent, *text.stranded(node, peer, chosen))
+                reason, evidence = text.reverted(node, chosen)
+                return Decision(
+                    kind="revert", pair=pair, path=intent.path, origin=intent.origin, reason=reason, evidence=evidence
+                )
+            return _make_hold(pair, intent, *text.stranded(node, chosen))
         return None
 
     def _propose_better_path(self, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
@@ -533,7 +536,7 @@ class FailoverPolicy:
             if good_s is None or good_s < self.damping.hold_s(current.pair):
                 continue
             if not self.failback_blocker(paths[path], current):
-                return _make_move(paths, paths[path].link, text.failback(path, good_s, intent.path if rank else ""))
+                return _make_move(paths, paths[path].link, *text.failback(path, good_s, intent.path if rank else ""))
         return None
 
     def context(self, fleet: Fleet, situation: Situation, now: float, granted: int = 0) -> GuardContext:

@@ -2,6 +2,9 @@
 
 The explanation of a move is a `Move` tuple: a reason, and lines of evidence. The explanation of a blocked move is a
 `Hold` tuple: a full reason, and a short version of the reason.
+
+A move's reason is a clause that can follow "because". It is in the past tense, because it is still shown after the
+fault has cleared. It names no node where possible, so that the timeline can group pairs that move for the same reason.
 """
 
 from __future__ import annotations
@@ -15,6 +18,8 @@ from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import path_name
+from vagus_protocol.usability import Usability
 
 Move = tuple[str, tuple[str, ...]]
 Hold = tuple[str, str]
@@ -24,91 +29,101 @@ def unproven(candidate: Candidate) -> str:
     """Explain why a candidate path is not proven (known to work). Return "" if the path is proven."""
     if candidate.backs_off and (trial := candidate.trial) is not None:
         ago, retry_in = seconds(trial.ago_s), seconds(trial.retry_s)
-        return f"it failed its trial {ago} ago: {trial.reason}; retrying in {retry_in}"
+        return f"the last move to it failed {ago} ago: {trial.reason}. It can be retried in {retry_in}"
     return link.unproven(candidate.link)
 
 
 def limitation(target: Candidate) -> str:
-    return f"{target.link.path} is not proven between {' and '.join(target.link.pair)}, because {unproven(target)}"
+    name, nodes = path_name(target.link.path), " and ".join(target.link.pair)
+    return f"{name} is not proven between {nodes}, because {unproven(target)}"
 
 
-def _trouble(current: LinkStatus, without_quorum: NoQuorum | None) -> tuple[str, ...]:
+def _trouble(current: LinkStatus, without_quorum: NoQuorum | None) -> Move:
     if without_quorum is None:
         return link.failure(current)
     quorum, lasted_s = without_quorum
-    return (
-        f"is {current.condition} and etcd has had no quorum for {lasted_s:.1f} s",
-        link.describe(current)[0],
-        quorum.reason,
-    )
+    evidence = (link.describe(current)[0], f"no quorum for {seconds(lasted_s)}: {quorum.reason}")
+    return f"etcd lost quorum while {path_name(current.path)} was impaired", evidence
+
+
+def _proven(path: str) -> str:
+    return f"{path_name(path)} was proven from both ends"
 
 
 def escape(current: LinkStatus, target: LinkStatus, without_quorum: NoQuorum | None) -> Move:
-    trouble = _trouble(current, without_quorum)
+    reason, evidence = _trouble(current, without_quorum)
     if target.proven:
-        return f"{current.path} {trouble[0]}; {target.path} is proven from both ends", trouble[1:]
-    last_resort = f"{target.path} is the last resort, although it {link.FAILURE[target.usability]}"
-    return f"{current.path} {trouble[0]}; {last_resort}", (*trouble[1:], link.unproven(target))
+        return reason, (*evidence, _proven(target.path))
+    last_resort = f"{path_name(target.path)} was the last resort although it {link.FAILURE[target.usability]}"
+    return f"{reason}, and {last_resort}", (*evidence, link.unproven(target))
 
 
 def stuck(current: LinkStatus, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
-    reasons = "; ".join(f"{candidate.link.path} is not proven, because {unproven(candidate)}" for candidate in others)
+    reasons = ". Also, ".join(f"{path_name(each.link.path)} is not proven, because {unproven(each)}" for each in others)
     return (
-        f"{current.path} {_trouble(current, without_quorum)[0]}, but {reasons or 'no other path is better'}",
-        f"{current.path} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven",
+        f"{_trouble(current, without_quorum)[0]}, but {reasons or 'no other path is better'}",
+        f"{path_name(current.path)} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven",
     )
 
 
 def relief(current: LinkStatus, troubles: Iterable[Impairment], target: LinkStatus) -> Move:
-    trouble = link.impairments(current.figures, troubles)
+    trouble = link.impairments(current.figures, troubles, past=True)
     evidence = tuple(f"{status.path}: {link.reading(status.figures.reading)}" for status in (current, target))
-    return f"{current.path} {trouble}; {target.path} is proven and has been clearly better", evidence
+    return f"{path_name(current.path)} {trouble}, and {path_name(target.path)} was clearly better", evidence
 
 
-def failback(path: str, good_s: float, comes_before: str) -> str:
-    nearer = f", and is preferred to {comes_before}" if comes_before else ""
-    return f"{path} has been proven from both ends for {seconds(good_s)}{nearer}"
+def failback(path: str, good_s: float, comes_before: str) -> Move:
+    nearer = f", and is preferred to {path_name(comes_before)}" if comes_before else ""
+    return f"{path_name(path)} recovered{nearer}", (f"{_proven(path)} for {seconds(good_s)}",)
 
 
-def brief_outage(old_path: str, chosen: str) -> str:
-    return f"{old_path} was down briefly and the traffic has left it; {chosen} is proven from both ends"
+def brief_outage(old_path: str, chosen: str) -> Move:
+    evidence = ("it was down only briefly, but an agent had already moved the traffic", _proven(chosen))
+    return link.past_failure(old_path, Usability.DEAD), evidence
 
 
-def adopted(node: str, peer: str, path: str, old_path: LinkStatus) -> Move:
-    reason = f"{node} moved {peer} to {path} on its own: adopted"
-    if not old_path.unusable:
-        return reason, ()
-    failure = link.failure(old_path)
-    return f"{reason}; {old_path.path} {failure[0]}", failure[1:]
+def adopted(node: str, path: str, old_path: LinkStatus, *, after_outage: bool) -> Move:
+    """Explain a move that `node` made on its own. `after_outage` is true if `old_path` was reported down lately."""
+    on_its_own = _on_its_own(node, path)
+    if old_path.unusable:
+        reason, evidence = link.failure(old_path)
+        return reason, (on_its_own, *evidence)
+    if after_outage:
+        return link.past_failure(old_path.path, Usability.DEAD), (on_its_own,)
+    return f"{node} found a fault on {path_name(old_path.path)}", (on_its_own,)
 
 
-def reverted(node: str, peer: str, chosen: Candidate, assigned: LinkStatus) -> str:
-    path = chosen.link.path
-    reason = "the policy is to revert" if chosen.proven else f"{path} is not proven ({unproven(chosen)})"
-    return f"{node} moved {peer} to {path} on its own: reverted to {assigned.path}, {reason}"
+def _on_its_own(node: str, path: str) -> str:
+    return f"{node} had moved the traffic to {path_name(path)} on its own"
 
 
-def stranded(node: str, peer: str, chosen: Candidate) -> Hold:
+def reverted(node: str, chosen: Candidate) -> Move:
+    on_its_own = _on_its_own(node, chosen.link.path)
+    if chosen.proven:
+        return f"{on_its_own}, and failover.adopt_reflex is false", ()
+    return f"{on_its_own}, but that path was not proven", (unproven(chosen),)
+
+
+def stranded(node: str, chosen: Candidate) -> Hold:
     return (
-        f"{node} moved {peer} to {chosen.link.path} on its own, and neither path is proven: {unproven(chosen)}",
-        "an agent moved it on its own, and neither path is proven",
+        f"{_on_its_own(node, chosen.link.path)}, and neither path is proven: {unproven(chosen)}",
+        "an agent moved the traffic on its own, and neither path is proven",
     )
 
 
 def found(node: str, path: str, *, alone: bool) -> str:
-    return f"{node} uses {path} {'on its own' if alone else 'already'}: adopted as is"
+    return _on_its_own(node, path) if alone else f"{node} was already using {path_name(path)}"
 
 
 def rolled_back(path: str, reason: str) -> str:
-    return f"the move to {path} was rolled back: {reason}"
+    return f"the move to {path_name(path)} was rolled back, because {reason}"
 
 
 def recommended(proposal: Decision) -> Hold:
-    return f"recommends {proposal.kind} to {proposal.path}: {proposal.reason}", "waiting for an operator's approval"
+    reason = f"{proposal.reason}, so vagus recommends moving to {path_name(proposal.path)}"
+    return reason, "waiting for an operator's approval"
 
 
 def blocked(proposal: Decision, guard: Guard) -> Hold:
-    reason = (
-        f"{proposal.kind} to {proposal.path} blocked: {guards_text.describe(guard)}; needed because {proposal.reason}"
-    )
-    return reason, guards_text.brief(guard)
+    reason = f"{proposal.reason}, but the move to {path_name(proposal.path)} is blocked, because "
+    return reason + guards_text.describe(guard), guards_text.brief(guard)

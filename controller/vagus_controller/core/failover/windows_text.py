@@ -11,7 +11,8 @@ def covered(setting: Window | Threshold) -> str:
 
 
 def maintenance(window: Window) -> str:
-    return f"maintenance of {covered(window)}, {with_zone(window.at)}: {window.reason}"
+    note = f" ({window.reason})" if window.reason else ""
+    return f"{covered(window)} is in the maintenance window {with_zone(window.at)}{note}"
 
 
 def quiet_hours(window: Window | None) -> str:

@@ -68,7 +68,7 @@ def remedy(located: UnprotectedAt) -> str:
         case Code.TAILSCALE_SESSION:
             return "Close it before a drill or switchover, or connect to a port that tailscaled does not serve."
         case _:
-            return f"Run `vagus-agent doctor` on {node}: it shows how to fix this."
+            return f"Run `sudo vagus-agent doctor` on {node}: it shows how to fix this."
 
 
 def session(located: UnprotectedAt) -> str:

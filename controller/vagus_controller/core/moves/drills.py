@@ -339,7 +339,7 @@ class Drills:
             self._outbox.decision(
                 order.who if order is not None else "vagus", "drill", "--".join(pair), reason, outcome="aborted"
             )
-            self._outbox.event("controller", "drill", "--".join(pair), text.result("aborted", reason), Severity.WARNING)
+            self._outbox.event("controller", "drill", "--".join(pair), text.ended("aborted", reason), Severity.WARNING)
         if order is None:
             return
         stopped = text.finished(order.done, order.count, text.CONTROLLER_ENDED)
@@ -416,7 +416,7 @@ class Drills:
         if progress.entry is not None:
             self._outbox.outcome(progress.entry, message)
         severity = Severity.INFO if state == "ok" else Severity.WARNING
-        self._outbox.event("controller", "drill", name, message, severity)
+        self._outbox.event("controller", "drill", name, text.ended(state, progress.reason), severity)
         if state == "aborted" or len(drill.pairs) == 1:
             self._finish(drill, text.stopped(progress.reason, ("with", pair)) if state == "aborted" else "")
         self._outbox.save()

@@ -27,13 +27,13 @@ from vagus_controller.core.moves.facts import (
     WeakQuorum,
 )
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
-from vagus_controller.models.phrases import limit_lines
+from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name
 from vagus_controller.models.records import Refused
 
 DUE: Final = "scheduled"
 WAY_BACK: Final = "back from a drill"
 NEW_TERM: Final = "the controller started a new leadership term"
-ORPHANED: Final = "the controller stopped during the drill: back on primary"
+ORPHANED: Final = "the controller stopped during the drill, so traffic moved back"
 CONTROLLER_ENDED: Final = "aborted: the controller stopped"
 
 
@@ -41,23 +41,24 @@ def describe(facts: DrillBlocker | Unfit) -> str:
     """Describe what prevents a drill, and what the operator can do about it."""
     match facts:
         case OtherDrill(drill_id, subject):
-            return f"drill {drill_id} is running ({subject}): try again when it has finished; see `vagusctl drills`"
+            return (
+                f"drill {drill_id} ({subject}) is running. Try again when `vagusctl drills` shows that it has finished"
+            )
         case PlanSummary():
             plan = guards_text.describe_plan(facts)
-            return f"a plan is running ({plan}): try again when it has finished; see `vagusctl plans`"
-        case Blind(controller):
-            return f"{guards_text.BLIND} ({controller.reason}): wait until contact is restored"
+            return f"a plan is running ({plan}). Try again when `vagusctl plans` shows that it has finished"
+        case Blind():
+            return f"{guards_text.BLIND}. Wait until contact is restored"
         case WeakQuorum(quorum):
-            return f"etcd quorum is {quorum.state} ({quorum.reason}): fix that first, see `vagusctl why quorum`"
+            return f"etcd's quorum is {quorum.state}. Fix that first; `vagusctl why quorum` shows the cause"
         case Pause():
-            paused = f"{pauses_text.scope_name(facts)} is paused by {facts.who} ({facts.reason or 'no reason given'})"
-            return f"{paused}: end it with `vagusctl resume {facts.id}`, or wait"
+            return f"{pauses_text.describe(facts)}. End the pause with `vagusctl resume {facts.id}`, or wait"
         case UnhealthyNodes(nodes):
-            unhealthy = [f"{node}: {verdict.state} ({verdict.reason})" for node, verdict in nodes.items()]
-            return f"{'; '.join(limit_lines(unhealthy, 3))}: fix that first, see `vagusctl incidents`"
+            unhealthy = [f"{node} ({verdict.state})" for node, verdict in nodes.items()]
+            return f"not every node is healthy: {join_limited(unhealthy)}. Fix that first; see `vagusctl incidents`"
         case OnBackup(pairs):
-            names = ", ".join(limit_lines(["--".join(pair) for pair in pairs], 3))
-            return f"already on backup: {names}: fail them back first, see `vagusctl status`"
+            names = join_limited("--".join(pair) for pair in pairs)
+            return f"the traffic of {names} is already on the backup. Move it back first; see `vagusctl links`"
         case OnePath():
             return "no second path is configured at both ends"
         case OpenSessions(sessions):
@@ -65,17 +66,19 @@ def describe(facts: DrillBlocker | Unfit) -> str:
         case Guard():
             return guards_text.describe(facts)
         case Unproven(path, standby):
-            advice = "only a proven standby can be drilled" if standby else "fix that first"
-            return f"{policy_text.limitation(path)}: {advice}, see `vagusctl why {'--'.join(path.link.pair)}`"
+            advice = "Only a proven standby can be drilled" if standby else "Fix that first"
+            return f"{policy_text.limitation(path)}. {advice}; see `vagusctl why {'--'.join(path.link.pair)}`"
         case LinkStatus():
             return link.first_symptom(facts)
 
 
 def refused(facts: DrillBlocker | dict[Pair, Unfit]) -> str:
     if not isinstance(facts, dict):
-        return f"cannot start a drill: {describe(facts)}"
-    lines = [f"{'--'.join(pair)}: {describe(reason)}" for pair, reason in facts.items()]
-    return f"cannot start a drill: {'; '.join(limit_lines(lines, 3)) or 'there is no pair'}"
+        return f"cannot start a drill, because {describe(facts)}"
+    lines = [f"For {'--'.join(pair)}, {describe(reason)}" for pair, reason in facts.items()]
+    if not lines:
+        return "cannot start a drill, because there is no pair"
+    return ". ".join(("cannot start a drill", *limit_lines(lines, 3)))
 
 
 def skipped(refusal: Refused) -> str:
@@ -83,7 +86,7 @@ def skipped(refusal: Refused) -> str:
 
 
 def series(pairs: int, reason: str) -> str:
-    return f"{pairs} pairs, one at a time: {reason}"
+    return f"{pairs} pairs, one at a time ({reason})"
 
 
 def way_out(path: str, reason: str) -> tuple[str, str]:
@@ -91,25 +94,25 @@ def way_out(path: str, reason: str) -> tuple[str, str]:
 
     The first text is for the ledger. The second text is stored as the reason for the pair's new path.
     """
-    return f"to {path} for {HOLD_S:.0f} s, and back: {reason}", f"a drill: {reason}"
+    return f"to {path_name(path)} for {HOLD_S:.0f} s, and back ({reason})", f"a drill ({reason})"
 
 
 def leg(action: SendBack | Confirm | RollBack) -> str:
     """Describe how one of a drill's two moves ended: the move to the standby path, or the move back.
 
-    The text for a successful move back starts with "; ", because the caller appends it to the text for the first move.
+    The text for a successful move back starts with ", ", because the caller appends it to the text for the first move.
     """
     step, back = action.step, action.plan.drill == "back"
     match action:
         case SendBack():
-            return f"{step.path}: {action.outcome}, {_gap(action.gap_s)}"
+            return f"traffic moved to {path_name(step.path)} {_gap(action.gap_s)}"
         case Confirm() if back:
-            return f"; back on {step.path}: {action.outcome}, {_gap(action.gap_s)}"
+            return f", and moved back {_gap(action.gap_s)}"
         case Confirm():
-            return f"{action.outcome}: it stays on {step.path}"
+            return f"{path_name(step.was)} went down, so traffic stays on {path_name(step.path)}"
         case RollBack():
-            which = f"{step.was} was not verified again: " if back else ""
-            return f"{which}{action.reason}; it is on {step.was}"
+            which = f"{path_name(step.was)} was not verified again, because " if back else ""
+            return f"{which}{action.reason}. Traffic is on {path_name(step.was)}"
 
 
 def sessions_reset(sessions: Sequence[UnprotectedAt]) -> str:
@@ -117,11 +120,15 @@ def sessions_reset(sessions: Sequence[UnprotectedAt]) -> str:
 
     The caller appends this text to the drill's result.
     """
-    return f"; the move reset {unprotected_text.sessions(sessions)}" if sessions else ""
+    return f". The move reset {unprotected_text.sessions(sessions)}" if sessions else ""
 
 
 def result(state: Literal["ok", "aborted"], reason: str) -> str:
     return f"{state}: {reason}"
+
+
+def ended(state: Literal["ok", "aborted"], reason: str) -> str:
+    return f"the drill {'passed' if state == 'ok' else 'was aborted'}: {reason}"
 
 
 def stopped(reason: str, at: tuple[Literal["before", "with"], Pair] | None = None) -> str:
@@ -129,10 +136,10 @@ def stopped(reason: str, at: tuple[Literal["before", "with"], Pair] | None = Non
 
 
 def finished(done: int, pairs: int, stop: str) -> str:
-    return (f"{stop};" if stop else "done:") + f" {done} of {pairs} pairs drilled"
+    return (f"{stop}." if stop else "done:") + f" {done} of {count(pairs, 'pair')} drilled"
 
 
 def _gap(seconds: float | None) -> str:
     if seconds is None:
-        return "the gap was not measured"
-    return f"a gap of {seconds * 1000:.0f} ms" if seconds else "no gap (below 20 ms)"
+        return "(the gap was not measured)"
+    return f"with a gap of {seconds * 1000:.0f} ms" if seconds else "with no measurable gap"

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Literal
 
-from vagus_controller.core.detect.link.text import failure
+from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
 from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.failover.pauses import Pause
@@ -158,7 +158,7 @@ class Plans:
             step = next(step for step in plan.steps if step.pair == pair)
             tried = self._failover.links.status(fleet, pair, step.path, now)
             if tried.unusable and step.was != step.path and not self._checks.dead(plan, step, now):
-                self._apply(self.executor.fail(pair, f"{step.path} {failure(tried)[0]}", now), now)
+                self._apply(self.executor.fail(pair, headline(tried), now), now)
 
     def resume(self, trials: Iterable[Decision], now: float) -> None:
         """Continue verifying the moves that were left unconfirmed by a change of leader or a restart.
@@ -218,7 +218,7 @@ class Plans:
     def _record_inherited(self, order: PlanOrder, message: str, state: Literal["done", "stopped"]) -> None:
         self._outbox.decision(order.who, "plan", "fleet", f"{order.what}: {order.reason}", outcome=message)
         severity = Severity.WARNING if state == "stopped" else Severity.INFO
-        self._outbox.event("controller", "failover", "fleet", f"{order.what}: {message}", severity)
+        self._outbox.event("controller", "failover", "fleet", text.plan_ended(order.what, message), severity)
         self._inherited.appendleft(
             PlanView(
                 id=self.executor.new_id(),
@@ -322,9 +322,10 @@ class Plans:
             for step in action.steps:
                 self._entries[step.pair] = self._record_decision(step, plan.who, outcome=text.ON_TRIAL)
         elif isinstance(action, Confirm):
-            self._record_outcome(action.step, text.now_via(action.step), action.outcome, Severity.INFO)
+            self._record_outcome(action.step, action.outcome, text.moved(action.step, plan.who), Severity.INFO)
         elif isinstance(action, RollBack):
-            self._record_outcome(action.step, "", text.rolled_back(action.step, action.reason), Severity.WARNING)
+            step, reason = action.step, action.reason
+            self._record_outcome(step, text.rolled_back(step, reason), text.not_moved(step, reason), Severity.WARNING)
         elif isinstance(action, Refuse):
             step = action.step
             reason = text.not_begun(step, action.reason)
@@ -354,7 +355,11 @@ class Plans:
             self._outbox.outcome(entry, message)
         severity = Severity.WARNING if action.stopped else Severity.INFO
         self._outbox.event(
-            "controller", "failover", plan_subject(plan), f"{describe_plan(plan.summary)}: {message}", severity
+            "controller",
+            "failover",
+            plan_subject(plan),
+            text.plan_ended(describe_plan(plan.summary), message),
+            severity,
         )
 
     def _record_decision(self, decision: Decision, who: str, *, outcome: str) -> LedgerEntry:
@@ -363,11 +368,11 @@ class Plans:
             who, decision.kind, subject, decision.reason, evidence=decision.evidence, outcome=outcome
         )
 
-    def _record_outcome(self, step: Decision, prefix: str, outcome: str, severity: Severity) -> None:
+    def _record_outcome(self, step: Decision, outcome: str, event: str, severity: Severity) -> None:
         entry = self._entries.pop(step.pair, None)
         if entry is not None:
             self._outbox.outcome(entry, outcome)
-        self._outbox.event("controller", "failover", "--".join(step.pair), prefix + outcome, severity)
+        self._outbox.event("controller", "failover", "--".join(step.pair), event, severity)
 
     # --- views -------------------------------------------------------------------------------------------------------
 

@@ -17,11 +17,11 @@ from vagus_controller.core.moves.facts import (
     TrialUnreachable,
     TrialVerified,
 )
-from vagus_controller.models.phrases import limit_lines
+from vagus_controller.models.phrases import count, join_and, limit_lines, path_name
 from vagus_protocol.messages import PlanOrder
 
 # The reason that is recorded when an operator requests a move or drill without giving a reason.
-DEFAULT_REASON: Final = "requested"
+DEFAULT_REASON: Final = "no reason given"
 ON_TRIAL: Final = "on trial at both ends"
 MOVED_OTHERWISE: Final = "another move superseded it"
 WAS_A_DRILL: Final = "it was a drill"
@@ -42,57 +42,83 @@ def outcome(step: Decision, facts: TrialOutcome | None) -> str:
         case TrialVerified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"
             if silent := [node for node in step.pair if node not in nodes]:
-                return (
-                    f"done at {nodes[0]} {after}; {silent[0]} is silent, and will get the decision when it reconnects"
-                )
+                return f"done at {nodes[0]} {after}; {silent[0]} is not reporting, and will move when it reconnects"
             return f"done at both ends {after}"
         case TrialTolerated(failure, after_s):
-            return f"confirmed after {after_s * 1000:.0f} ms because {step.was} is dead: {outcome(step, failure)}"
+            return (
+                f"confirmed after {after_s * 1000:.0f} ms because {_is_down(step)}, although {outcome(step, failure)}"
+            )
         case TrialFailed(answers, lasted_s):
-            return "; ".join(_answer(answer, step.path, lasted_s) for answer in answers)
+            nodes_by_answer: dict[TrialAnswer, list[str]] = {}
+            for answer in answers:
+                nodes_by_answer.setdefault(answer._replace(node=""), []).append(answer.node)
+            return ", and ".join(
+                _answer(answer._replace(node=join_and(names)), step.path, lasted_s)
+                for answer, names in nodes_by_answer.items()
+            )
         case TrialUnreachable():
-            return "neither end can be reached: no agent is online"
+            return "neither agent is online"
         case None:
-            return f"confirmed although its stage was rolled back: {step.was} is dead"
+            return f"confirmed because {_is_down(step)}, although its stage was rolled back"
+
+
+def _is_down(step: Decision) -> str:
+    return f"{path_name(step.was)} is down"
 
 
 def _answer(answer: TrialAnswer, path: str, lasted_s: float) -> str:
     node, state, reason, checks = answer
+    name, detail = path_name(path), f": {reason}" if reason else ""
     return {
-        "": f"{node} has not answered for {lasted_s:.0f} s",
-        "applied": f"{node}: applied but not verified: is its agent an older version?",
-        "verified": f"{node}: {', '.join(checks)} failed over {path}, but passed before the move",
-        "reverted": f"{node}: rolled back by its agent: {reason}",
-        "refused": f"{node}: refused it: {reason}",
-    }.get(state, f"{node}: {reason or state}")
+        "": f"{node} did not answer within {lasted_s:.0f} s",
+        "applied": f"{node} changed the route without verifying it, as old agents do",
+        "verified": f"{join_and(checks)} passed on {node} before the move, but failed over {name}",
+        "reverted": f"{node} rolled the move back{detail}",
+        "refused": f"{node} refused the move{detail}",
+    }.get(state, f"{node} could not verify {name}{detail}")
 
 
 def along_with(step: Decision, failure: TrialOutcome) -> str:
-    return f"with {'--'.join(step.pair)}: {outcome(step, failure)}"
+    return f"the move of {'--'.join(step.pair)} failed in the same stage, where {outcome(step, failure)}"
 
 
 def no_way_back(step: Decision, cancelled: str = "") -> str:
-    return f"confirmed because {step.was} is dead" + (f" ({cancelled})" if cancelled else "")
+    return f"confirmed because {_is_down(step)}" + (f", although {cancelled}" if cancelled else "")
 
 
-def now_via(step: Decision) -> str:
-    return f"now via {step.path}: "
+def moved(step: Decision, who: str) -> str:
+    """Describe a confirmed move. The text names no node, so that the timeline can group pairs by it."""
+    target = f"{'back ' if step.kind in ('failback', 'revert') else ''}to {path_name(step.path)}"
+    if step.automatic:
+        return f"traffic moved {target} because {step.reason}"
+    return f"{who} moved the traffic {target}" + ("" if step.reason == DEFAULT_REASON else f". Reason: {step.reason}")
+
+
+def not_moved(step: Decision, reason: str) -> str:
+    return f"the move to {path_name(step.path)} was rolled back, because {reason}"
 
 
 def rolled_back(step: Decision, reason: str) -> str:
-    return f"rolled back to {step.was}: {reason}"
+    return f"rolled back to {path_name(step.was)}, because {reason}"
 
 
 def not_begun(step: Decision, reason: str) -> str:
-    return f"the {step.kind} to {step.path} was not started: {reason}"
+    return f"the move to {path_name(step.path)} was not started, because {reason}"
 
 
 def stopped(when: Literal["before", "in"], stage: int, reason: str, pair: Pair | None = None) -> str:
-    return f"{when} stage {stage}: " + (f"{'--'.join(pair)}: {reason}" if pair else reason)
+    where = f" at {'--'.join(pair)}" if pair else ""
+    return f"{when} stage {stage}{where}, because {reason}"
 
 
 def finished(moved: int, pairs: int, stop: str = "") -> str:
-    return (f"stopped {stop};" if stop else "done:") + f" {moved} of {pairs} pairs moved"
+    progress = f"{moved} of {count(pairs, 'pair')} moved"
+    return f"stopped {stop}. {progress}" if stop else f"done: {progress}"
+
+
+def plan_ended(what: str, result: str) -> str:
+    """`result` is the return value of `finished` or `given_up`."""
+    return f"the {what} is {result}"
 
 
 def trial_left(reason: str) -> str:
@@ -104,12 +130,12 @@ def plan_left(reason: str) -> str:
 
 
 def trial_resumed(intent: Intent) -> str:
-    return f"resuming the interrupted trial: {intent.reason}"
+    return f"{intent.reason}. The move was resumed after the controller stopped"
 
 
 def plan_resumed(order: PlanOrder, moved: int, skipped: Sequence[SkippedStep]) -> str:
-    before = f"{moved} of {order.count} pairs moved before"
-    return f"{order.reason} (resumed after the controller stopped; {before}{_skipped_steps(skipped)})"
+    before = f"{moved} of {order.count} pairs already moved"
+    return f"{order.reason}. The plan was resumed after the controller stopped, with {before}{_skipped_steps(skipped)}"
 
 
 def nothing_left(skipped: Sequence[SkippedStep]) -> str:
@@ -117,9 +143,9 @@ def nothing_left(skipped: Sequence[SkippedStep]) -> str:
 
 
 def given_up(moved: int, pairs: int, reason: str) -> str:
-    return f"aborted because the controller stopped: {reason}; {moved} of {pairs} pairs moved"
+    return f"aborted because the controller stopped: {reason}. {moved} of {pairs} pairs moved"
 
 
 def _skipped_steps(skipped: Sequence[SkippedStep]) -> str:
     lines = [f"{'--'.join(pair)} {_SKIP_REASONS[reason].format(path=path)}" for pair, reason, path in skipped]
-    return f"; skipped: {'; '.join(limit_lines(lines, 3))}" if lines else ""
+    return f". Some pairs were skipped, because {', '.join(limit_lines(lines, 3))}" if lines else ""

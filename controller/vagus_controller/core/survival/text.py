@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.incidents import advice_text
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
-from vagus_controller.models.phrases import count, join_limited
+from vagus_controller.models.phrases import count, join_limited, path_name
 
 VERDICT: Final = {"yes": "Survives", "partly": "Partly", "no": "Fails", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
@@ -17,7 +18,9 @@ NO_PODS: Final = "Pods are not counted: no two agents have found flannel's vxlan
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
 BROKER_OUTSIDE: Final = "The broker and the controller are assumed to survive wherever they run outside the fleet."
-_DOCTOR: Final = "Run `vagus-agent doctor` on {node}: it names the setting that fixes this."
+_DOCTOR: Final = "Run `sudo vagus-agent doctor` on {node}: it names the setting that fixes this."
+_ADDRESSES: Final = "`addresses` in its agent.toml, then run `sudo vagus-agent setup` there"
+_RELOAD_AGENT: Final = "sudo systemctl reload vagus-agent"
 _SECOND_RELAY: Final = (
     "Add a second relay: another node with a public address, or one with a forwarded WireGuard port and an `endpoint`."
 )
@@ -95,29 +98,35 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advi
         case LossCause.NO_BACKUP:
             return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
         case LossCause.UNPROVEN:
-            suffix = f" ({detail})" if detail else ""
-            remedy = f"Run `vagusctl why {'--'.join(pairs[0])}` for the cause and its remedy."
-            return Advice(f"{lost}: {predicted.subject} is not proven{suffix}.", remedy)
+            suffix = f", because {detail}" if detail else ""
+            text = f"{lost}: {path_name(predicted.subject)} is not proven{suffix}."
+            return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
         case LossCause.HELD:
             remedy = 'End the pause or window, or allow automatic moves (`mode = "auto"`, `automatic = true`).'
-            return Advice(f"{lost}: failover is blocked ({detail}).", remedy)
+            return Advice(f"{lost}: failover is blocked, because {detail}.", remedy)
         case LossCause.LIMIT:
             text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
-            return Advice(text, "Raise `failover.max_moves` in controller.toml.")
+            return Advice(
+                text,
+                "Raise `failover.max_moves` in controller.toml, then run `sudo systemctl reload vagus-controller`.",
+            )
         case LossCause.REFLEX_OFF:
             text = f"{lost}: {predicted.subject} does not fail over without the controller."
-            return Advice(text, f'Set `reflex = "orphaned"` in agent.toml on {predicted.subject}.')
+            return Advice(
+                text,
+                f'Set `reflex = "orphaned"` in agent.toml on {predicted.subject}, then run `{_RELOAD_AGENT}` there.',
+            )
         case LossCause.PODS_DOWN | LossCause.PODS_UNPROVEN:
             state = "is down already" if predicted.cause is LossCause.PODS_DOWN else "has not answered yet"
             text = f"The pod network of {_names(pairs)} {state}."
-            return Advice(text, f"Run `vagus-agent doctor` on {' and '.join(pairs[0])}.")
+            return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.PODS_UNPROTECTED:
             return Advice(f"{pods}: {_POD_RISKS[predicted.subject]}.", _DOCTOR.format(node=node))
         case LossCause.NODE_ADDRESS:
             text = f"{pods}: Kubernetes uses Tailscale addresses that do not fail over."
-            return Advice(text, "Add each node's Tailscale addresses to `addresses` in its agent.toml.")
+            return Advice(text, f"Add each node's Tailscale addresses to {_ADDRESSES}.")
 
 
 def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
@@ -136,7 +145,7 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
         return Advice(text, f"Run an agent with [etcd] on {join_limited(prediction.unknown) or 'every member'}.")
     if prediction.pinned:
         text = f"Quorum would be lost: the etcd addresses of {join_limited(prediction.pinned)} do not fail over."
-        return Advice(text, "Add each member's peer address to `addresses` in its agent.toml.")
+        return Advice(text, f"Add each member's peer address to {_ADDRESSES}.")
     if prediction.voters - len(prediction.failed) >= prediction.needed:
         return Advice("Quorum would be lost: its members could not reach each other.", "Fix the members' pairs first.")
     text = f"Quorum would be lost: {need}, and {join_limited(prediction.failed)} would be down."
@@ -157,5 +166,5 @@ def no_api_server() -> Advice:
 def uncontrolled(*, broker: bool) -> Advice:
     """Describe the loss of all controllers. `broker` is whether the MQTT broker would fail too."""
     text = "There would be no controller: no page, notifications or failback."
-    heartbeat = "Set a heartbeat URL (`vagusctl heartbeat`), so that you are notified from outside."
+    heartbeat = "Set a heartbeat with `vagusctl heartbeat set URL`, so that you are notified from outside."
     return Advice(text, heartbeat if broker else "Run a standby controller in another site.")

@@ -142,8 +142,12 @@ def test_move_to_an_unavailable_path_or_to_the_current_path_is_refused(harness: 
 
 def test_request_to_move_many_pairs_is_refused_if_the_selection_is_empty_or_ambiguous(harness: RefusalHarness) -> None:
     body = {"path": "overlay", "scope": "fleet"}
-    harness.assert_refused("switchover --fleet --to overlay", "/plans", body, "nothing to move to overlay", "already")
-    harness.assert_refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on primary (overlay)")
+    harness.assert_refused(
+        "switchover --fleet --to overlay", "/plans", body, "nothing to move to the overlay", "already"
+    )
+    harness.assert_refused(
+        "failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on its primary path, overlay"
+    )
     for body in ({"path": "backup"}, {"path": "backup", "pairs": ["a--b"], "scope": "fleet"}):
         response = harness.client.post("/plans", json=body)
         assert response.status_code == 409
@@ -170,7 +174,7 @@ def test_move_to_a_backup_that_is_not_known_to_work_must_be_forced_with_a_reason
     harness.assert_refused("switchover a--b --to backup", "/switchover", body, unproven, "force it and give a reason")
     plan = {"path": "backup", "scope": "fleet"}
     harness.assert_refused(
-        "switchover --fleet --to backup", "/plans", plan, "1 of 3 pairs should not move: a--b", "force it"
+        "switchover --fleet --to backup", "/plans", plan, f"1 of 3 pairs should not move: the {unproven}", "force it"
     )
     force = body | {"force": True}
     harness.assert_refused(
@@ -188,25 +192,25 @@ def test_move_to_a_backup_that_is_not_known_to_work_must_be_forced_with_a_reason
     assert result.returncode == 0, result.stderr
     [entry] = harness.ledger("switchover")
     assert entry["who"]
-    assert f"the probe port is blocked (forced although backup {wording.NOT_PROVEN}" in entry["reason"]
+    assert f"the probe port is blocked. The move was forced although the backup {wording.NOT_PROVEN}" in entry["reason"]
 
 
 def test_new_moves_and_drills_are_refused_while_the_whole_fleet_is_being_moved(harness: RefusalHarness) -> None:
     body = {"path": "backup", "scope": "fleet", "reason": "work"}
     assert harness.client.post("/plans", json=body).status_code == 202
     harness.assert_refused(
-        "failback a--b", "/failback", {"pair": "a--b"}, "a--b is on trial", "try again in a few seconds"
+        "failback a--b", "/failback", {"pair": "a--b"}, "a--b is being moved", "Try again in a few seconds"
     )
     harness.assert_refused(
         "switchover a--c b--c --to backup",
         "/plans",
         {"path": "backup", "pairs": ["a--c", "b--c"]},
-        f"{wording.PLAN_UNDER_WAY} (switchover of 3 pairs to backup)",
-        "try again when it has finished; see `vagusctl plans`",
+        f"{wording.PLAN_UNDER_WAY} (switchover of 3 pairs to the backup)",
+        "Try again when `vagusctl plans` shows that it has finished",
     )
     drill = {"scope": "pair", "target": "b--c"}
     harness.assert_refused(
-        "drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "try again when it has finished; see"
+        "drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "Try again when `vagusctl plans` shows"
     )
 
 
@@ -216,26 +220,26 @@ def test_drill_is_refused_while_fleet_is_unhealthy_or_paused(harness: RefusalHar
     controller.cut("backup", "a--b")
     controller.run(1)
     harness.assert_refused(
-        "drill a--b", "/drills", {"scope": "pair", "target": "a--b"}, "only a proven standby can be drilled", "why a--b"
+        "drill a--b", "/drills", {"scope": "pair", "target": "a--b"}, "Only a proven standby can be drilled", "why a--b"
     )
     controller.restore_links()
     controller.cut("overlay", "a--c")
     controller.report()
     controller.run(3)
     harness.assert_refused(
-        "drill --fleet", "/drills", fleet, f"{wording.ALREADY_ON_BACKUP}: a--c", "fail them back first"
+        "drill --fleet", "/drills", fleet, f"a--c is {wording.ALREADY_ON_BACKUP}", "Move it back first"
     )
     controller.restore_links()
     controller.run(60)
     assert harness.ctl("pause", "--site", "a", "--for", "1h", "--reason", "new switch").returncode == 0
     harness.assert_refused(
-        "drill b--c", "/drills", {"scope": "pair", "target": "b--c"}, "site a is paused by", "vagusctl resume 1"
+        "drill b--c", "/drills", {"scope": "pair", "target": "b--c"}, "paused site a (new switch)", "vagusctl resume 1"
     )
     assert harness.ctl("resume", "--all").returncode == 0
     controller.now += 60
     controller.engine.tick(controller.now)
     harness.assert_refused(
-        "drill --fleet", "/drills", fleet, "lost contact with the fleet", "wait until contact is restored"
+        "drill --fleet", "/drills", fleet, "lost contact with the fleet", "Wait until contact is restored"
     )
 
 

@@ -123,7 +123,7 @@ DEAD = (link("overlay", DOWN, 5.0), link("backup", UP, 10.0))
 
 def test_agent_without_a_controller_leaves_a_dead_path_and_explains_why() -> None:
     step = decide("orphaned", True, "b", DEAD, "overlay", None)
-    assert step == ReflexMove("b", "backup", f"overlay is down (because), backup answers, and {wording.ORPHANED}")
+    assert step == ReflexMove("b", "backup", f"the overlay is down, the backup answers, and {wording.ORPHANED}")
 
 
 @pytest.mark.parametrize(

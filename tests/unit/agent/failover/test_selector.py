@@ -33,7 +33,7 @@ def test_confirmed_assignment_is_reported_only_after_kernel_applies_it() -> None
     harness.run(0.1)
     assert harness.observed.paths["b"] == "backup"
     assert (harness.observed.epoch, harness.observed.generation) == (1, 1)
-    assert harness.note_texts(EventKind.STEERING) == ["b goes via backup (because)"]
+    assert harness.note_texts(EventKind.STEERING) == ["traffic to b now uses the backup: because"]
     assert harness.disk.assignments == {"b": "backup"}
 
 

@@ -57,10 +57,10 @@ def test_move_that_was_rolled_back_is_not_retried_when_its_message_arrives_again
     harness.run(0.2)
     assert harness.paths["b"] == "overlay"
     assert harness.verification("b").state == "reverted"
-    assert harness.verification("b").reason == "not confirmed within 3 s"
+    assert harness.verification("b").reason == "the move was not confirmed within 3 s"
     [event] = [note for note in harness.notes if note.kind is EventKind.TRIAL]
     assert (event.peer, event.level) == ("b", "warning")
-    assert event.text == "b rolls back from backup to overlay: not confirmed within 3 s"
+    assert event.text == "traffic to b moves back to the overlay: the move was not confirmed within 3 s"
     assert (harness.observed.epoch, harness.observed.generation) == (1, 2)
     assert harness.observed.reflex == {}
     harness.assign((1, 2), within_s=3.0, b=TRIAL)
@@ -90,7 +90,7 @@ def test_failed_verification_is_reported_but_the_rollback_waits_for_the_deadline
     harness.run(1)
     assert harness.verification("b").state == "failed"
     assert harness.verification("b").reason == "none of 5 came back"
-    assert harness.note_texts(EventKind.TRIAL) == [f"b via backup {wording.TRIAL_FAILED}: none of 5 came back"]
+    assert harness.note_texts(EventKind.TRIAL) == ["traffic to b could not move to the backup: none of 5 came back"]
     assert harness.paths["b"] == "backup", "the controller decides whether to return to the old path"
     harness.run(10)
     assert harness.paths["b"] == "overlay"
@@ -189,7 +189,7 @@ def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead() -> None:
     assert harness.paths["b"] == "backup"
     assert harness.observed.reflex == {"b": "backup"}
     assert "overlay is down" in harness.note_texts(EventKind.TRIAL)[0]
-    assert "staying on it" in harness.verification("b").reason
+    assert "but the overlay is down" in harness.verification("b").reason
     harness.restart()
     assert harness.observed.reflex == {"b": "backup"}
     harness.assign((1, 2), b="backup")

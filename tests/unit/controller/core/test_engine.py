@@ -54,7 +54,7 @@ def test_failover_starts_immediately_and_is_confirmed_by_both_ends() -> None:
     assert harness.pair("a--b").status == "settled"
     (entry,) = harness.entries("failover")
     assert entry.outcome == f"{wording.MOVE_DONE} after 100 ms"
-    assert "overlay is down" in entry.reason
+    assert entry.reason == wording.WENT_DOWN
 
 
 def test_failback_moves_one_pair_before_the_others() -> None:
@@ -138,7 +138,7 @@ def test_failed_move_is_rolled_back_and_cannot_be_retried_immediately() -> None:
     assert harness.pair("a--b").assigned == "overlay"
     (entry,) = harness.entries("switchover")
     assert harness.steps("a--b") == [("backup", "rolled back")]
-    assert "b: no packet came back" in entry.outcome
+    assert "b could not verify the backup: no packet came back" in entry.outcome
     with pytest.raises(Refused, match=wording.TRIAL_FAILED):
         harness.commands.switchover("a--b", "backup", harness.now + 1, who="ann", reason="work")
 
@@ -275,7 +275,7 @@ def test_restarted_controller_finishes_an_unconfirmed_move() -> None:
     harness.run(TICK_S)
     assert not harness.assignment("a", "b").trial
     assert wording.MOVE_DONE in harness.entries("failover")[-1].outcome
-    assert "resuming" in harness.entries("failover")[-1].reason
+    assert "was resumed" in harness.entries("failover")[-1].reason
 
 
 def test_controller_without_database_recovers_its_state_from_retained_messages() -> None:
@@ -340,7 +340,7 @@ def test_controller_verifies_and_adopts_a_move_that_an_agent_made_itself() -> No
     harness.run(TICK_S)
     assert (harness.assignment("b", "a").path, harness.assignment("b", "a").trial) == ("backup", False)
     (entry,) = harness.entries("adopt")
-    assert wording.ADOPTED in entry.reason
+    assert wording.ADOPTED in entry.evidence[0]
     assert entry.outcome.startswith(wording.MOVE_DONE)
 
 
@@ -412,7 +412,7 @@ def test_plan_moves_no_other_pairs_if_its_first_pair_fails() -> None:
     (view,) = harness.engine.plans.views(harness.now)
     assert view.state == "stopped"
     assert [step.state for stage in view.stages for step in stage.steps] == ["rolled back", "not begun", "not begun"]
-    stop = plans_text.stopped("in", 1, "b: no packet came back", ("a", "b"))
+    stop = plans_text.stopped("in", 1, "b could not verify the backup: no packet came back", ("a", "b"))
     assert entry.outcome == plans_text.finished(moved=0, pairs=3, stop=stop)
     assert {harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
@@ -454,7 +454,7 @@ def test_move_to_a_path_not_known_to_work_must_be_forced_with_a_reason() -> None
     harness = ControllerHarness()
     harness.cut("backup", "a--c")
     harness.run(1)
-    with pytest.raises(Refused, match=f"1 of 3 pairs should not move: a--c: backup {wording.NOT_PROVEN}"):
+    with pytest.raises(Refused, match=f"1 of 3 pairs should not move: the backup {wording.NOT_PROVEN} between a and c"):
         harness.plan("ann", path="backup", scope="fleet", reason="work")
     dry = harness.plan("ann", path="backup", scope="fleet", reason="work", dry_run=True)
     assert wording.DRY_RUN_REFUSED in dry.stops[0]
@@ -468,7 +468,7 @@ def test_move_to_a_path_not_known_to_work_must_be_forced_with_a_reason() -> None
                 harness.commands.switchover(pair, "backup", harness.now, who="ann", reason=reason, force=True)
     entry = harness.commands.switchover("a--c", "backup", harness.now, who="ann", reason="I know", force=True)
     assert entry.who == "ann"
-    assert f"I know (forced although backup {wording.NOT_PROVEN}" in entry.reason
+    assert f"I know. The move was forced although the backup {wording.NOT_PROVEN}" in entry.reason
 
 
 def test_recommended_failover_runs_only_after_operator_approval() -> None:
@@ -482,7 +482,7 @@ def test_recommended_failover_runs_only_after_operator_approval() -> None:
     assert harness.assignment("a", "b").path == "overlay"
     entry = harness.commands.approve("a--b", harness.now, who="ann", reason="yes")
     assert (entry.action, entry.who) == ("failover", "ann")
-    assert "approved (yes)" in entry.reason
+    assert "approved the move (yes)" in entry.reason
     harness.run(1)
     assert harness.pair("a--b").assigned == "backup"
     assert harness.pair("a--b").origin == "auto"

@@ -41,7 +41,7 @@ def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
         "b--c": "overlay",
     }
     assert harness.engine.failover.waiting(("a", "b")).guard == GuardName.FLAPS
-    assert "damped" in harness.entries("hold", NAME)[-1].reason
+    assert "its paths are flapping" in harness.entries("hold", NAME)[-1].reason
     assert harness.pair(NAME).status == "waiting"
     assert not harness.engine.failover.stuck()  # Flap damping only delays the failback, so the pair is not stuck.
     assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
@@ -88,7 +88,7 @@ def test_maintenance_window_delays_automatic_failover_until_it_ends() -> None:
 
 def test_pair_can_be_explained_with_its_nodes_in_either_order() -> None:
     harness = ControllerHarness()
-    assert explain_checks(harness)["assigned"] == ("info", "overlay (default)")
+    assert explain_checks(harness)["assigned"] == ("info", "the overlay is assigned by default")
     assert explain_pair(harness.engine, "b--a", harness.now) == explain_pair(harness.engine, NAME, harness.now)
     for unknown in ("a--z", "a", "a--a", ""):
         with pytest.raises(KeyError):

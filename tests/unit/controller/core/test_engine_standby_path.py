@@ -55,7 +55,7 @@ def test_blocked_backup_is_a_warning_while_primary_still_works() -> None:
     assert "between a and b" in text
     [backup] = [path for path in harness.pair(PAIR_NAME).paths if path.path == "backup"]
     assert (backup.proven, backup.verdict.state, backup.verdict.severity) == (False, "unproven", Severity.WARNING)
-    assert backup.unproven.startswith(f"a: {DROP_OBSTACLE}")
+    assert backup.unproven.endswith(f"a reports: {DROP_OBSTACLE}")
     harness.state, harness.obstacle = LinkState.UP, ""
     harness.run(5)
     assert summary(harness)[1] is Severity.OK
@@ -69,7 +69,8 @@ def test_pair_is_not_moved_to_a_blocked_backup_and_the_reason_is_recorded() -> N
     harness.run(5)
     assert harness.pair(PAIR_NAME).assigned == "overlay"
     assert not harness.entries("failover")
-    assert f"backup {wording.NOT_PROVEN}, because a: {DROP_OBSTACLE} (" in harness.entries("hold", PAIR_NAME)[-1].reason
+    reason = harness.entries("hold", PAIR_NAME)[-1].reason
+    assert reason.endswith(f"backup {wording.NOT_PROVEN}, because {wording.NO_REPLIES}. a reports: {DROP_OBSTACLE}")
 
 
 def test_working_backup_is_used_despite_a_reported_obstacle() -> None:

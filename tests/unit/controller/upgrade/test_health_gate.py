@@ -128,8 +128,8 @@ def test_health_check_reports_dead_links_on_both_active_and_standby_paths(fleet:
     fleet.upgrade("a")
     problems = troubles(fleet, before, "a")
     assert len(problems) == 4
-    assert "overlay carries a--b, and is down: a sees overlay down" in "; ".join(problems)
-    assert f"a--c {wording.STANDBY_LOST}: backup is down: a sees backup down" in "; ".join(problems)
+    assert f"overlay carries a--b, and is down: {wording.NO_REPLIES}" in "; ".join(problems)
+    assert f"a--c {wording.STANDBY_LOST}: backup is down: {wording.NO_REPLIES}" in "; ".join(problems)
 
 
 def test_health_check_reports_a_failed_backup_between_nodes_that_were_not_upgraded(fleet: RolloutHarness) -> None:
@@ -157,7 +157,7 @@ def test_health_check_reports_failover_during_the_upgrade(fleet: RolloutHarness)
     fleet.event("c", "b")
     fleet.run(3)
     assert any(
-        problem.startswith("b--c was moved from overlay to backup: overlay is down")
+        problem.startswith(f"b--c was moved from overlay to backup: {wording.WENT_DOWN}")
         for problem in troubles(fleet, before, "a")
     )
 
@@ -309,10 +309,10 @@ def test_failover_blocks_the_rollout_until_failback(fleet: RolloutHarness) -> No
     fleet.event("a", "b")
     fleet.event("b", "a")
     problems = rollout.blockers(fleet.api_snapshot, ["c"])
-    assert any(problem.startswith("a--b is moving: overlay is down") for problem in problems), problems
+    assert any(problem.startswith(f"a--b is moving: {wording.WENT_DOWN}") for problem in problems), problems
     fleet.run(3)
     (problems,) = rollout.blockers(fleet.api_snapshot, ["c"])
-    assert problems.startswith("a--b is failed over to backup: overlay is down")
+    assert problems.startswith(f"a--b is failed over to backup: {wording.WENT_DOWN}")
     fleet.restore_links()
     fleet.run(30)
     assert rollout.blockers(fleet.api_snapshot, ["c"]) == []
@@ -405,7 +405,9 @@ def test_drill_result_is_reported_for_each_pair(fleet: RolloutHarness) -> None:
 def test_drill_fails_when_one_end_cannot_verify_the_move(fleet: RolloutHarness) -> None:
     fleet.trial_response["b"] = "failed"
     result = run_drill(fleet, ("a", "b"))
-    assert drill.failure_reason(result) == "the drill was stopped with a--b: b: no packet came back; it is on overlay"
+    assert drill.failure_reason(result) == (
+        "the drill was stopped with a--b: b could not verify the backup: no packet came back. Traffic is on the overlay"
+    )
     assert drill.result_lines(result)[0].startswith("a--b: aborted: ")
 
 

@@ -27,8 +27,8 @@ def test_explanation_of_a_healthy_pair_passes_every_check() -> None:
     harness.report_both()
     harness.decide()
     checks = explain_checks(harness)
-    assert checks["assigned"].text == "overlay (default)"
-    assert "up for" in checks["overlay at a"].text
+    assert checks["assigned"].text == "the overlay is assigned by default"
+    assert "a has seen the overlay as up for" in checks["overlay at a"].text
     assert "last reply" in checks["backup at b"].text
     assert {check.result for check in checks.values()} == {"pass", "info"}
     assert list(checks)[-10:] == [
@@ -37,15 +37,15 @@ def test_explanation_of_a_healthy_pair_passes_every_check() -> None:
     ]
 
 
-def test_explanation_names_the_end_that_sees_the_backup_down() -> None:
+def test_explanation_says_why_a_backup_that_is_down_is_not_proven() -> None:
     harness = PolicyHarness()
     harness.report_both(DOWN, DOWN)
     harness.decide()
     checks = explain_checks(harness)
     assert checks["overlay alive"].result == "block"
-    assert wording.DOWN_AT_BOTH_ENDS in checks["overlay alive"].text
+    assert checks["overlay alive"].text == "the overlay is down"
     assert checks["backup proven"].result == "block"
-    assert "a sees backup down" in checks["backup proven"].text
+    assert wording.NO_REPLIES in checks["backup proven"].text
     assert checks["next move"].result == "block"
 
 
@@ -57,8 +57,8 @@ def test_explanation_gives_the_reason_for_each_rule_that_blocks_a_move() -> None
     checks = explain_checks(harness)
     expected = {
         "controller": "lost contact",
-        "opt-out": "b's own configuration forbids automatic moves",
-        "pause": "the fleet paused by ann: works",
+        "opt-out": "b has `automatic = false`",
+        "pause": "ann paused the fleet (works)",
         "maintenance window": "new routers",
         "limit of moves": "the limit",
     }
@@ -73,22 +73,24 @@ def test_explanation_shows_waiting_times_for_failback_retry_and_flap_damping() -
     (failover,) = harness.decide()
     assert failover.kind == "failover"
     harness.run(20)
-    assert explain_checks(harness)["failback"].text == f"overlay {wording.GOOD_FOR} 19 s of 60 s"
+    assert explain_checks(harness)["failback"].text == f"the overlay {wording.GOOD_FOR} 19 s of the required 60 s"
     harness.run(39)
     (failback,) = harness.run(2) or harness.run(1)
     assert failback.kind == "failback"
     harness.report_both(DOWN)
     harness.failover.record(harness.proposals()[0], harness.now)
-    assert explain_checks(harness)["next move"].text == "none while a move is on trial"
-    assert "on trial; falls back to overlay" in explain_checks(harness)["assigned"].text
+    assert explain_checks(harness)["next move"].text == "no other move starts until this one is verified"
+    assert "can be rolled back to the overlay" in explain_checks(harness)["assigned"].text
     harness.failover.roll_back(PAIR, "b had no echo", harness.now)
     harness.now += 4
     harness.report_both(DOWN)
     checks = explain_checks(harness)
-    assert checks["backup trials"].text == f"failed its last trial, 4.0 s ago: b had no echo; {wording.RETRY_IN} 6.0 s"
+    assert checks["backup trials"].text == (
+        f"the last move to the backup failed 4.0 s ago, because b had no echo. {wording.RETRY_IN} 6.0 s"
+    )
     assert checks["backup proven"].result == "block"
     assert checks["flap damping"].result == "pass"  # Damping never blocks a move off a dead path.
-    assert wording.DAMPED in checks["flap damping"].text
+    assert "a pair may always leave an unusable path" in checks["flap damping"].text
 
 
 def test_explanation_mentions_required_approval_and_a_running_plan() -> None:
@@ -99,10 +101,7 @@ def test_explanation_mentions_required_approval_and_a_running_plan() -> None:
     assert "failover.mode is recommend" in checks["approval"].text
     assert checks["plan under way"].result == "pass"
     harness.report_both()
-    assert (
-        explain_checks(harness)["plan under way"].text
-        == "waiting for the running plan: failback of 12 pairs to overlay"
-    )
+    assert explain_checks(harness)["plan under way"].text == "the failback of 12 pairs to the overlay is under way"
 
 
 STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])

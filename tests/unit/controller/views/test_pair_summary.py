@@ -24,6 +24,7 @@ def test_summary_follows_a_failover_and_forgets_the_fault_after_recovery() -> No
     assert summary(harness) == SummaryView(
         state="failed-over",
         text="Traffic between a and b is on the backup, because the overlay is down.",
+        advice="On a, run `sudo vagus-agent doctor`.",
         next=f"Traffic moves back once the overlay has worked for {HOLD_S:.1f} s.",
         brief="the overlay is down",
     )
@@ -48,6 +49,24 @@ def test_summary_asks_for_action_when_the_backup_or_every_path_is_down() -> None
         "Traffic between a and b is interrupted, because the overlay is down. "
         "It cannot move, because the backup is down."
     )
+
+
+def test_summary_sends_the_operator_to_the_node_with_the_most_links_down() -> None:
+    harness = ControllerHarness()
+    harness.cut("overlay", "a--b", "b--c")
+    harness.run(2)
+    assert summary(harness).advice == "On b, run `sudo vagus-agent doctor`."
+
+
+def test_summary_says_that_a_node_without_power_is_unreachable() -> None:
+    harness = ControllerHarness()
+    for path in ("overlay", "backup"):
+        harness.cut(path, "a--b", "b--c")
+    for _ in range(30):
+        harness.now += 1
+        harness.report("a", "c")
+        harness.engine.tick(harness.now)
+    assert summary(harness).text == "b is unreachable from a, and is not reporting."
 
 
 def test_summary_names_the_pause_that_blocks_a_move() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,9 +39,9 @@ class History:
 
     def failover(self, at: float, pair: str, action: str = "failover", result: str = MOVED) -> None:
         for node in pair.split("--"):
-            self.event(at, node, "link", f"{pair}/overlay", "overlay is down: 5 of 5 burst probes lost")
+            self.event(at, node, "link", f"{pair}/overlay", "overlay to x is down: 5 of 5 burst probes lost")
             self.event(at, node, "reflex", pair, "reflex", "warning")
-            self.event(at, node, "steering", pair, "goes via backup (reflex)")
+            self.event(at, node, "steering", pair, "traffic to x now uses the backup")
         self.decision(at, action, pair, "the overlay went down")
         self.event(at, "controller", "failover", pair, result)
         self.event(at, "controller", "link", f"{pair}/overlay", "down: neither end gets replies", "critical")
@@ -100,13 +101,60 @@ def test_a_quick_recovery_and_a_second_move_are_not_hidden_in_the_failover() -> 
     ]
 
 
+def test_a_later_diagnosis_of_the_same_outage_is_part_of_the_failover() -> None:
+    history = History()
+    history.failover(100, "a--b")
+    history.event(115, "controller", "link", "a--b/overlay", "direct-but-dead: neither end gets replies", "critical")
+    assert [entry.kind for entry in history.timeline()] == ["failover"]
+
+
+@pytest.mark.parametrize(
+    ("row", "title", "text"),
+    [
+        (
+            ("controller", "link", "a--b/backup", "direct-but-dead: neither end gets replies"),
+            "a ↔ b",
+            "The backup is down. Neither end gets replies.",
+        ),
+        (
+            ("a", "link", "a--b/overlay", "overlay to b is down: 5 of 5 burst probes lost"),
+            "a ↔ b",
+            "a reported that the overlay to b is down.",
+        ),
+        (("a", "reflex", "a--b", "b → backup: overlay is down (lost)"), "a ↔ b", "a moved the traffic on its own."),
+        (
+            ("controller", "liveness", "a", "node down: no peer reaches it"),
+            "a",
+            "a is unreachable. No peer reaches it.",
+        ),
+        (
+            ("controller", "quorum", "home", "lost: no member answers"),
+            "etcd",
+            "etcd has lost quorum. No member answers.",
+        ),
+        (("controller", "controller", "controller", "connected: it has a broker"), "controller", "It has a broker."),
+        (
+            ("controller", "leadership", "vps", "is the leader in epoch 1: there is no other leader"),
+            "vps",
+            "vps is now the leading controller.",
+        ),
+    ],
+)
+def test_entries_show_neither_state_codes_nor_probe_internals(
+    row: tuple[str, str, str, str], title: str, text: str
+) -> None:
+    history = History()
+    history.event(100, *row)
+    assert [(entry.title, entry.text) for entry in history.timeline()] == [(title, text)]
+
+
 def test_node_names_keep_their_case() -> None:
     history = History()
     history.event(100, "controller", "quorum", "fleet", "berlin's member is slow")
     history.event(101, "controller", "quorum", "fleet", "etcd has quorum")
-    history.event(102, "controller", "quorum", "fleet", "healthy: all answer")
+    history.event(102, "controller", "quorum", "fleet", "healthy: berlin leads")
     texts = [entry.text for entry in history.timeline()]
-    assert texts == ["Healthy: all answer.", "etcd has quorum.", "berlin's member is slow."]
+    assert texts == ["etcd has quorum. berlin leads.", "etcd has quorum.", "berlin's member is slow."]
 
 
 @given(st.lists(st.tuples(st.sampled_from([0, 0.5, 8, 60]), st.sampled_from(["a--b", "a--c", "a"])), max_size=20))

@@ -1,4 +1,8 @@
-"""Text that describes a link's status."""
+"""Text that describes a link's status.
+
+The text is built from states and measurements. An agent's own explanation of a state names probe internals, and differs
+between releases, so it appears only in the evidence.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,6 @@ from typing import Final
 from vagus_controller.core.detect.link.impairments import Impairment, LinkMetrics
 from vagus_controller.core.detect.link.reading import Reading
 from vagus_controller.core.detect.link.status import (
-    ANSWERING,
     Condition,
     Confirmation,
     Defect,
@@ -19,42 +22,56 @@ from vagus_controller.core.detect.link.status import (
 )
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import format_ms, join_limited, path_name
+from vagus_controller.models.phrases import format_ms, join_and, join_limited, path_name
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 from vagus_protocol.usability import Usability
 
 _THROUGH: Final = {Relay.DERP: "through a DERP relay", Relay.PEER_RELAY: "through a peer relay"}
 _RIDING: Final = {Relay.RIDING_BACKUP: "over the backup network, so the two paths are not independent"}
-_CONFIRMATIONS: Final = {
-    Confirmation.AGREES: "{other} agrees",
-    Confirmation.AGREES_BY_PROBE: "{node} has the same report from {other}",
-    Confirmation.SILENT: "{other} is silent",
-    Confirmation.NEVER_ANSWERED: "{other} never had a reply",
-    Confirmation.AWAITED: "waiting for {other} to confirm",
-    Confirmation.NO_REPLY_SINCE: "{other} has had no reply since",
-    Confirmation.SUSPECTS: "{other} suspects it",
-    Confirmation.SEES_LOSS: "{other} sees it {state}{because}",
-    Confirmation.GETS_REPLIES: "{other} sees it {state}: {node}'s probes or their replies are lost, "
-    "but {other}'s are not; look for a packet filter on one side",
+_OUTAGES: Final = {
+    Confirmation.AGREES: "neither end gets replies",
+    Confirmation.AGREES_BY_PROBE: "neither end gets replies",
+    Confirmation.SILENT: "{node} gets no replies, and {other} is not reporting",
+    Confirmation.NEVER_ANSWERED: "{node} gets no replies, and {other} has never had one",
+    Confirmation.AWAITED: "{node} gets no replies, and {other} has not confirmed that yet",
+    Confirmation.NO_REPLY_SINCE: "{node} gets no replies, and {other} has had none since then",
+    Confirmation.SUSPECTS: "{node} gets no replies, and {other} has begun to miss them too",
+    Confirmation.SEES_LOSS: "{node} gets no replies, and {other} loses packets",
+    Confirmation.GETS_REPLIES: "{node} gets no replies although {other} does, so look for a one-sided packet filter",
 }
 _PROOF_GAPS: Final = {
-    ProofGap.NEVER_REPORTED: "{node} never reported",
+    ProofGap.NEVER_REPORTED: "{node} has not reported yet",
     ProofGap.OFFLINE: "{node} is offline",
     ProofGap.NO_LINK: "{node} reports no link to {peer} over {path}",
-    ProofGap.SILENT: "{node} has been silent for {age}",
-    ProofGap.NOT_UP: "{node} sees {path} {state}",
-    ProofGap.NO_REPLY: "{node} never had a reply from {peer} over {path}",
-    ProofGap.OLD_REPLY: "{node} had its last reply over {path} {age} ago (limit {limit})",
+    ProofGap.SILENT: "{node} has not reported for {age}",
+    ProofGap.NOT_UP: "{node} gets no replies from {peer}",
+    ProofGap.NO_REPLY: "{node} has never had a reply from {peer}",
+    ProofGap.OLD_REPLY: "{node} has had no reply from {peer} for {age}",
 }
-# Phrases that follow a path's name to explain why it is unusable, as in "overlay is down".
+# The wording if both ends lack the same proof.
+_SHARED_PROOF_GAPS: Final = {
+    ProofGap.NEVER_REPORTED: "neither end has reported yet",
+    ProofGap.OFFLINE: "both ends are offline",
+    ProofGap.SILENT: "neither end is reporting",
+    ProofGap.NOT_UP: "neither end gets replies",
+    ProofGap.NO_REPLY: "neither end has had a reply yet",
+}
+# Phrases that follow a path's name to explain why it is unusable, as in "the overlay is down".
 FAILURE: Final = {
     Usability.DEAD: "is down",
     Usability.DIVERTED: "is bypassed by another route",
     Usability.BLACK_HOLE: "drops large packets",
     Usability.BLOCKED: "blocks new connections",
 }
-_CONDITIONS: Final = {
+# The same in the past tense, for the reason of a move, which is still shown after the fault has cleared.
+_PAST_FAILURE: Final = {
+    Usability.DEAD: "went down",
+    Usability.DIVERTED: "was bypassed by another route",
+    Usability.BLACK_HOLE: "dropped large packets",
+    Usability.BLOCKED: "blocked new connections",
+}
+CONDITIONS: Final[dict[str, str]] = {
     Condition.UNKNOWN: "is in an unknown state",
     Condition.UP: "is up",
     Condition.OVER_THRESHOLD: "exceeds a configured threshold",
@@ -77,28 +94,29 @@ _CONDITIONS: Final = {
 
 def headline(link: LinkStatus) -> str:
     """Describe the link's present state in a short clause, such as "the overlay is down"."""
-    return f"{path_name(link.path)} {FAILURE.get(link.usability) or _CONDITIONS[link.condition]}"
+    return f"{path_name(link.path)} {FAILURE.get(link.usability) or CONDITIONS[link.condition]}"
 
 
 def describe(link: LinkStatus) -> tuple[str, str]:
     """Return the reason for a link's condition, in a long and a short form."""
-    silent = [node for node, state in zip(link.pair, link.states, strict=True) if state is None]
     if link.outage is not None:
-        reason, brief = _outage(link, link.outage)
+        reason = brief = _outage(link, link.outage)
     elif link.condition is Condition.UNKNOWN:
-        reason, brief = "neither end reports", ""
+        reason, brief = "neither end is reporting", ""
     elif link.condition is Condition.UNPROVEN:
-        waiting = (node for node, state in zip(link.pair, link.states, strict=True) if state is LinkState.UNKNOWN)
-        reason = brief = f"{' and '.join(waiting)} never had a reply over it"
+        waiting = [node for node, state in zip(link.pair, link.states, strict=True) if state is LinkState.UNKNOWN]
+        reason = brief = (
+            f"{waiting[0]} has had no reply yet" if len(waiting) == 1 else "neither end has had a reply yet"
+        )
     else:
         reason, brief = _answering(link)
-        reason += f"; {silent[0]} is silent" if silent else ""
+        silent = [node for node, state in zip(link.pair, link.states, strict=True) if state is None]
+        reason += f", and {silent[0]} is not reporting" if silent else ""
     if not (obstacle_text := obstacles(link)):
         return reason, brief
     if link.condition is Condition.BLOCKED and link.defect and "ports-blocked" in link.defect.seen.link.obstacles:
-        return f"probes pass, but {obstacle_text}", brief
-    besides = link.condition in ANSWERING and link.condition is not Condition.RIDING_BACKUP and not link.defect
-    return f"{reason}, {'but' if besides else 'because'} {obstacle_text}", brief if link.defect else obstacle_text
+        reason = "new connections fail"
+    return f"{reason}. {obstacle_text}", brief if link.defect else obstacle_text
 
 
 def evidence(link: LinkStatus) -> tuple[str, ...]:
@@ -106,51 +124,54 @@ def evidence(link: LinkStatus) -> tuple[str, ...]:
 
 
 def unproven(link: LinkStatus) -> str:
-    """Explain why the link is not known to work, starting with any cause that an agent has diagnosed."""
-    reasons = [_missing(link, proof) for proof in link.missing]
+    """Explain why the link is not known to work, and add any cause that an agent has diagnosed."""
+    gaps = [proof.gap for proof in link.missing]
+    if len(gaps) == 2 and gaps[0] is gaps[1] and gaps[0] in _SHARED_PROOF_GAPS:
+        reasons = [_SHARED_PROOF_GAPS[gaps[0]]]
+    else:
+        reasons = [_missing(link, proof) for proof in link.missing]
     if link.defect is not None:
         reasons.append(_defect(link, link.defect)[0])
-    obstacle_text, detail = obstacles(link), "; ".join(reasons)
-    return f"{obstacle_text} ({detail})" if obstacle_text and detail else detail
+    obstacle_text, detail = obstacles(link), ", and ".join(reasons)
+    return f"{detail}. {obstacle_text}" if obstacle_text and detail else detail
 
 
-def failure(link: LinkStatus) -> tuple[str, ...]:
-    """Describe an unusable link: first a phrase to follow the path's name, then lines of evidence."""
+def failure(link: LinkStatus) -> tuple[str, tuple[str, ...]]:
+    """Describe how an unusable link failed: a clause in the past tense, and lines of evidence."""
     if link.outage is None:
-        return FAILURE[link.usability], unproven(link)
-    end, confirmation = link.outage
-    reports = {node: f"{node}: {seen.link.reason}" for node, _, seen in _reporting_ends(link)}
-    if confirmation is Confirmation.AGREES:
-        return "is down at both ends", *reports.values()
-    where = "at both ends" if confirmation is Confirmation.AGREES_BY_PROBE else f"according to {link.pair[end]}"
-    return f"is down {where}", reports[link.pair[end]], _confirmation(link, link.outage)
+        return past_failure(link.path, link.usability), (unproven(link),)
+    reports = (f"{node}: {seen.link.reason}" for node, _, seen in _reporting_ends(link) if seen.link.reason)
+    return past_failure(link.path, Usability.DEAD), (_outage(link, link.outage), *reports)
+
+
+def past_failure(path: str, usability: Usability) -> str:
+    return f"{path_name(path)} {_PAST_FAILURE[usability]}"
 
 
 def first_symptom(link: LinkStatus) -> str:
     """Describe the first sign of failure on a link for which `is_failing` is true."""
     for node, seen in zip(link.pair, link.ends, strict=True):
         if seen is None:
-            return f"{node} is silent"
+            return f"{node} is not reporting"
         if seen.link.state is LinkState.DOWN:
-            return f"{link.path} is down at {node} ({seen.link.reason or 'no reason given'})"
-    return f"{link.path} {FAILURE[link.usability]}: {unproven(link)}"
+            return f"{path_name(link.path)} is down at {node}"
+    return f"{headline(link)}: {unproven(link)}"
 
 
-def impairments(figures: LinkMetrics, kinds: Iterable[Impairment]) -> str:
+def impairments(figures: LinkMetrics, kinds: Iterable[Impairment], *, past: bool = False) -> str:
     """Describe a path's quality problems as a phrase to follow the path's name, such as "is relayed"."""
     if (current := figures.reading) is None:
         return "has not been measured"
-    rtt = f"has a round trip of {format_ms(current.rtt_s)}"
+    has, loses, is_ = ("had", "lost", "was") if past else ("has", "loses", "is")
+    rtt = f"{has} a round trip of {format_ms(current.rtt_s)}"
     phrases = {
-        Impairment.LOSS: f"loses {current.loss_60s:.1%} in 60 s",
-        Impairment.SLOW: f"{rtt}, usually {format_ms(current.baseline_s or 0.0)}",
-        Impairment.JITTER: f"has {format_ms(current.jitter_s)} of jitter",
-        Impairment.RELAYED: "is relayed",
-        Impairment.ETCD_TIMERS: (
-            f"{rtt} between etcd members, whose timers tolerate {format_ms(figures.etcd_limit_s or 0.0)}"
-        ),
+        Impairment.LOSS: f"{loses} {current.loss_60s:.1%} of its packets",
+        Impairment.SLOW: f"{rtt} instead of the usual {format_ms(current.baseline_s or 0.0)}",
+        Impairment.JITTER: f"{has} {format_ms(current.jitter_s)} of jitter",
+        Impairment.RELAYED: f"{is_} relayed",
+        Impairment.ETCD_TIMERS: f"{rtt} where etcd's timers tolerate {format_ms(figures.etcd_limit_s or 0.0)}",
     }
-    return " and ".join(phrases[kind] for kind in kinds)
+    return join_and(phrases[kind] for kind in kinds)
 
 
 def reading(current: Reading | None) -> str:
@@ -159,50 +180,33 @@ def reading(current: Reading | None) -> str:
     loss = f"{current.loss_60s:.1%} lost in 60 s" + (", relayed" if current.relayed else "")
     usual = f" (usual {format_ms(current.baseline_s)})" if current.baseline_s is not None else ""
     return (
-        f"round trip {format_ms(current.rtt_s)}{usual}, jitter {format_ms(current.jitter_s)}, {loss}: "
-        f"99 of 100 messages within {format_ms(current.reach_s)}"
+        f"round trip {format_ms(current.rtt_s)}{usual}, jitter {format_ms(current.jitter_s)}, {loss}, "
+        f"99% of messages within {format_ms(current.reach_s)}"
     )
 
 
-def _outage(link: LinkStatus, outage: Outage) -> tuple[str, str]:
-    both = link.states == (LinkState.DOWN, LinkState.DOWN)
-    if both:
-        # Describe the outage from the end that saw it first.
-        start_times = [seen.at - seen.link.since_s for _, _, seen in _reporting_ends(link)]
-        outage = Outage(start_times.index(min(start_times)), Confirmation.AGREES)
-    node, seen = link.pair[outage.end], link.ends[outage.end]
-    assert seen is not None
-    duration = seconds(seen.link.since_s + link.at - seen.at)
-    reason = f"{node} sees it down for {duration}{_because(seen.link)}; {_confirmation(link, outage)}"
-    if outage.confirmation is Confirmation.SEES_LOSS and (loss := _one_way_loss(link)):
-        return f"{loss}; {reason}", loss
-    if both and link.figures.receiving_end is not None:
+def _outage(link: LinkStatus, outage: Outage) -> str:
+    if link.states != (LinkState.DOWN, LinkState.DOWN):
+        node, other = _names(link, outage.end)
+        loss = _one_way_loss(link) if outage.confirmation is Confirmation.SEES_LOSS else ""
+        return loss or _OUTAGES[outage.confirmation].format(node=node, other=other)
+    if link.figures.receiving_end is not None:
         receiver, sender = _names(link, link.figures.receiving_end)
-        detail = (
-            f"{receiver} receives from {sender}, but {sender} receives nothing: "
-            f"packets from {receiver} to {sender} are lost"
-        )
-    elif both and link.condition is Condition.DIRECT_BUT_DEAD:
+        return f"packets from {receiver} to {sender} are lost, while the other direction works"
+    if link.condition is Condition.DIRECT_BUT_DEAD:
         node, peer = next((node, peer) for node, peer, seen in _reporting_ends(link) if seen.link.relay is Relay.DIRECT)
-        detail = f"direct but dead: Tailscale on {node} reports {peer} as direct, but no probe gets through"
-    else:
-        return reason, f"{node} sees it down{_because(seen.link)}"
-    return f"{reason}; {detail}", detail
-
-
-def _confirmation(link: LinkStatus, outage: Outage) -> str:
-    (node, other), remote = _names(link, outage.end), link.ends[1 - outage.end]
-    state, because = (remote.link.state.value, _because(remote.link)) if remote is not None else ("", "")
-    return _CONFIRMATIONS[outage.confirmation].format(node=node, other=other, state=state, because=because)
+        return f"neither end gets replies, although Tailscale on {node} reports a direct connection to {peer}"
+    return _OUTAGES[Confirmation.AGREES]
 
 
 def _answering(link: LinkStatus) -> tuple[str, str]:
     if link.defect is not None and link.defect.seen.link.path == link.path:
         return _defect(link, link.defect)
     figures, relay = link.figures, link.connection.tailscale_relay
-    slow = f"round trip {format_ms(figures.step[0])} → {format_ms(figures.step[1])}" if figures.step else ""
-    degraded = "; ".join(
-        f"{node} sees it degraded{_because(seen.link)}"
+    step = figures.step
+    slow = f"the round trip rose from {format_ms(step[0])} to {format_ms(step[1])}" if step else ""
+    degraded = join_and(
+        _loss(node, seen.link)
         for node, seen, state in zip(link.pair, link.ends, link.states, strict=True)
         if seen is not None and state is LinkState.DEGRADED
     )
@@ -212,7 +216,7 @@ def _answering(link: LinkStatus) -> tuple[str, str]:
             reporting = [node for node, _, _ in _reporting_ends(link)]
             return "both ends see it up" if len(reporting) == 2 else f"{reporting[0]} sees it up", ""
         case Condition.SLOW:
-            return f"{slow}, with no loss: the route changed, or a queue is filling up", slow
+            return f"{slow} without any loss, so the route has changed or a queue is filling up", slow
         case Condition.RELAYED if relay and link.severity is Severity.OK:
             causes = [f"it works {_THROUGH[relay]}"]
         case Condition.RELAYED | Condition.RIDING_BACKUP:
@@ -223,9 +227,9 @@ def _answering(link: LinkStatus) -> tuple[str, str]:
                 if seen.link.relay in phrases
             ]
         case Condition.OVERLOADED if busy := link.overload:
-            late = "" if busy.lag_s is None else f", and its agent lags by {busy.lag_s:.1f} s"
-            load = f"it reports load {busy.load:.0f} on {busy.cores} cores{late}"
-            causes = [f"{busy.node} responds slowly because it is overloaded: {load}"]
+            late = "" if busy.lag_s is None else f" and an agent that lags by {busy.lag_s:.1f} s"
+            load = f"load {busy.load:.0f} on {busy.cores} cores{late}"
+            causes = [f"{busy.node} responds slowly because it is overloaded, with {load}"]
         case Condition.ONE_WAY_LOSS:
             causes = [_one_way_loss(link)]
         case Condition.REORDERING if reordering := figures.reordering:
@@ -236,27 +240,30 @@ def _answering(link: LinkStatus) -> tuple[str, str]:
             above = [f"{loss[0]:.1%} lost in 60 s (threshold {loss[1]:.1%})"] if loss else []
             above += [f"round trip {format_ms(rtt_s[0])} (threshold {format_ms(rtt_s[1])})"] if rtt_s else []
             causes = [", ".join(above)]
+    if link.condition is Condition.ONE_WAY_LOSS and causes[0]:
+        degraded = ""
     parts = [part for part in (*causes, degraded, slow) if part]
-    return "; ".join(parts), parts[0]
+    return ", and ".join(parts), parts[0]
 
 
 def _defect(link: LinkStatus, defect: Defect) -> tuple[str, str]:
     (node, peer), seen = _names(link, defect.end), defect.seen
     if defect.usability is Usability.DIVERTED:
-        brief = f"{node}'s traffic to {peer} is lost (route: {seen.link.diverted_to})"
-        return f"probes pass, but {brief}", brief
+        brief = f"{node}'s traffic to {peer} is lost, because another route sends it to {seen.link.diverted_to}"
+        return brief, brief
     if defect.usability is Usability.BLOCKED:
-        ports = ", nor ".join(
+        ports = ", and ".join(
             f"from {a} to TCP port {join_limited(map(str, end.link.blocked_ports), 6)} on {b}"
             for a, b, end in _reporting_ends(link)
             if end.link.blocked_ports
         )
         brief = f"a firewall blocks new connections {ports}"
-        return f"probes pass, but {brief}", brief
+        return brief, brief
     lasted = seconds((seen.link.large_lost_s or 0.0) + link.at - seen.at)
     return (
-        f"full-size packets from {node} to {peer} are lost while small ones pass, for {lasted}: an MTU black hole; "
-        "check that the lines of both nodes carry packets of 1360 bytes. Without Tailscale, or with release 0.3, "
+        f"full-size packets from {node} to {peer} have been lost for {lasted} while small ones pass, "
+        "which is an MTU black hole. Check that the lines of both nodes carry packets of 1360 bytes. "
+        "Without Tailscale, or with release 0.3, "
         f"lower the MTU of {node}'s interface for {link.path} (`mtu` in [paths.tunnel] for vagus's own tunnel)",
         "full-size packets are lost",
     )
@@ -266,19 +273,19 @@ def _one_way_loss(link: LinkStatus) -> str:
     if (loss := link.figures.one_way_loss) is None:
         return ""
     source, target = _names(link, loss.source)
-    return f"{loss.share:.0%} lost from {source} to {target}, {loss.back:.0%} from {target} to {source}"
+    return f"{loss.share:.0%} of packets from {source} to {target} are lost, and {loss.back:.0%} in the other direction"
 
 
 def _missing(link: LinkStatus, missing: MissingProof) -> str:
-    (node, peer), seen = _names(link, missing.end), link.ends[missing.end]
-    state = "" if seen is None else seen.link.state.value + (f" ({seen.link.reason})" if seen.link.reason else "")
-    return _PROOF_GAPS[missing.gap].format(
-        node=node, peer=peer, path=link.path, state=state, age=seconds(missing.age_s), limit=seconds(missing.limit_s)
-    )
+    node, peer = _names(link, missing.end)
+    return _PROOF_GAPS[missing.gap].format(node=node, peer=peer, path=path_name(link.path), age=seconds(missing.age_s))
 
 
 def obstacles(link: LinkStatus) -> str:
-    return "; ".join(f"{node}: {seen.link.obstacle}" for node, _, seen in _reporting_ends(link) if seen.link.obstacle)
+    """Return the causes that the agents have diagnosed, with their remedies, or ""."""
+    return ". ".join(
+        f"{node} reports: {seen.link.obstacle}" for node, _, seen in _reporting_ends(link) if seen.link.obstacle
+    )
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:
@@ -290,14 +297,15 @@ def _reporting_ends(link: LinkStatus) -> Iterator[tuple[str, str, LinkSeen]]:
     return ((*_names(link, end), seen) for end, seen in enumerate(link.ends) if seen is not None)
 
 
-def _because(link: Link) -> str:
-    return f": {link.reason}" if link.reason else ""
+def _loss(node: str, link: Link) -> str:
+    share = link.loss_60s or link.loss_10s
+    return f"{node} loses {share:.0%} of its packets" if share and share >= 0.005 else f"{node} loses packets"
 
 
 def _report(node: str, seen: LinkSeen | None, now: float) -> str:
     """Format one node's report of a link as a line of evidence."""
     if seen is None:
-        return f"{node}: silent, or does not report it"
+        return f"{node}: no current report"
     link = seen.link
     parts = [f"{node}: {link.state.value} for {seconds(link.since_s + now - seen.at)}"]
     if link.reason:

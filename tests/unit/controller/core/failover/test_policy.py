@@ -28,7 +28,7 @@ def test_pair_fails_over_when_both_ends_see_overlay_down() -> None:
     harness.report_both(DOWN)
     (decision,) = harness.decide()
     assert (decision.kind, decision.path, decision.origin) == ("failover", "backup", "auto")
-    assert wording.DOWN_AT_BOTH_ENDS in decision.reason
+    assert wording.WENT_DOWN in decision.reason
     assert any("said so" in line for line in decision.evidence)
     assert harness.path == "backup"
     assert harness.decide() == []
@@ -120,7 +120,7 @@ def test_default_move_limit_grows_with_the_fleet_size(nodes: int, configured: in
 
     assert not limit(expected - 1).blocks
     assert limit(expected).blocks
-    assert "investigate first" in describe(limit(expected))
+    assert "which is the limit" in describe(limit(expected))
 
 
 def test_failback_waits_until_the_primary_stays_healthy_for_the_hold_time() -> None:
@@ -215,7 +215,7 @@ def test_etcd_members_leave_a_degraded_path_some_time_after_quorum_is_lost() -> 
     (decision,) = harness.decide()
     assert decision.kind == "failover"
     assert decision.quorumless
-    assert "no quorum" in decision.reason
+    assert "etcd lost quorum" in decision.reason
 
 
 @pytest.mark.parametrize("backup", [DEGRADED, DOWN])
@@ -444,7 +444,7 @@ def test_move_that_fails_verification_is_undone_and_retried_with_growing_delays(
         (hold,) = harness.proposals()
         assert hold.kind == "hold"
         assert (
-            f"{wording.TRIAL_FAILED} {seconds(expected - 1)} ago: b never had an echo; {wording.RETRY_IN} 1.0 s"
+            f"{wording.TRIAL_FAILED} {seconds(expected - 1)} ago: b never had an echo. {wording.RETRY_IN} 1.0 s"
             in hold.reason
         )
         backup = harness.failover.limitation(harness.fleet, PAIR, "backup", harness.now)

@@ -86,7 +86,8 @@ def test_pair_leaves_the_metered_path_once_the_backup_has_stayed_healthy() -> No
     assert moves(harness.run_with(int(HOLD_S), overlay=DOWN)) == []
     (decision,) = harness.run_with(2, overlay=DOWN)
     assert (decision.kind, decision.path, decision.urgent) == ("failover", "backup", False)
-    assert decision.reason == f"backup {wording.PROVEN_LONG_ENOUGH} for 10 s, {wording.PREFERRED_TO} lte"
+    assert decision.reason == f"the backup {wording.RECOVERED}, {wording.PREFERRED_TO} path lte"
+    assert decision.evidence == ("the backup was proven from both ends for 10 s",)
     assert moves(harness.run_with(60, overlay=DOWN)) == [], "the pair stays on the backup"
 
 
@@ -130,7 +131,7 @@ def test_explanation_shows_progress_towards_failback(dead_path: str) -> None:
     checks = explain(harness.failover, harness.fleet, harness.situation, PAIR, harness.now)
     (text,) = (check.text for check in checks if check.what == "failback")
     if dead_path == "overlay":
-        assert "overlay is not good enough to fail back to" in text
-        assert f"backup {wording.GOOD_FOR} 2.0 s of 10 s" in text
+        assert "traffic cannot move back to the overlay" in text
+        assert f"backup {wording.GOOD_FOR} 2.0 s of the required 10 s" in text
     else:
-        assert text == f"overlay {wording.GOOD_FOR} 2.0 s of 10 s"
+        assert text == f"the overlay {wording.GOOD_FOR} 2.0 s of the required 10 s"

@@ -36,7 +36,7 @@ AUTO = QualityConfig(mode="auto", members="auto")
 HEALTHY_OVERLAY = {"rtt_s": 0.040, "jitter_s": 0.001, "loss_10s": 0.0, "loss_60s": 0.0}
 HEALTHY_BACKUP = {"rtt_s": 0.045, "jitter_s": 0.001, "loss_10s": 0.0, "loss_60s": 0.0}
 DEGRADATIONS: dict[str, dict[str, object]] = {
-    "loses": {"loss_10s": 0.2, "loss_60s": 0.15},
+    "lost": {"loss_10s": 0.2, "loss_60s": 0.15},
     "round trip": {"rtt_s": 0.160},
     "of jitter": {"jitter_s": 0.080},
     "relayed": {"relay": Relay.DERP, "rtt_s": 0.120},
@@ -66,7 +66,7 @@ def test_degraded_path_is_left_only_after_the_configured_delay(degradation: str)
     assert degradation in decision.reason
     assert wording.BETTER_PATH in decision.reason
     assert any(line.startswith("overlay: round trip") for line in decision.evidence)
-    assert any("99 of 100 messages within" in line for line in decision.evidence)
+    assert any("99% of messages within" in line for line in decision.evidence)
 
 
 @pytest.mark.parametrize("degradation", DEGRADATIONS)
@@ -115,14 +115,14 @@ def test_no_move_from_relayed_overlay_to_lossy_backup() -> None:
 
 def test_pair_does_not_leave_a_degraded_path_for_a_backup_that_is_not_known_to_work() -> None:
     harness = harness_with_baseline()
-    harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
+    harness.link_fields["overlay"] |= DEGRADATIONS["lost"]
     harness.link_fields["backup"] |= {"proven_s": 30.0}
     assert kinds(harness.run(120)) == []
 
 
 def test_by_default_a_move_off_a_degraded_path_is_only_recommended() -> None:
     harness = harness_with_baseline(QualityConfig())
-    harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
+    harness.link_fields["overlay"] |= DEGRADATIONS["lost"]
     decisions = harness.run(120)
     assert kinds(decisions) == ["recommend"]
     assert harness.path == "overlay"
@@ -155,7 +155,7 @@ def test_only_lasting_degradation_restarts_the_wait_before_failback(duration_s: 
 
 def test_pair_leaves_only_dead_paths_when_quality_mode_is_off() -> None:
     harness = harness_with_baseline(QualityConfig(mode="off", members="off"))
-    harness.link_fields["overlay"] |= DEGRADATIONS["loses"] | DEGRADATIONS["relayed"]
+    harness.link_fields["overlay"] |= DEGRADATIONS["lost"] | DEGRADATIONS["relayed"]
     assert kinds(harness.run(300)) == []
     harness.report_both(DOWN)
     assert harness.decision_kinds() == ["failover"]
@@ -168,13 +168,13 @@ def test_poor_quality_does_not_undo_a_manual_switchover() -> None:
     )
     harness.failover.record(manual_move, harness.now)
     harness.failover.confirm(PAIR, harness.now)
-    harness.link_fields["backup"] |= DEGRADATIONS["loses"]
+    harness.link_fields["backup"] |= DEGRADATIONS["lost"]
     assert kinds(harness.run(300)) == []
 
 
 def test_pair_moved_back_by_an_operator_waits_again_before_leaving_a_degraded_path() -> None:
     harness = harness_with_baseline()
-    harness.link_fields["overlay"] |= DEGRADATIONS["loses"]
+    harness.link_fields["overlay"] |= DEGRADATIONS["lost"]
     harness.run(AUTO.for_s + 5)
     assert harness.path == "backup"
     manual_move = Decision(kind="failback", pair=PAIR, path="overlay", origin="default", reason="mended", was="backup")
@@ -193,7 +193,7 @@ def test_etcd_members_leave_slow_path_sooner_by_default() -> None:
     assert decision.kind == "failover"
     overlay = harness.failover.links.status(harness.fleet, PAIR, "overlay", harness.now)
     assert (decision.degraded, overlay.figures.etcd_limit_s) == (True, 0.1)
-    assert "etcd members, whose timers tolerate 100 ms" in decision.reason
+    assert "etcd's timers tolerate 100 ms" in decision.reason
 
 
 @pytest.mark.parametrize(
@@ -342,7 +342,7 @@ def run_degraded_fleet(share: float, count: int = 9) -> tuple[list[Decision], in
             links = []
             for peer in harness.peers(name):
                 overrides = (
-                    DEGRADATIONS["loses"] if second > 200 and tuple(sorted((name, peer))) in degraded_pairs else {}
+                    DEGRADATIONS["lost"] if second > 200 and tuple(sorted((name, peer))) in degraded_pairs else {}
                 )
                 links += [
                     link(peer, "overlay", **(HEALTHY_OVERLAY | overrides)),
@@ -420,7 +420,7 @@ def test_pair_only_ever_leaves_a_degraded_path_for_one_that_is_up(
 def test_pair_leaves_a_degraded_path_for_the_best_working_one() -> None:
     paths = ("overlay", "backup", "lte", "fibre")
     measurements = {
-        "overlay": HEALTHY_OVERLAY | DEGRADATIONS["loses"],
+        "overlay": HEALTHY_OVERLAY | DEGRADATIONS["lost"],
         "backup": HEALTHY_BACKUP | {"rtt_s": 0.2},
         "lte": HEALTHY_BACKUP | {"rtt_s": 0.1},
         "fibre": HEALTHY_BACKUP | {"rtt_s": 0.01, "proven_s": 40.0},

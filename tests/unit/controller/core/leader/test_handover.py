@@ -210,7 +210,7 @@ def test_failing_plan_is_fully_rolled_back_after_a_controller_crash_at_any_step(
         assert harness.is_settled("overlay"), [harness.pair(name) for name in PAIRS]
         assert harness.orders().plan is None
         if in_orders:
-            assert "b: no packet came back" in harness.last_plan().outcome
+            assert "b could not verify the backup: no packet came back" in harness.last_plan().outcome
             assert "0 of 3 pairs moved" in harness.last_plan().outcome
 
 
@@ -243,7 +243,7 @@ def test_resumed_plan_stops_if_the_target_path_no_longer_works() -> None:
     with pytest.raises(Refused, match=wording.PLAN_UNDER_WAY):
         harness.plan("bob", path="backup", pairs=("a--c",), reason="more")
     harness.run(RESUME_TIMEOUT_S)
-    assert f"b--c: backup {wording.NOT_PROVEN}" in harness.last_plan().outcome
+    assert f"at b--c, because the backup {wording.NOT_PROVEN}" in harness.last_plan().outcome
     assert "1 of 3 pairs moved" in harness.last_plan().outcome
     assert harness.plan_result() == ("stopped", ["a--b"])
 
@@ -331,7 +331,7 @@ def test_pause_stops_running_plan_before_its_next_stage() -> None:
     harness.pause("node", "c")
     harness.run(5)
     assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
-    assert "eva paused node c: request the remaining moves again" in harness.last_plan().outcome
+    assert "eva paused node c. Request the remaining moves again" in harness.last_plan().outcome
     assert "1 of 3 pairs moved" in harness.last_plan().outcome
     harness.plan("ann", path="backup", scope="fleet", reason="I know of the pause")
     harness.run(5)
@@ -346,7 +346,7 @@ def test_resumed_plan_starts_no_new_moves_during_a_pause(takeover: str) -> None:
     harness.replace_controller(takeover)
     harness.run(RESUME_TIMEOUT_S)
     assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
-    assert "the fleet paused by eva: work: request the remaining moves again" in harness.last_plan().outcome
+    assert "eva paused the fleet (work). Request the remaining moves again" in harness.last_plan().outcome
 
 
 # --- Pauses ----------------------------------------------------------------------------------------------------------
@@ -637,7 +637,7 @@ def test_drill_is_aborted_and_reported_when_controller_stops(takeover: str, afte
     assert wording.DRILL_ABORTED in drill.words
     lines = harness.entries("drill")
     assert (lines[-1].subject, lines[-1].who) == ("fleet", "ops")
-    assert lines[-1].outcome == "aborted: the controller stopped; 0 of 3 pairs drilled"
+    assert lines[-1].outcome == "aborted: the controller stopped. 0 of 3 pairs drilled"
     assert [line.outcome for line in lines if line.subject == "a--b"][-1] == "aborted"
     shown = harness.engine.drills.views(harness.now)[0]
     assert (shown.state, shown.who, [pair.state for pair in shown.pairs]) == ("stopped", "ops", ["aborted"])

@@ -148,7 +148,7 @@ def test_pair_that_cannot_move_shows_a_short_reason_until_it_recovers() -> None:
     harness.decide()
     waiting = harness.failover.waiting(PAIR)
     assert waiting is not None
-    assert waiting.brief == "overlay is dead and no other path is proven"
+    assert waiting.brief == "the overlay is down and no other path is proven"
     harness.report_both(UP, UP)
     harness.decide()
     assert harness.failover.waiting(PAIR) is None

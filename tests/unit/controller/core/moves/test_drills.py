@@ -103,7 +103,7 @@ def test_drill_moves_to_backup_and_back_and_records_the_interruptions(harness: D
     assert (harness.last_result().ok, harness.last_result().gap_s) == (True, 0.04)
     lines = [entry for entry in harness.outbox.ledger.values() if entry.action == "drill"]
     assert [(line.who, line.subject) for line in lines] == [("ops", "a--b")]
-    assert lines[0].outcome.startswith(f"ok: backup: {wording.MOVE_DONE}")
+    assert lines[0].outcome.startswith("ok: traffic moved to the backup")
     assert "a gap of 40 ms" in lines[0].outcome
     assert harness.last_result("a--c") is None
     harness.run(60)
@@ -192,7 +192,7 @@ def test_pair_stays_on_backup_if_overlay_dies_during_a_drill(harness: DrillHarne
     assert (assignment.path, assignment.trial) == ("backup", False)
     [pair] = harness.latest_drill().pairs
     assert pair.state == "aborted"
-    assert "it stays on backup" in pair.reason
+    assert pair.reason == "the overlay went down, so traffic stays on the backup"
     harness.run(20)
     assert harness.path() == "backup"
 
@@ -238,7 +238,7 @@ def test_drill_with_slow_agents_ends_within_its_maximum_duration(harness: DrillH
 
 def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> None:
     pause = harness.commands.pause("node", "c", harness.now, who="eva", reason="new disk", for_s=60)
-    with pytest.raises(Refused, match=f"node c is paused by eva.*vagusctl resume {pause.id}"):
+    with pytest.raises(Refused, match=f"eva paused node c.*vagusctl resume {pause.id}"):
         harness.drill()
     harness.commands.resume(pause.id, harness.now, who="eva")
     harness.commands.switchover("a--c", "backup", harness.now, who="eva", reason="because")
@@ -246,19 +246,19 @@ def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> Non
         harness.drill()
     harness.answer()
     harness.run(1)
-    with pytest.raises(Refused, match=rf"{wording.ALREADY_ON_BACKUP}: a--c.*vagusctl status"):
+    with pytest.raises(Refused, match=rf"a--c is {wording.ALREADY_ON_BACKUP}.*vagusctl links"):
         harness.drill()
     harness.commands.failback("a--c", harness.now, who="eva", reason="because")
     harness.answer()
     harness.run(1)
     harness.dead.add(("a--b", "backup"))
     harness.run(3)
-    with pytest.raises(Refused, match="only a proven standby can be drilled"):
+    with pytest.raises(Refused, match="Only a proven standby can be drilled"):
         harness.drill()
     with pytest.raises(KeyError):
         harness.drill("pair", "a--nobody")
     harness.drill("pair", "b--c")
-    with pytest.raises(Refused, match=r"drill 1 is running.*vagusctl drills"):
+    with pytest.raises(Refused, match=r"drill 1 \(.*\) is running.*vagusctl drills"):
         harness.drill("pair", "a--c")
 
 
@@ -350,7 +350,7 @@ def test_drill_is_refused_while_any_node_is_down(harness: DrillHarness) -> None:
         harness.engine.tick(harness.now)
         harness.answer("a", "b")
     for scope, target in (("pair", "a--b"), ("fleet", "")):
-        with pytest.raises(Refused, match=r"c: node down \(.*fix that first"):
+        with pytest.raises(Refused, match=r"c \(node down\)\. Fix that first"):
             harness.drill(scope, target)
     harness.restore_links()
     harness.run(30)
@@ -380,4 +380,4 @@ def test_scheduled_drill_is_skipped_during_a_pause_and_the_skip_is_recorded(harn
     harness.commands.scheduled_drill(harness.now)
     assert harness.engine.drills.views(harness.now) == ()
     [line] = [entry for entry in harness.outbox.ledger.values() if entry.who == "schedule"]
-    assert "scheduled drill skipped: cannot start a drill: the fleet is paused by eva" in line.reason
+    assert "scheduled drill skipped: cannot start a drill, because eva paused the fleet" in line.reason

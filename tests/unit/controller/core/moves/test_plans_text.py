@@ -11,10 +11,13 @@ def test_finished_plan_counts_the_moved_pairs() -> None:
 
 
 def test_stopped_plan_names_the_stage_the_pair_and_the_reason() -> None:
-    stop = plans_text.stopped("in", 1, "no reply", ("a", "b"))
-    assert plans_text.finished(moved=0, pairs=3, stop=stop) == "stopped in stage 1: a--b: no reply; 0 of 3 pairs moved"
+    stop = plans_text.stopped("in", 1, "b refused", ("a", "b"))
+    assert (
+        plans_text.finished(moved=0, pairs=3, stop=stop)
+        == "stopped in stage 1 at a--b, because b refused. 0 of 3 pairs moved"
+    )
 
 
 def test_rollback_names_the_restored_path() -> None:
     step = Decision(kind="switchover", pair=("a", "b"), path="backup", origin="operator", reason="work", was="overlay")
-    assert plans_text.rolled_back(step, "b: no reply") == "rolled back to overlay: b: no reply"
+    assert plans_text.rolled_back(step, "b refused") == "rolled back to the overlay, because b refused"

@@ -135,7 +135,7 @@ def test_move_is_rolled_back_if_it_fails_at_one_end_and_the_old_path_works(state
     rollback, finished = harness.report_result("a", AB, state, reason="no echo within 1 s")
     assert isinstance(rollback, RollBack)
     assert rollback.failed
-    assert "a: " in rollback.reason
+    assert rollback.reason.startswith("a ")
     assert "no echo within 1 s" in rollback.reason
     assert isinstance(finished, Finished)
     assert "no echo" in finished.stopped
@@ -153,7 +153,7 @@ def test_failed_service_check_rolls_a_move_back_unless_the_old_path_is_dead() ->
     confirmed = dead.report_result("b", AB, "verified")[0]
     assert isinstance(confirmed, Confirm)
     assert "web" in confirmed.outcome
-    assert "overlay is dead" in confirmed.outcome
+    assert "the overlay is down" in confirmed.outcome
 
 
 def test_trial_timeout_names_the_node_that_did_not_answer() -> None:
@@ -163,7 +163,7 @@ def test_trial_timeout_names_the_node_that_did_not_answer() -> None:
     assert harness.wait(TRIAL_TIMEOUT_S - 0.1) == []
     rollback = harness.wait(0.2)[0]
     assert isinstance(rollback, RollBack)
-    assert "b has not answered for 5 s" in rollback.reason
+    assert "b did not answer within 5 s" in rollback.reason
     assert "a " not in rollback.reason
 
 
@@ -173,7 +173,7 @@ def test_move_off_a_dead_path_is_confirmed_even_if_only_one_end_verifies_it() ->
     harness.report_result("b", AB, "verified")
     confirmed = harness.wait(TRIAL_TIMEOUT_S)[0]
     assert isinstance(confirmed, Confirm)
-    assert "a has not answered" in confirmed.outcome
+    assert "a did not answer" in confirmed.outcome
 
 
 def test_move_off_a_dead_path_waits_longer_for_the_first_answer_from_an_agent() -> None:
@@ -213,8 +213,7 @@ def test_move_that_agents_cannot_verify_is_confirmed_only_if_the_old_path_is_dea
     end = harness.wait(TRIAL_TIMEOUT_S)[0]
     assert isinstance(end, Confirm if dead else RollBack)
     text = end.outcome if isinstance(end, Confirm) else end.reason  # type: ignore[union-attr]
-    assert f"a: {wording.NOT_VERIFIED}" in text
-    assert wording.NOT_VERIFIED in text
+    assert f"a and b {wording.NOT_VERIFIED}" in text
 
 
 def test_trial_rolls_back_when_an_agent_refuses_the_assignment() -> None:
@@ -243,7 +242,7 @@ def test_trial_does_not_wait_for_an_already_silent_node() -> None:
     confirmed = harness.report_result("a", AB, "verified")[0]
     assert isinstance(confirmed, Confirm)
     assert "done at a" in confirmed.outcome
-    assert "b is silent" in confirmed.outcome
+    assert "b is not reporting" in confirmed.outcome
 
 
 def test_move_is_rolled_back_if_a_node_thought_to_be_silent_reports_a_failure() -> None:

@@ -48,7 +48,7 @@ def test_pair_without_a_working_backup_is_lost_only_if_tailscale_fails() -> None
     scenario = harness.run().scenario("overlay")
     assert (scenario.answer, scenario.lost_pairs, scenario.lost_pod_pairs) == ("partly", ("a2--b1",), ("a2--b1",))
     assert (scenario.pairs.left, scenario.pods.left, scenario.quorum_kept) == (9, 9, True)
-    assert "vagusctl why a2--b1" in scenario.risks[0].remedy
+    assert scenario.risks[0].remedy == "On a2, run `sudo vagus-agent doctor`."
     assert {other.answer for other in harness.survival().scenarios[1:]} == {"yes"}
 
 

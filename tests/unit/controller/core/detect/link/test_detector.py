@@ -97,7 +97,8 @@ def test_explanation_of_a_dead_link_names_both_ends() -> None:
     harness.advance(0.2)
     verdict = harness.verdict()
     assert verdict.state == "down"
-    assert verdict.reason == f"tokyo-1 {wording.SEES_DOWN} for 0.3 s: 5 of 5 {wording.BURST_LOST}; austin-1 agrees"
+    assert verdict.reason == wording.NO_REPLIES
+    assert [wording.BURST_LOST in line for line in verdict.evidence] == [True, True]
     assert len(verdict.evidence) == 2
 
 
@@ -214,7 +215,8 @@ def test_link_is_relayed_if_either_end_reports_a_relay(relay: Relay, expected: s
     verdict = harness.verdict()
     assert verdict.state == ("riding-backup" if relay is Relay.RIDING_BACKUP else "relayed")
     assert expected in verdict.reason
-    assert "degraded: 8% lost" in verdict.reason
+    assert "tokyo-1 loses packets" in verdict.reason
+    assert any("8% lost" in line for line in verdict.evidence)
 
 
 def test_relayed_link_causes_no_warning_in_the_first_minute_after_an_outage() -> None:
@@ -241,7 +243,7 @@ def test_overlay_that_runs_through_the_backup_is_reported_with_the_cause() -> No
         overlay_link(B, "up", relay=Relay.RIDING_BACKUP, obstacle="CAUSE; REMEDY"),
         overlay_link(A, "up", relay=Relay.DIRECT),
     )
-    assert harness.verdict().reason.endswith(f"the two paths are not independent, because {A}: CAUSE; REMEDY")
+    assert harness.verdict().reason.endswith(f"the two paths are not independent. {A} reports: CAUSE; REMEDY")
     assert harness.links.hindered() == [(A, B)]
 
 
@@ -306,12 +308,12 @@ def test_link_is_proven_only_while_both_ends_have_recent_replies() -> None:
 @pytest.mark.parametrize(
     ("reported", "reason"),
     [
-        (overlay_link(A, "down", reason="burst lost"), "tokyo-1 sees overlay down (burst lost)"),
-        (overlay_link(A, "suspect", proven_s=0.2), "tokyo-1 sees overlay suspect"),
-        (overlay_link(A, "unknown"), "tokyo-1 never had a reply from austin-1 over overlay"),
-        (overlay_link(A, "up", proven_s=None), "tokyo-1 never had a reply from austin-1 over overlay"),
-        (overlay_link(A, "up", proven_s=7.0), "tokyo-1 had its last reply over overlay 7.0 s ago (limit 5.0 s)"),
-        (None, "tokyo-1 reports no link to austin-1 over overlay"),
+        (overlay_link(A, "down", reason="burst lost"), "tokyo-1 gets no replies from austin-1"),
+        (overlay_link(A, "suspect", proven_s=0.2), "tokyo-1 gets no replies from austin-1"),
+        (overlay_link(A, "unknown"), "tokyo-1 has never had a reply from austin-1"),
+        (overlay_link(A, "up", proven_s=None), "tokyo-1 has never had a reply from austin-1"),
+        (overlay_link(A, "up", proven_s=7.0), "tokyo-1 has had no reply from austin-1 for 7.0 s"),
+        (None, "tokyo-1 reports no link to austin-1 over the overlay"),
     ],
 )
 def test_explanation_of_an_unproven_link_states_which_node_lacks_which_evidence(
@@ -364,11 +366,11 @@ def test_explanation_of_an_unproven_backup_includes_the_reported_host_problem() 
     harness.report_both(overlay_link(B, "unknown", obstacle=DROP), overlay_link(A, "unknown"))
     proven, reason = harness.proven()
     assert not proven
-    assert reason.startswith(f"austin-1: {DROP} (")
+    assert reason == f"neither end has had a reply yet. austin-1 reports: {DROP}"
     assert harness.proof_gaps()[B] is ProofGap.NO_REPLY
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity) == ("unproven", Severity.WARNING)
-    assert verdict.reason.endswith(f"never had a reply over it, because austin-1: {DROP}")
+    assert verdict.reason == reason
 
 
 def test_explanation_of_a_dead_link_includes_the_host_problems_of_both_ends() -> None:
@@ -378,8 +380,8 @@ def test_explanation_of_a_dead_link_includes_the_host_problems_of_both_ends() ->
         overlay_link(B, "down", since_s=9.0, obstacle=DROP), overlay_link(A, "down", since_s=9.0, obstacle=strict)
     )
     assert harness.verdict().state == "down"
-    assert harness.verdict().reason.endswith(f", because austin-1: {DROP}; tokyo-1: {strict}")
-    assert harness.proven()[1].startswith(f"austin-1: {DROP}; tokyo-1: {strict} (")
+    assert harness.verdict().reason.endswith(f". austin-1 reports: {DROP}. tokyo-1 reports: {strict}")
+    assert harness.proven()[1].endswith(f". austin-1 reports: {DROP}. tokyo-1 reports: {strict}")
 
 
 def test_host_problem_is_only_a_warning_while_the_link_works() -> None:
@@ -394,7 +396,7 @@ def test_host_problem_is_only_a_warning_while_the_link_works() -> None:
     assert harness.proven() == (True, "")
     verdict = harness.verdict()
     assert (verdict.state, verdict.severity, verdict.since) == ("up", Severity.WARNING, healthy.since)
-    assert verdict.reason == f"{wording.LINK_UP}, but austin-1: {ipv6_obstacle}"
+    assert verdict.reason == f"{wording.LINK_UP}. austin-1 reports: {ipv6_obstacle}"
     assert harness.links.hindered() == [PAIR]
     harness.report_both(overlay_link(B, "up"), overlay_link(A, "up"))
     assert (harness.verdict().severity, harness.verdict().reason) == (Severity.OK, healthy.reason)

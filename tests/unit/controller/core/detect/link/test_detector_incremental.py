@@ -170,4 +170,4 @@ def test_link_state_from_the_last_event_of_a_silent_node_expires() -> None:
     assert {verdict.reason for verdict in detector.verdicts.values()} == {wording.LINK_UP}
     harness.run(7.0, "b")
     detector.evaluate(harness.fleet, harness.now)
-    assert {verdict.reason for verdict in detector.verdicts.values()} == {"b sees it up; a is silent"}
+    assert {verdict.reason for verdict in detector.verdicts.values()} == {"b sees it up, and a is not reporting"}

@@ -89,7 +89,7 @@ def harness() -> ImpairedLinkHarness:
 def test_one_way_loss_is_reported_with_its_direction(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(60, loss_out=0.2, state="degraded")
     assert verdict.state == "one-way-loss"
-    assert "20% lost from austin to tokyo, 0% from tokyo to austin" in verdict.reason
+    assert "20% of packets from austin to tokyo are lost, and 0% in the other direction" in verdict.reason
     assert harness.run_for(60).state == "up"
     verdict = harness.run_for(60, loss_back=0.3, state="degraded")
     loss = harness.status().figures.one_way_loss
@@ -137,7 +137,7 @@ def test_link_down_at_one_end_counts_as_one_way_only_if_the_other_end_loses_no_p
     confirmation = Confirmation.SEES_LOSS if loses_now else Confirmation.GETS_REPLIES
     assert harness.status().outage == Outage(PAIR.index(A), confirmation)
     assert harness.status().states == (LinkState.DOWN, LinkState.DEGRADED)
-    assert f"5 of 5 {wording.BURST_LOST}" in verdict.reason
+    assert verdict.reason.startswith("austin gets no replies")
 
 
 def test_lossy_link_is_reported_as_degraded_and_not_one_way_if_probe_counters_are_missing(
@@ -183,7 +183,7 @@ def test_link_with_constant_high_latency_is_not_marked_slow(harness: ImpairedLin
 def test_explanation_of_a_relayed_link_states_how_much_slower_it_became(harness: ImpairedLinkHarness) -> None:
     verdict = harness.run_for(30, rtt_s=0.21, relay=Relay.DERP)
     assert verdict.state == "relayed"
-    assert "round trip 38 ms → 210 ms" in verdict.reason
+    assert "the round trip rose from 38 ms to 210 ms" in verdict.reason
 
 
 def test_overlay_that_runs_through_the_backup_is_not_reported_as_relayed(harness: ImpairedLinkHarness) -> None:
@@ -223,11 +223,11 @@ BUSY = {"system": system(runnable=25, load1=25.0)}
         (
             {"loss_out": 1.0, "loss_back": 1.0, "state": "down", "since_s": 30.0, "relay": Relay.IDLE},
             {"relay": Relay.DIRECT},
-            "Tailscale on austin reports tokyo as direct, but no probe gets through",
+            "although Tailscale on austin reports a direct connection to tokyo",
         ),
-        ({"rtt_s": 0.21}, {}, "round trip 38 ms → 210 ms, with no loss"),
+        ({"rtt_s": 0.21}, {}, "rose from 38 ms to 210 ms without any loss"),
         ({"relay": Relay.RIDING_BACKUP}, {}, "so the two paths are not independent"),
-        ({}, {"large_lost_s": 20.0}, "full-size packets from austin to tokyo are lost while small ones pass"),
+        ({}, {"large_lost_s": 20.0}, "full-size packets from austin to tokyo have been lost for"),
         ({"reordered_share": 0.2}, {}, "of packets from austin to tokyo arrive out of order"),
     ],
     ids=["one-way", "direct-but-dead", "slow", "riding-backup", "black-hole", "reordering"],
@@ -242,7 +242,7 @@ def test_explanation_states_how_the_link_is_impaired(
 def test_explanation_of_an_overloaded_link_names_the_busy_node_and_its_load(harness: ImpairedLinkHarness) -> None:
     harness.report_overrides[B] = BUSY
     reason = harness.run_for(10, state="degraded").reason
-    assert reason.startswith("tokyo responds slowly because it is overloaded: it reports load 25")
+    assert reason.startswith("tokyo responds slowly because it is overloaded, with load 25")
 
 
 def test_degraded_link_to_busy_peer_is_reported_as_overloaded(harness: ImpairedLinkHarness) -> None:

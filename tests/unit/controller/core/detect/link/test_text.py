@@ -22,25 +22,24 @@ def status() -> LinkStatus:
 
 
 CONFIRMATIONS = {
-    Confirmation.AGREES: "b agrees",
-    Confirmation.AGREES_BY_PROBE: "a has the same report from b",
-    Confirmation.SILENT: "b is silent",
-    Confirmation.NEVER_ANSWERED: "b never had a reply",
-    Confirmation.AWAITED: "waiting for b to confirm",
-    Confirmation.NO_REPLY_SINCE: "b has had no reply since",
-    Confirmation.SUSPECTS: "b suspects it",
-    Confirmation.SEES_LOSS: "b sees it degraded: 8% lost",
-    Confirmation.GETS_REPLIES: "b sees it degraded: a's probes or their replies are lost, but b's are not; "
-    "look for a packet filter on one side",
+    Confirmation.AGREES: wording.NO_REPLIES,
+    Confirmation.AGREES_BY_PROBE: wording.NO_REPLIES,
+    Confirmation.SILENT: "a gets no replies, and b is not reporting",
+    Confirmation.NEVER_ANSWERED: "a gets no replies, and b has never had one",
+    Confirmation.AWAITED: "a gets no replies, and b has not confirmed that yet",
+    Confirmation.NO_REPLY_SINCE: "a gets no replies, and b has had none since then",
+    Confirmation.SUSPECTS: "a gets no replies, and b has begun to miss them too",
+    Confirmation.SEES_LOSS: "a gets no replies, and b loses packets",
+    Confirmation.GETS_REPLIES: "a gets no replies although b does, so look for a one-sided packet filter",
 }
 PROOF_GAPS = {
-    ProofGap.NEVER_REPORTED: "b never reported",
+    ProofGap.NEVER_REPORTED: "b has not reported yet",
     ProofGap.OFFLINE: "b is offline",
-    ProofGap.NO_LINK: "b reports no link to a over overlay",
-    ProofGap.SILENT: "b has been silent for 5.1 s",
-    ProofGap.NOT_UP: "b sees overlay degraded (8% lost)",
-    ProofGap.NO_REPLY: "b never had a reply from a over overlay",
-    ProofGap.OLD_REPLY: "b had its last reply over overlay 5.1 s ago (limit 5.0 s)",
+    ProofGap.NO_LINK: "b reports no link to a over the overlay",
+    ProofGap.SILENT: "b has not reported for 5.1 s",
+    ProofGap.NOT_UP: "b gets no replies from a",
+    ProofGap.NO_REPLY: "b has never had a reply from a",
+    ProofGap.OLD_REPLY: "b has had no reply from a for 5.1 s",
 }
 
 
@@ -49,8 +48,7 @@ def test_explanation_of_an_outage_states_whether_the_other_end_agrees(
     status: LinkStatus, confirmation: Confirmation
 ) -> None:
     reason, _ = text.describe(replace(status, outage=Outage(0, confirmation)))
-    assert reason.startswith(f"a {wording.SEES_DOWN} for ")
-    assert reason.endswith(f"; {CONFIRMATIONS[confirmation]}")
+    assert reason == CONFIRMATIONS[confirmation]
 
 
 @pytest.mark.parametrize("gap", ProofGap)
@@ -62,4 +60,4 @@ def test_explanation_of_an_unproven_link_states_which_node_lacks_which_evidence(
 
 def test_explanation_of_an_unproven_link_can_name_both_nodes(status: LinkStatus) -> None:
     missing = (MissingProof(0, ProofGap.OFFLINE), MissingProof(1, ProofGap.OFFLINE))
-    assert text.unproven(replace(status, missing=missing)) == "a is offline; b is offline"
+    assert text.unproven(replace(status, missing=missing)) == "both ends are offline"
