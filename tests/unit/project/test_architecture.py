@@ -392,6 +392,7 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_controller.history.event_log": "timestamps of stored rows",
     "vagus_controller.notify.dispatcher": "display",
     "vagus_controller.history.store": "retention by age must work across restarts",
+    "vagus_controller.history.restore_marker": "another process wrote the marker, possibly before a reboot",
     "vagus_controller.history.journals": "row numbers must keep growing across restarts",
     "vagus_controller.api": "display",
     "vagus_controller.accounts.access": "sessions and tokens must expire across restarts",
