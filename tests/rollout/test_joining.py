@@ -19,6 +19,7 @@ from playwright.sync_api import Page, expect
 
 import doc_commands
 import etcd_cluster
+from alarms import past_incidents, warnings_in_logs
 from contract.tls_server import issue_certificate
 from hosts import BootedHost, HostPlacement, Hosts, booted
 from playbook_fleet import transports
@@ -215,6 +216,19 @@ def test_three_machines_join_with_commands_from_the_web_page(user: JoiningUser, 
     assert user.pairs() == dict.fromkeys(("austin--berlin", "austin--tokyo", "berlin--tokyo"), True)
     pairs = json.loads(user.hosts["austin"].ssh("vagusctl links --json").stdout)
     assert transports(pairs)["berlin--tokyo"] == "relayed"
+
+
+def test_joining_restarting_an_agent_and_restoring_raise_no_alarm(user: JoiningUser) -> None:
+    """An upgrade stops and starts each agent. This one stays away until its peers have noticed."""
+    austin, tokyo = user.hosts["austin"], user.hosts["tokyo"]
+    tokyo.ssh("systemctl stop vagus-agent")
+    user.until(lambda: not user.pairs()["austin--tokyo"])
+    tokyo.ssh("systemctl start vagus-agent")
+    user.until(lambda: all(user.pairs().values()))
+    assert (warnings_in_logs(user.hosts), past_incidents(austin)) == ([], [])
+    austin.ssh("vagus-controller backup backup.tar.gz && vagus-controller restore backup.tar.gz", timeout_s=300)
+    user.until(lambda: list(user.pairs().values()) == [True] * 3)
+    assert (warnings_in_logs(user.hosts), past_incidents(austin)) == ([], [])
 
 
 def test_sandboxed_agent_loads_k3s_credentials_and_also_starts_without_them(user: JoiningUser) -> None:

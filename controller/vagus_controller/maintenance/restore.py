@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from vagus_controller.config import Config
+from vagus_controller.history import restore_marker
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible
 from vagus_controller.maintenance import backup_file, keys, live, machine
@@ -75,6 +76,9 @@ def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bo
             # Drop the broker's retained messages, which belong to the controller that this restore replaces.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
         unpack(stream, plan)
+        if not plan.manifest.standby:
+            with machine.as_owner_of(plan.config.http.accounts):
+                restore_marker.write(plan.config.http.accounts)
     echo("3/4  Starting broker and controller")
     _start_services(plan, release, lambda text: echo(f"     {text.strip()}"))
     live.wait_until_started(plan.config)
