@@ -5,7 +5,7 @@ links down and the quorum in doubt. That is expected in these cases:
 
 - The node's agent is not installed yet, or has not reconnected since the controller was restored.
 - The node's agent has shut down cleanly, as it does for an upgrade.
-- The node's agent has only just arrived, and its links are still coming up.
+- The node's agent has only just arrived, and is still connecting to the broker or bringing up its links.
 
 Such a verdict causes no event and no incident. If it still applies when its grace period ends, it is reported as usual.
 The web page and the failover policy read the detectors directly, so they always see the current state.
@@ -28,7 +28,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.scopes import Key, parse_link
 from vagus_controller.models.records import Severity
 
-# Seconds that an agent gets to bring up its links and query etcd after it has arrived.
+# Seconds that a new agent gets to connect to the broker, and then again to bring up its links and query etcd.
 ARRIVAL_S: Final = 15.0
 # Seconds that a starting controller gets to connect to its broker, which may be starting too.
 CONNECT_S: Final = 10.0
@@ -48,6 +48,8 @@ class GracePeriods:
         self._reported: set[Key] = set()
         # The nodes and etcd members that were waiting for their agent, and since when.
         self._awaited: dict[str, float] = {}
+        # The nodes whose agent answered probes before it had connected to the broker, and since when.
+        self._connecting: dict[str, float] = {}
         # When a node was last seen for the first time. Each arrival shows that the installation is still going on.
         self._last_arrival = -math.inf
         # The results of `_is_excused` in the current tick.
@@ -89,7 +91,8 @@ class GracePeriods:
                 starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
                 return starting or self.covers(parse_link(verdict.subject)[0], now)
             case "liveness" if verdict.state in (LivenessState.DOWN, LivenessState.CUT_OFF):
-                return self._is_missing(verdict.subject) and self._is_awaited(verdict.subject, now)
+                state = self._fleet.nodes.get(verdict.subject)
+                return (state is None or state.report_at is None) and self._is_excused(verdict.subject, now)
         return False
 
     def _is_quorum_doubt_expected(self, verdict: Verdict, now: float) -> bool:
@@ -119,7 +122,7 @@ class GracePeriods:
         return self._excused[node]
 
     def _has_excuse(self, node: str, now: float) -> bool:
-        if self._is_missing(node):
+        if self._is_missing(node, now):
             return self._is_awaited(node, now)
         state = self._fleet.nodes.get(node)
         if state is None:
@@ -129,16 +132,22 @@ class GracePeriods:
         arrivals = (state.started_at, state.first_seen if node in self._awaited else None)
         return any(at is not None and now - at < ARRIVAL_S for at in arrivals)
 
-    def _is_missing(self, node: str) -> bool:
+    def _is_missing(self, node: str, now: float) -> bool:
         """Return whether the node's agent has yet to arrive, as opposed to having failed."""
         state = self._fleet.nodes.get(node)
         if self.restored:
             return state is None or state.report_at is None
         if state is not None and state.first_seen is not None:
             return False
-        # The controller may have missed a node that died before the controller started. Its peers still remember it.
         watchers = (self._fleet.nodes[name] for name in self._fleet.watchers(node))
-        return all(seen.link.proven_s is None for watcher in watchers for seen in watcher.links_to(node))
+        links = (seen for watcher in watchers for seen in watcher.links_to(node))
+        replies = [seen.at - seen.link.proven_s for seen in links if seen.link.proven_s is not None]
+        if not replies:
+            return True
+        # The controller may have missed a node that died before the controller started. Its peers still remember it.
+        if max(replies) < self._started_at:
+            return False
+        return now - self._connecting.setdefault(node, now) < ARRIVAL_S
 
     def _is_awaited(self, name: str, now: float) -> bool:
         """Return whether there is still time for the agent of a missing node or etcd member to arrive."""

@@ -13,7 +13,7 @@ from unit.controller.core.incidents.paging_harness import PagingHarness
 from vagus_controller.core.detect.liveness.detector import INSTALL_S, OFFLINE_S
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
-from vagus_controller.core.incidents.grace import CONNECT_S
+from vagus_controller.core.incidents.grace import ARRIVAL_S, CONNECT_S
 from vagus_controller.models.records import Severity
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Etcd, EtcdMember, Link, LinkState
@@ -107,6 +107,26 @@ def test_node_that_never_arrives_is_reported(static_peers: bool, cause: str) -> 
     [notification] = fleet.notifications
     assert notification.cause is not None
     assert notification.cause.kind == cause
+
+
+def test_new_agent_that_answers_probes_before_it_connects_is_quiet() -> None:
+    fleet = Installation("c")
+    fleet.run(60)
+    fleet.absent, fleet.mute = set(), {"c"}
+    fleet.run(ARRIVAL_S - 5)
+    fleet.revive("c")
+    fleet.run(2)
+    fleet.mute.clear()
+    fleet.run(60)
+    fleet.assert_quiet()
+
+
+def test_new_agent_that_answers_probes_but_cannot_connect_is_reported_soon() -> None:
+    fleet = Installation("c")
+    fleet.run(60)
+    fleet.absent, fleet.mute = set(), {"c"}
+    fleet.run(ARRIVAL_S + 5)
+    assert ("liveness", "c") in fleet.log.warnings
 
 
 def test_node_that_its_peers_once_reached_gets_no_time_for_installation() -> None:
