@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from hosts import BootedHost
@@ -11,8 +11,8 @@ from vagus_lab.polling import until
 
 
 @contextmanager
-def running_cluster(*members: BootedHost) -> Iterator[None]:
-    """Start an etcd cluster with default timers on `members`, wait for quorum, and stop it on exit."""
+def running_cluster(*members: BootedHost, options: Sequence[str] = ()) -> Iterator[None]:
+    """Start an etcd cluster on `members` with extra command-line `options`, wait for quorum, and stop it on exit."""
     urls = {host.name: f"http://{host.service}:2380" for host in members}
     cluster = ",".join(f"{name}={url}" for name, url in urls.items())
     processes = []
@@ -20,7 +20,7 @@ def running_cluster(*members: BootedHost) -> Iterator[None]:
         argv = [require_program("etcd", "etcd-server"), f"--name={host.name}", f"--data-dir={host.directory}/etcd"]
         argv += [f"--{option}-peer-urls={urls[host.name]}" for option in ("listen", "initial-advertise")]
         argv += [f"--{option}-client-urls=http://127.0.0.1:2379" for option in ("listen", "advertise")]
-        processes.append(host.spawn([*argv, f"--initial-cluster={cluster}"], name="etcd"))
+        processes.append(host.spawn([*argv, *options, f"--initial-cluster={cluster}"], name="etcd"))
     try:
         wait_for_quorum(*members)
         yield

@@ -1,6 +1,8 @@
 """Follows the README's installation section as a new user would, from a fresh VPS to the first upgrade.
 
-The VPS, two nodes in homes and the user's laptop run the real Tailscale. The tests share them and must run in order.
+The VPS, two nodes in homes and the user's laptop run the real Tailscale, and the three nodes already form an etcd
+cluster on their Tailscale addresses. The tests share these hosts and must run in order.
+
 The hosts have no internet access, so the VPS gets its packages, git and Python wheels from this machine beforehand.
 """
 
@@ -16,6 +18,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 import doc_commands
+import etcd_cluster
 import other_version
 from alarms import past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
@@ -28,6 +31,8 @@ from vagus_protocol import __version__
 
 HOMES = {"tokyo": RouterSpec(), "berlin": CARRIER_GRADE}
 NODES = ("austin", *HOMES)
+# A busy test machine must not cause elections or slow disk writes, which vagus would rightly report.
+ETCD_OPTIONS = ("--heartbeat-interval=1000", "--election-timeout=10000", "--unsafe-no-fsync")
 SET_UP, UPGRADE_VPS, UPGRADE_NODE = doc_commands.steps("../README.md", "Install", ("the vps", "other node"))
 
 # Runs a shell command at a terminal, and answers yes to each question.
@@ -78,7 +83,7 @@ class NewUser(JoinedFleet):
 
     @property
     def link(self) -> str:
-        return self.read(r"http://100\.\S+")
+        return self.read(r"(?<=in your tailnet:\n  )\S+")
 
     def sign_in(self, page: Page, url: str) -> None:
         page.goto(url)
@@ -102,7 +107,7 @@ class NewUser(JoinedFleet):
 
 
 @pytest.fixture(scope="module")
-def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> NewUser:
+def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewUser]:
     folder = tmp_path_factory.mktemp("source")
     other_version.copy_source(folder / "origin", __version__)
     placements = {name: HostPlacement("", "", home=name) for name in HOMES}
@@ -119,7 +124,8 @@ def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
     user.publish_commit()
     user.run_on("austin", "git clone -q origin vagus")
     user.hosts.internet.spawn([sys.executable, "-c", WEBHOOK_SCRIPT, str(user.notifications)], name="webhook")
-    return user
+    with etcd_cluster.running_cluster(*(user.hosts[name] for name in NODES), options=ETCD_OPTIONS):
+        yield user
 
 
 @pytest.fixture(scope="module")
@@ -202,6 +208,7 @@ def test_guide_disappears_when_its_steps_are_done(user: NewUser, page: Page) -> 
 
 
 def test_installation_raised_no_alarm(user: NewUser) -> None:
+    user.until(lambda: user.ctl_json("quorum")["answering"] == len(NODES))
     assert (warnings_in_logs(user.hosts), past_incidents(user.hosts["austin"])) == ([], [])
 
 
@@ -223,9 +230,15 @@ def test_page_opens_through_the_printed_tunnel_while_tailscale_is_down(user: New
     expect(page.locator("#headline")).to_contain_text("backup")
 
 
-def test_git_pull_and_the_same_command_upgrade_the_fleet(user: NewUser) -> None:
+def test_traffic_moves_back_and_the_incident_ends_when_tailscale_returns(user: NewUser) -> None:
     user.hosts.restore_links()
     user.wait_until_proven()
+    user.until(lambda: user.devices_between_homes() == {"tailscale0"})
+    until(lambda: "resolved after" in user.notifications.read_text(), user.notifications.read_text)
+
+
+def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) -> None:
+    warnings = warnings_in_logs(user.hosts)
     user.run_on("austin", "echo '# A change.' >> origin/agent/vagus_agent/daemon.py")
     commit = user.publish_commit()
     user.type_on("austin", UPGRADE_VPS.commands)
@@ -233,8 +246,8 @@ def test_git_pull_and_the_same_command_upgrade_the_fleet(user: NewUser) -> None:
         user.type_on(name, UPGRADE_NODE.commands)
     user.wait_for_versions(**dict.fromkeys(NODES, f"{__version__}+g{commit}"))
     user.wait_until_proven()
+    assert warnings_in_logs(user.hosts) == warnings
 
 
 def test_the_cut_was_the_only_incident(user: NewUser) -> None:
-    [title] = past_incidents(user.hosts["austin"])
-    assert "overlay" in title
+    assert past_incidents(user.hosts["austin"]) == ["the overlay is down across the fleet"]

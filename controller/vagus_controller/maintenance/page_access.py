@@ -43,7 +43,7 @@ def update_url(run: InstallRun, config: Config, settings: Path, confirm: consent
         if http.tailnet_address in survey.addresses(run.system).get(survey.TAILSCALE_INTERFACE, ()):
             return config
     elif http.url or not confirm(
-        f"Your laptop and phone can open the web page at {url}.\n"
+        f"The web page can be served at {url} for your laptop and phone.\n"
         "Only devices in your tailnet can connect, and they need a password.\n"
         "Serve the page on your tailnet?"
     ):
