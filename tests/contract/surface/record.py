@@ -104,12 +104,15 @@ def describe_commands(tree: Path) -> dict[str, Any]:
             options |= _describe_argparse(parser, name)
     programs = {"install-release": tree / "packaging/release/install_release.py"}
     for script in sorted((tree / "scripts").iterdir()):
+        # These are not commands for users: a shell library, and a launcher for a part of the tests.
+        if script.name in ("lib", "gallery"):
+            continue
         text = script.read_text()
         if match := re.search(r'"\$ROOT/(\S+\.py)" "\$@"', text):
             programs[f"scripts/{script.name}"] = tree / match[1]
         elif match := re.search(r'exec "\$PYTHON" -m (\S+) "\$@"', text):
             programs[f"scripts/{script.name}"] = Path(importlib.util.find_spec(match[1]).origin)
-        elif script.name != "lib":
+        else:
             options[f"scripts/{script.name}"] = {}
     for name, file in programs.items():
         options |= _describe_argparse(
