@@ -37,9 +37,8 @@ def test_pages_begin_with_the_advice_and_the_next_step(visitor: Page, failed_ove
         visitor.goto(failed_over.url + path)
         summary = visitor.locator("#standing")
         expect(summary).to_contain_text(f"What to do: {fault.advice.replace('`', '')}")
-        expect(
-            summary.get_by_text("Next: Traffic moves back once the overlay has worked for 60 s.")
-        ).to_be_in_viewport()
+        expect(summary.get_by_text("Traffic moves back once")).to_have_count(1)
+        expect(summary.get_by_text("Traffic moves back once")).to_be_in_viewport()
         expect(summary).not_to_contain_text("burst")
         assert visitor.evaluate("document.documentElement.scrollWidth") <= 390
 

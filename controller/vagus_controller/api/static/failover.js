@@ -124,7 +124,7 @@ function standingBody(fleet) {
   const lost = fleet.pairs.filter((pair) => pair.cut_off).length;
   const faults = fleet.faults.filter(({ kind }) => FAILOVER_FAULTS.has(kind) || (lost > 0 && kind === 'liveness'));
   const severity = worst([...fleet.pairs.map((pair) => pair.status_severity), ...faults.map((fault) => fault.severity)].map(known));
-  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, describePairs(fleet.pairs, lost))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless))];
+  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, describePairs(fleet.pairs, lost))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless), faults)];
 }
 
 function describePairs(pairs, lost) {

@@ -2,7 +2,7 @@
 
 import * as api from './api.js';
 import { ask } from './dialog.js';
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { closed, duration, known, plural, sentence, subjectWords } from './format.js';
 import { entryBody, when } from './history.js';
 import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
@@ -67,13 +67,14 @@ function standingBody(fleet) {
   const open = incident.state === 'open';
   const [first, ...rest] = standing(incident, heard);
   const reopened = incident.reopened ? ` It came back ${incident.reopened === 1 ? 'once' : `${incident.reopened} times`}.` : '';
+  const faults = fleet.faults.filter((fault) => fault.incident === id);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
-    incident.why && h('p', {}, closed(sentence(incident.why, incident.subject))),
+    incident.why && h('p', {}, withCode(closed(sentence(incident.why, incident.subject)))),
     h('p', { 'data-key': 'did' }, incident.did ? closed(sentence(incident.did)) : 'vagus took no automatic action.', incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
-    whatToDo(open ? advice(fleet) : ''),
-    open && whatIsNext(pairs),
+    whatToDo(open ? advice(faults) : ''),
+    open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), closed(doubt))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
@@ -81,8 +82,7 @@ function standingBody(fleet) {
   ].filter(Boolean);
 }
 
-function advice(fleet) {
-  const faults = fleet.faults.filter((fault) => fault.incident === id);
+function advice(faults) {
   if (faults.length) return [...new Set(faults.map((fault) => fault.advice))].join(' ').trim();
   const cleared = incident.troubles.every((one) => one.over);
   return cleared ? 'nothing. The problem has cleared, and the incident closes by itself.' : 'check the cause below.';

@@ -1,7 +1,7 @@
 // What there is to say of incidents and of the verdicts in them, from their views; see views.py.
 
 import { since } from './ages.js';
-import { h, icon } from './dom.js';
+import { h, icon, withCode } from './dom.js';
 import { closed, duration, known, plural, sentence, subjectWords } from './format.js';
 import { when } from './history.js';
 import { named } from './store.js';
@@ -73,7 +73,7 @@ function trouble(one, fleet, heard) {
       'div',
       {},
       h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['for ', since(one.since_s, heard)])),
-      h('p', { class: one.over ? 'over' : null }, closed(sentence(one.reason, one.subject))),
+      h('p', { class: one.over ? 'over' : null }, withCode(closed(sentence(one.reason, one.subject)))),
     ),
   );
 }

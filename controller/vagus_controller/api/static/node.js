@@ -4,7 +4,7 @@ import { learn, removeButton } from './addnode.js';
 import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js';
 import { since } from './ages.js';
 import * as api from './api.js';
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
 import { closed, duration, known, plural, text, worst } from './format.js';
 import { incidentList } from './incidentlines.js';
@@ -120,8 +120,8 @@ function standing(fleet, node, pairs) {
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, MOODS[severity])),
     h('p', {}, describeNode(node), ' ', describeTraffic(pairs)),
     ...faultLines(faults),
-    whatIsNext(pairs),
-    h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, words)))),
+    whatIsNext(pairs, faults),
+    h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withCode(words))))),
   ];
 }
 

@@ -1,6 +1,6 @@
 // The links of a node: each peer, the path that its traffic takes, what was wanted, and every path's state.
 
-import { h, icon } from './dom.js';
+import { h, icon, withCode } from './dom.js';
 import { ABSENT, closed, duration, pathName, rank, sentence, share, stateLabel } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl, roundTrip, standing } from './pairs.js';
@@ -53,7 +53,7 @@ function pathLine(pair, path, end) {
     'li',
     { 'data-key': path.path },
     icon(link?.state ?? 'unknown', severity, 14),
-    h('span', {}, h('strong', {}, path.path), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, closed(sentence(link.obstacle)))),
+    h('span', {}, h('strong', {}, path.path), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, withCode(closed(sentence(link.obstacle))))),
   );
 }
 

@@ -2,7 +2,7 @@
 
 import { since } from './ages.js';
 import * as api from './api.js';
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, pathName, plural, sentence, share, text } from './format.js';
 import { moveButtons, onMoveClick } from './moves.js';
@@ -12,7 +12,7 @@ import { figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, path
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
-import { faultLink, labelled, whatToDo } from './summary.js';
+import { faultLink, labelled, whatIsNext, whatToDo } from './summary.js';
 import { Timeline } from './timeline.js';
 import { transport } from './transports.js';
 
@@ -101,7 +101,7 @@ function standingBody(fleet, pair) {
     h('p', {}, summary.text, fault && faultLink(fault)),
     // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
     whatToDo(summary.advice || fault?.advice),
-    summary.next && labelled('Next', summary.next),
+    whatIsNext([pair], fault && !summary.advice ? [fault] : []),
     h(`p.${pair.drill?.ok === false ? 'warn-text' : 'muted'}`, { 'data-key': 'drill' }, lastDrill(pair.drill)),
   ];
 }
@@ -147,7 +147,7 @@ function pathCard(pair, path) {
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(path.verdict.since_s, pair.heard))),
     pathFacts(path),
     // A path that is down needs no second explanation of why it is not proven.
-    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, notProven(path))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Both nodes have proven this path with real packets.' : closed(sentence(path.verdict.reason))),
+    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withCode(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Both nodes have proven this path with real packets.' : withCode(closed(sentence(path.verdict.reason)))),
     h(
       'details.fold',
       { 'data-key': 'measurements' },
@@ -160,7 +160,7 @@ function pathCard(pair, path) {
       ),
       path.idle_interval_s > 1 && h('p.muted.below', {}, `This ${path.metered ? 'metered ' : ''}path is probed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
       // The evidence has their reasons.
-      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, `${end.node}: ${closed(words)}`))),
+      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, withCode(`${end.node}: ${closed(words)}`)))),
       proof,
     ),
   );

@@ -38,9 +38,12 @@ export function faultLines(faults) {
 /**
  * Return what vagus does next for these pairs, or null. If the answers differ, the worst pair's answer is shown.
  * @param {Api.PairView[]} pairs
+ * @param {Api.FaultView[]} faults the faults whose advice the page shows
  */
-export function whatIsNext(pairs) {
-  const pending = pairs.filter((pair) => pair.summary?.next && pair.summary.state !== 'ok').sort((a, b) => rank(b.severity) - rank(a.severity));
+export function whatIsNext(pairs, faults) {
+  // The advice for a link fault already says when traffic moves back.
+  const omitted = faults.some(({ kind }) => kind === 'link') ? ['ok', 'failed-over'] : ['ok'];
+  const pending = pairs.filter((pair) => pair.summary?.next && !omitted.includes(pair.summary.state)).sort((a, b) => rank(b.severity) - rank(a.severity));
   if (!pending.length) return null;
   const next = pending[0].summary?.next;
   const shared = pending.every((pair) => pair.summary?.next === next);
