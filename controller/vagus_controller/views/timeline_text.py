@@ -15,7 +15,7 @@ from vagus_controller.models.views import EventEntry
 
 # These replace an agent's own text, which names probe internals in older releases.
 _AGENT_MOVES: Final = {"reflex": "{node} moved the traffic on its own", "steering": "{node} updated its route"}
-_QUORUM: Final = {**STATES, "healthy": "etcd has quorum"}
+_QUORUM_STATES: Final = (*STATES, "healthy")
 _LIVENESS: Final[dict[str, str]] = {
     LivenessState.FRESH: "is reporting",
     LivenessState.LATE: "is late",
@@ -35,7 +35,8 @@ def event(row: EventEntry, nodes: Container[str]) -> str:
         return f"{row.subject} is {'now the leading controller' if leads else 'on standby'}"
     # A verdict is stored as "STATE: REASON", where STATE is a code.
     state, _, reason = row.text.partition(": ")
-    if row.kind == "controller":
+    if row.kind == "controller" or (row.kind == "quorum" and state in _QUORUM_STATES):
+        # These reasons already name the state.
         return reason or row.text
     heading = _verdict_heading(row, state)
     return f"{heading}. {sentence(reason, nodes)}" if heading and reason else row.text
@@ -47,7 +48,7 @@ def _verdict_heading(row: EventEntry, state: str) -> str:
         return f"{path_name(row.subject.partition('/')[2])} {CONDITIONS[state]}"
     if row.kind == "liveness" and state in _LIVENESS:
         return f"{row.subject} {_LIVENESS[state]}"
-    return _QUORUM.get(state, "") if row.kind == "quorum" else ""
+    return ""
 
 
 def _agent_event(row: EventEntry) -> str:

@@ -128,9 +128,9 @@ def test_a_later_diagnosis_of_the_same_outage_is_part_of_the_failover() -> None:
             "a is unreachable. No peer reaches it.",
         ),
         (
-            ("controller", "quorum", "home", "lost: no member answers"),
+            ("controller", "quorum", "home", "lost: etcd has lost quorum"),
             "etcd",
-            "etcd has lost quorum. No member answers.",
+            "etcd has lost quorum.",
         ),
         (("controller", "controller", "controller", "connected: it has a broker"), "controller", "It has a broker."),
         (
@@ -152,9 +152,9 @@ def test_node_names_keep_their_case() -> None:
     history = History()
     history.event(100, "controller", "quorum", "fleet", "berlin's member is slow")
     history.event(101, "controller", "quorum", "fleet", "etcd has quorum")
-    history.event(102, "controller", "quorum", "fleet", "healthy: berlin leads")
+    history.event(102, "controller", "quorum", "fleet", "healthy: all members answer")
     texts = [entry.text for entry in history.timeline()]
-    assert texts == ["etcd has quorum. berlin leads.", "etcd has quorum.", "berlin's member is slow."]
+    assert texts == ["All members answer.", "etcd has quorum.", "berlin's member is slow."]
 
 
 @given(st.lists(st.tuples(st.sampled_from([0, 0.5, 8, 60]), st.sampled_from(["a--b", "a--c", "a"])), max_size=20))
