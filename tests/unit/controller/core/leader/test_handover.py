@@ -303,7 +303,7 @@ def test_plan_too_large_to_hand_over_is_reported_as_aborted(monkeypatch: pytest.
     assert "aborted because the controller stopped: it had too many pairs" in line.outcome
     assert "of 3 pairs moved" in line.outcome
     view = harness.engine.plans.views(harness.now)[0]
-    assert (view.state, view.what) == ("stopped", "switchover of 3 pairs to backup")
+    assert (view.state, view.what) == ("stopped", "switchover of 3 pairs to the backup")
     harness.run(RESUME_TIMEOUT_S)
     assert harness.pair("a--c").assigned == harness.pair("b--c").assigned == "overlay"
     assert any("aborted because the controller stopped" in event for event in harness.outbox.events)
