@@ -226,6 +226,9 @@ class ProbeSockets:
 
     def on_doubt(self, peer: str, path: str) -> None:
         """Probe a link over which traffic gets no answer; see `Prober.on_doubt`."""
+        if not self._sockets:
+            # The rules of an agent that was killed can report a doubt while its successor is still starting.
+            return
         self._prober.on_doubt(peer, path, self._now())
         self._drain_all()
         self._poll()

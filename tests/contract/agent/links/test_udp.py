@@ -56,8 +56,8 @@ def test_receive_timestamp_of_a_32_bit_system_is_parsed() -> None:
     assert 1 <= hold < 3
 
 
-def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
-    config = Config(
+def loopback_config() -> Config:
+    return Config(
         fleet="f",
         node="a",
         addresses=(ip_address("127.0.0.1"),),
@@ -66,6 +66,19 @@ def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
         mqtt=MqttConfig(brokers=()),
         keys_file="/k",
     )
+
+
+def test_doubt_before_the_sockets_are_open_does_not_mark_links_as_down() -> None:
+    config = loopback_config()
+    prober = Prober(config, b"k" * 32, 1, 0.0, 0.0)
+    changes = []
+    sockets = udp.ProbeSockets(config, prober, on_changes=changes.extend, on_proof=lambda _: None, now=lambda: 5.0)
+    sockets.on_doubt("b", "overlay")
+    assert (changes, prober.links[0].sent) == ([], 0)
+
+
+def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
+    config = loopback_config()
     prober = Prober(config, b"k" * 32, 1, 0.0, 0.0)
     wakeups: list[tuple[float, int]] = []
     sockets = udp.ProbeSockets(
