@@ -81,13 +81,13 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualMachine
         yield machine
 
 
-def module_requests(machine: VirtualMachine, program: str, *missing: str) -> Counter[str]:
+def module_requests(machine: VirtualMachine, program: str, *missing: str, polls: int = POLLS) -> Counter[str]:
     """Run the Python source `program`, call its `poll()` repeatedly, and count the kernel's requests for each module.
 
     The modules named in `missing` fail to load.
     """
     machine.write("/run/missing", "\n".join(missing))
-    machine.write("/run/poll.py", f"{program}\nfor _ in range({POLLS}): poll()")
+    machine.write("/run/poll.py", f"{program}\nfor _ in range({polls}): poll()")
     machine.run(": >/run/requests; PYTHONPATH=/opt/vagus/current/bin python3 /run/poll.py")
     return Counter(machine.run("cat /run/requests").split())
 
@@ -105,11 +105,13 @@ def test_listing_sockets_does_not_keep_requesting_a_missing_kernel_module(
 
 
 @pytest.mark.parametrize("missing", ["nft-expr-2-dup", "nft-expr-10-dup"], ids=["nft_dup_ipv4", "nft_dup_ipv6"])
-def test_copies_are_unavailable_without_nft_dup_and_the_module_is_requested_only_once(
+def test_copies_are_unavailable_without_nft_dup_and_only_the_first_attempt_requests_the_module(
     machine: VirtualMachine, missing: str
 ) -> None:
     machine.run("modprobe --remove --all nft_dup_ipv4 nft_dup_ipv6")
-    assert module_requests(machine, COPIES, missing, "nft-expr-dup")[missing] == 1
+    # The kernel may ask several times during one transaction, so compare with a single attempt.
+    first_attempt = module_requests(machine, COPIES, missing, "nft-expr-dup", polls=1)[missing]
+    assert module_requests(machine, COPIES, missing, "nft-expr-dup")[missing] == first_attempt > 0
     assert machine.run("nft list tables") == ""
 
 
