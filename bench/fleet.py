@@ -94,7 +94,7 @@ def start_cluster(lab: Lab, servers: Sequence[str], workers: Sequence[str]) -> N
 def start_vagus(lab: Lab, workers: Sequence[str]) -> None:
     """Start vagus, and keep the workers' traffic paused until the fleet has settled.
 
-    All hosts share this machine, and lose probes while they start. A pair with traffic is probed quickly for a minute
+    All hosts share this machine, and lose probes while they start. A pair with traffic is probed quickly for a while
     after it loses a probe. With 42 such pairs, that can keep a small machine overloaded indefinitely.
     """
     with ExitStack() as stack:

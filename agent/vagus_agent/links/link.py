@@ -116,6 +116,9 @@ _WINDOW_S: Final = 60
 # A link counts as steady only this many seconds after it came up or was last suspect. That is long enough to learn a
 # new round trip time, and to know whether a missed probe was lost or only late.
 _STEADY_AFTER_S: Final = 8.0
+# A link counts as steady again this many seconds after a lost probe. Serious loss takes another probe within that time.
+# With a longer time, the extra probes would keep finding the occasional loss of an ordinary line, and never slow down.
+_STEADY_AFTER_LOSS_S: Final = 20.0
 # A routine probe that is sent less than this many seconds before a scheduled probe replaces that probe.
 _EARLY_S: Final = 0.01
 # Full-size ("wide") probes test whether large packets pass. The first one is sent when a link comes up, and then one
@@ -590,9 +593,9 @@ class LinkMonitor:
         return 2 * (self.sent + self.heard)
 
     def is_steady(self, now: float) -> bool:
-        """Return whether the link has been up for a while, and has lost no probe in the last minute."""
+        """Return whether the link has been up for a while, and has not lost a probe recently."""
         settled = self.state is UP and now - self.since >= _STEADY_AFTER_S
-        return settled and now - self._lost_at >= _WINDOW_S and not self.wide_lost
+        return settled and now - self._lost_at >= _STEADY_AFTER_LOSS_S and not self.wide_lost
 
     def loss(self, now: float, window: int) -> float | None:
         """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.

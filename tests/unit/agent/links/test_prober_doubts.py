@@ -180,7 +180,7 @@ def test_changing_the_probe_rate_causes_no_false_alarm(seed: int) -> None:
     assert pair.changes == []
 
 
-def test_one_lost_probe_brings_back_the_full_rate_for_a_minute_and_counts_as_little_loss() -> None:
+def test_one_lost_probe_brings_back_the_full_rate_for_20_seconds_and_counts_as_little_loss() -> None:
     pair = ProtectedPair().settle()
     pair.run(60)
     link = pair.overlay("a")
@@ -190,7 +190,7 @@ def test_one_lost_probe_brings_back_the_full_rate_for_a_minute_and_counts_as_lit
     pair.cut("")
     pair.run(4)
     assert link.loss(pair.now, 60) == pytest.approx(1 / 240, abs=0.001)
-    pair.run(50)
+    pair.run(10)
     assert pair.intervals() == [0.25, 4.0]
     pair.run(10)
     assert pair.intervals() == [4.0, 4.0]
