@@ -296,4 +296,4 @@ def test_each_command_is_recorded_with_its_author(harness: RefusalHarness) -> No
     assert "new keys" in entries[0]["reason"]
     why = harness.client.get("/why/a--b").json()
     assert why["ledger"][0]["action"] == "switchover"
-    assert any(check["what"] == "assigned" and "on trial" in check["text"] for check in why["checks"])
+    assert any(check["what"] == "assigned" and "is being verified" in check["text"] for check in why["checks"])
