@@ -88,7 +88,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Routes on {{ $labels.node }} differ from the assigned paths"
-          description: "Another program keeps changing them. Run vagus-agent doctor there."
+          description: "Another program keeps changing them. Run sudo vagus-agent doctor there."
       - alert: VagusUndervoltage
         expr: vagus_node_undervoltage == 1
         for: 1m

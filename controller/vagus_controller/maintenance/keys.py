@@ -106,7 +106,7 @@ def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[
     missing = live.wait_for_nodes(config, nodes, echo)
     _print_next_steps(settings, config, sorted(skipped & hosts.keys()), sorted(skipped - hosts.keys()), echo)
     if missing:
-        echo(f"Not back yet: {', '.join(missing)}. `vagus-agent doctor` on a node shows why.")
+        echo(f"Not back yet: {', '.join(missing)}. Run `sudo vagus-agent doctor` there to see why.")
     return not missing
 
 
