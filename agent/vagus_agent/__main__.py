@@ -35,6 +35,7 @@ lazy.postpone(
 )
 
 from vagus_agent.config import Config  # noqa: E402
+from vagus_agent.diagnostics.phrases import count  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
 from vagus_runtime.output import handle_output_errors  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
@@ -90,7 +91,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "doctor":
             from vagus_agent.diagnostics import doctor
 
-            return doctor.run(config, json=options.json)
+            return doctor.run(config, json=options.json, verbose=options.verbose)
         from vagus_agent.diagnostics import routes_command
 
         if options.action == "show":
@@ -102,60 +103,86 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
 
 
+_EXAMPLES = """examples:
+  sudo vagus-agent doctor         find out why this node cannot fail over
+  sudo vagus-agent routes show    see which path each peer's traffic takes
+  sudo vagus-agent check-config   check the settings after you edit them
+
+For the options of a command, run vagus-agent COMMAND --help."""
+
+
 def _build_parser() -> argparse.ArgumentParser:
     shared = argparse.ArgumentParser(add_help=False)
-    shared.add_argument("--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help=DEFAULT_CONFIG)
+    shared.add_argument(
+        "--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help="the settings (default: %(default)s)"
+    )
     json_option = argparse.ArgumentParser(add_help=False, parents=[shared])
     json_option.add_argument("--json", action="store_true", help="print one JSON object")
+    confirm_options = argparse.ArgumentParser(add_help=False)
+    confirm_options.add_argument("--check", action="store_true", help="only list what would change")
+    confirm_options.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     parser = argparse.ArgumentParser(
-        prog="vagus-agent", description="Monitors this node's links and fails its traffic over."
+        prog="vagus-agent",
+        description="Monitors this node's links, and moves its traffic to a backup when one fails.",
+        epilog=_EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="store_true", help="print the version")
-    commands = parser.add_subparsers(dest="command", title="commands")
-    commands.add_parser("run", parents=[shared], help="run in the foreground, as systemd does")
-    check = commands.add_parser("check-config", parents=[shared], help="report every error in the configuration")
+    commands = parser.add_subparsers(dest="command", title="commands", metavar="COMMAND")
+
+    doctor = _add_command(commands, "doctor", "check whether this node is ready to fail over", json_option)
+    doctor.add_argument("-v", "--verbose", action="store_true", help="show every finding, and the checks that passed")
+    routes = _add_command(commands, "routes", "show or remove this agent's routes and rules")
+    actions = routes.add_subparsers(dest="action", title="commands", required=True)
+    _add_command(actions, "show", "list what vagus has installed, and what is missing", json_option)
+    clear = _add_command(actions, "clear", "remove vagus's routes, rules and firewall changes", json_option)
+    clear.add_argument(
+        "--overrides-only", action="store_true", help="remove only the routes that move traffic off its primary path"
+    )
+    check = _add_command(commands, "check-config", "report every error in the settings", shared)
     check.add_argument(
         "--no-files",
         action="store_true",
-        help="do not open the referenced files (to check another machine's configuration)",
+        help="do not open the files that the settings name, such as keys; use this for another machine's settings",
     )
-    example = commands.add_parser("example", help="print example settings or a unit; without NAME, list them")
-    example.add_argument("name", nargs="?", metavar="NAME")
-    commands.add_parser("doctor", parents=[json_option], help="check whether this node is ready to fail over")
-    upgrade = commands.add_parser("upgrade", parents=[shared], help="install the controller's release, and restart")
-    upgrade.add_argument("--controller", default="", metavar="HOST[:PORT]", help="the brokers' hosts, port 8119")
+    bug = _add_command(commands, "bug-report", "collect settings, state and logs, without secrets", shared)
+    report = Path("vagus-agent-report.txt")
+    bug.add_argument("file", type=Path, nargs="?", default=report, metavar="FILE", help=f"default: {report}")
+    example = _add_command(commands, "example", "print example settings or a systemd unit")
+    example.add_argument("name", nargs="?", metavar="NAME", help="omit it to list the examples")
+
+    upgrade = _add_command(commands, "upgrade", "install the controller's release, and restart the agent", shared)
+    upgrade.add_argument(
+        "--controller",
+        default="",
+        metavar="HOST[:PORT]",
+        help="where to download the release (default: the brokers' hosts, port 8119)",
+    )
     remote = upgrade.add_mutually_exclusive_group()
-    remote.add_argument("--allow-remote", action="store_true", help="let `vagusctl upgrade` do this from now on")
-    remote.add_argument("--deny-remote", action="store_true", help="withdraw that")
-    remote.add_argument("--follow", action="store_true", help="carry out its orders, as vagus-upgrade.service does")
-    commands.add_parser("rollback", help="go back to the release before, and restart")
-    confirm_options = argparse.ArgumentParser(add_help=False)
-    confirm_options.add_argument("--check", action="store_true", help="only list what would change")
-    confirm_options.add_argument("--yes", action="store_true", help="do not ask")
-    commands.add_parser("setup", parents=[confirm_options], help="install and start the units that the settings need")
-    commands.add_parser("discover", help="find etcd and k3s on this machine now, as a timer does")
-    uninstall = commands.add_parser(
-        "uninstall", parents=[confirm_options], help="remove this node's part of vagus from the machine"
-    )
-    uninstall.add_argument("--keep-addresses", action="store_true", help="leave the service addresses and their units")
-    bug = commands.add_parser("bug-report", parents=[shared], help="collect settings, state and logs, without secrets")
-    bug.add_argument("file", type=Path, nargs="?", default=Path("vagus-agent-report.txt"), metavar="FILE")
-    tunnel = commands.add_parser("tunnel", help="manage the configured WireGuard interfaces")
-    tunnel_actions = tunnel.add_subparsers(dest="action", required=True)
-    tunnel_actions.add_parser(
-        "up", parents=[shared], help="create the interfaces, or update them to match the settings"
-    )
-    tunnel_actions.add_parser("down", parents=[shared], help="remove the interfaces")
-    routes = commands.add_parser("routes", help="manage this agent's routes and rules, without daemon or broker")
-    actions = routes.add_subparsers(dest="action", required=True)
-    actions.add_parser(
-        "show", parents=[json_option], help="show the routes and rules in the kernel, and any that are missing"
-    )
-    clear = actions.add_parser("clear", parents=[json_option], help="remove all routes and rules")
-    clear.add_argument(
-        "--overrides-only", action="store_true", help="only the routes that move traffic off its primary path"
-    )
+    remote.add_argument("--allow-remote", action="store_true", help="let `vagusctl upgrade` upgrade this node")
+    remote.add_argument("--deny-remote", action="store_true", help="stop allowing upgrades from the controller")
+    remote.add_argument("--follow", action="store_true", help="wait for upgrade orders (vagus-upgrade.service does)")
+    _add_command(commands, "rollback", "return to the previous release, and restart the agent")
+    _add_command(commands, "setup", "install and start the units that the settings need", confirm_options)
+    uninstall = _add_command(commands, "uninstall", "remove the agent and undo its changes", confirm_options)
+    uninstall.add_argument("--keep-addresses", action="store_true", help="keep the service addresses and their units")
+
+    _add_command(commands, "run", "run the agent in the foreground, as systemd does", shared)
+    _add_command(commands, "discover", "look for etcd and k3s now, without waiting for the timer")
+    tunnel = _add_command(commands, "tunnel", "create or remove the backup's WireGuard interfaces")
+    tunnel_actions = tunnel.add_subparsers(dest="action", title="commands", required=True)
+    _add_command(tunnel_actions, "up", "create the interfaces, or update them to match the settings", shared)
+    _add_command(tunnel_actions, "down", "remove the interfaces", shared)
     return parser
+
+
+def _add_command(
+    commands: argparse._SubParsersAction[argparse.ArgumentParser],
+    name: str,
+    summary: str,
+    *parents: argparse.ArgumentParser,
+) -> argparse.ArgumentParser:
+    return commands.add_parser(name, parents=parents, help=summary, description=f"{summary[0].upper()}{summary[1:]}.")
 
 
 def _run(file: Path, config: Config) -> int:
@@ -213,10 +240,10 @@ def _check_config(path: Path, *, files: bool) -> int:
                 read_toml(path)
             load_keys(config)
             check_contents(path, config)
-    _echo(
-        f"{path}: valid: node {config.node} of fleet {config.fleet}, {len(config.peers)} peers, paths "
-        f"{', '.join(p.name for p in config.paths)}"
-    )
+    # The peers in the file say little if the agent learns more from the controller.
+    peers = "peers from the controller" if config.roster is not None else count(len(config.peers), "peer")
+    _echo(f"{path}: valid: node {config.node} of fleet {config.fleet}")
+    _echo(f"  {peers}; paths: {', '.join(p.name for p in config.paths)}")
     if config.etcd is not None:
         from vagus_agent.collectors import etcd
 

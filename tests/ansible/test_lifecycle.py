@@ -118,7 +118,9 @@ def test_etcd_is_monitored_even_if_it_is_installed_after_the_agent(fleet):
             fleet.run_on(host.name, f"touch {files}; systemctl is-active vagus-discover.timer")
             fleet.run_on(host.name, "systemctl start vagus-discover")
         fleet.until(lambda: fleet.ctl_json("quorum")["answering"] == 2)
-        assert "answers and serves reads" in " ".join(fleet.run_on("tokyo", "vagus-agent doctor || true").split())
+        assert "answers and serves reads" in " ".join(
+            fleet.run_on("tokyo", "vagus-agent doctor --verbose || true").split()
+        )
     for host in members:
         fleet.run_on(host.name, f"rm {files}; systemctl start vagus-discover; test ! -e /etc/vagus/etcd.toml")
 

@@ -129,7 +129,7 @@ def test_agent_on_arm_fails_over_to_the_backup_and_back_to_the_overlay(lab: Lab,
 
 
 def test_doctor_command_does_not_crash_under_arm_emulation(lab: Lab, root: Path) -> None:
-    result = lab[PI.name].run(vagus_agent(lab, root, "doctor"), check=False, timeout_s=START_S)
+    result = lab[PI.name].run(vagus_agent(lab, root, "doctor", "--verbose"), check=False, timeout_s=START_S)
     assert result.returncode in (0, 1)
     assert "Traceback" not in result.stdout + result.stderr
     assert "service address" in result.stdout

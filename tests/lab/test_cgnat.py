@@ -7,6 +7,7 @@ path. The tests run the remedies that the controller suggests.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -39,7 +40,7 @@ SPECS = [
 PAIR = ("pi1", "pi2")
 # Patterns for two fixes that the controller suggests: turning off Tailscale's rule that drops 100.64.0.0/10, and adding
 # an address to WireGuard's allowed IPs.
-LIFT_REMEDY, ALLOW_REMEDY = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips \S+"
+LIFT_REMEDY, ALLOW_REMEDY = "disable-linux-cgnat-drop-rule", r"wg set wg0 peer \S+ allowed-ips [^\s`]+"
 PI1_PAIRS = [("pi1", "pi2"), ("pi1", "vps")]
 
 
@@ -163,7 +164,7 @@ def test_strict_rp_filter_is_reported_and_its_remedy_works(lab: Lab) -> None:
     _sysctl(lab, "all", "0")
     _sysctl(lab, "wg0", "1")
     try:
-        lab["pi1"].run(until_not_proven(lab, "rp-filter", r"sysctl -w \S+").split())
+        lab["pi1"].run(until_not_proven(lab, "rp-filter", r"sysctl -w [^\s`]+").split())
         until(lambda: not unproven(lab, *PAIR), lambda: unproven(lab, *PAIR))
     finally:
         for name, value in before.items():
@@ -205,10 +206,12 @@ def _sysctl(lab: Lab, interface: str, value: str = "") -> str:
 def test_doctor_suggests_the_same_fix_for_tailscales_drop_rule_as_the_controller(lab: Lab) -> None:
     lab.set_cgnat_drop(True, "pi1")
     try:
-        status, output = _doctor(lab)
+        status, output = _doctor(lab, "--json")
         assert status == 1
-        assert LIFT_REMEDY in output
-        assert output.count("problem  ") - output.count("no proven standby") == 1
+        findings = json.loads(output)["findings"]
+        problems = [finding for finding in findings if finding["state"] == "problem" and not finding["implied"]]
+        [remedy] = {problem["remedy"] for problem in problems if problem["code"] != "standby-unproven"}
+        assert LIFT_REMEDY in remedy
     finally:
         lab.set_cgnat_drop(False, "pi1")
     until(lambda: _doctor(lab)[0] == 0, lambda: _doctor(lab))
@@ -218,7 +221,7 @@ def test_doctor_suggests_the_same_fix_for_tailscales_drop_rule_as_the_controller
     assert status == 0, output
 
 
-def _doctor(lab: Lab) -> tuple[int, str]:
+def _doctor(lab: Lab, option: str = "--verbose") -> tuple[int, str]:
     config = str(lab["pi1"].directory / "agent.toml")
-    result = lab["pi1"].run([*command("vagus-agent"), "doctor", "--config", config], check=False)
-    return result.returncode, result.stdout
+    result = lab["pi1"].run([*command("vagus-agent"), "doctor", option, "--config", config], check=False)
+    return result.returncode, " ".join(result.stdout.split())

@@ -476,10 +476,11 @@ def test_routes_show_and_routes_clear_commands_work_without_a_running_agent(
     lines = {" ".join(line.split()) for line in capsys.readouterr().out.splitlines()}
     assert lines >= {
         "IPv6 rule 5180: not from all fwmark 0x80000/0xff0000 lookup 5180 MISSING",
-        "PEER DESTINATION PATH VIA METRIC NOTE",
-        "n2 10.99.0.2/32 backup 10.8.0.2 dev backup0 10 override, in use",
-        "n2 10.99.0.2/32 overlay 10.7.0.2 dev overlay0 100 MISSING",
-        "n2 fd99::2/128 - unreachable 9999",
+        "n2 10.99.0.2/32",
+        "backup via 10.8.0.2 dev backup0 metric 10 override, in use",
+        "overlay via 10.7.0.2 dev overlay0 metric 100 MISSING",
+        "n2 fd99::2/128",
+        "- unreachable metric 9999",
     }
 
     assert in_host(host1, routes_command.clear, True) == 0
@@ -518,7 +519,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
     host1, _ = hosts
     by_subject = problems(host1)
     assert set(by_subject) == {"rule", "ladder"}
-    assert "systemctl start vagus-agent" in by_subject["rule"][1]
+    assert "systemctl restart vagus-agent" in by_subject["rule"][1]
     assert in_host(host1, doctor.run) == 1
 
     install_routes((host1,))
@@ -526,7 +527,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
     assert problems(host1) == {
         "rp_filter": (
             f"strict rp_filter drops 10.99.0.2 → 10.99.0.1 {wording.INBOUND_ON} backup0",
-            "sysctl -w net.ipv4.conf.backup0.rp_filter=2 (and in /etc/sysctl.d)",
+            "run `sysctl -w net.ipv4.conf.backup0.rp_filter=2`, and make it permanent in /etc/sysctl.d",
         )
     }
     host1.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 2)
@@ -538,7 +539,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
 
     host1.netns.ip("addr del 10.99.0.1/32 dev lo")
     by_subject = problems(host1)
-    assert by_subject["service address"][0] == f"10.99.0.1 {wording.ADDRESS_MISSING}"
+    assert by_subject["service address"][0] == f"the service address 10.99.0.1 {wording.ADDRESS_MISSING}"
     assert "ip addr add 10.99.0.1/32 dev lo" in by_subject["service address"][1]
     host1.netns.ip("addr add 10.99.0.1/32 dev lo")
 
@@ -547,7 +548,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
     Path(host1.config.keys_file).chmod(0o600)
 
     host1.netns.ip("link set overlay0 down")
-    assert problems(host1)["path overlay"] == ("interface overlay0 is down", "ip link set overlay0 up")
+    assert problems(host1)["path overlay"] == ("interface overlay0 is down", "run `ip link set overlay0 up`")
 
 
 def test_doctor_finds_the_tailscale_rule_that_would_drop_traffic_on_the_backup(

@@ -36,8 +36,8 @@ def rides_backup(lab: TailscaleLab) -> bool:
 
 def doctor(lab: TailscaleLab, name: str, settings: str = "agent.toml") -> str:
     file = str(lab[name].directory / settings)
-    result = lab[name].run([*command("vagus-agent"), "doctor", "--config", file], check=False)
-    return result.stdout + result.stderr
+    result = lab[name].run([*command("vagus-agent"), "doctor", "--verbose", "--config", file], check=False)
+    return " ".join((result.stdout + result.stderr).replace("\\\n", "").split())
 
 
 def test_real_traffic_passes_over_both_tailscale_and_the_backup(lab: TailscaleLab) -> None:
@@ -64,7 +64,7 @@ def test_tailscale_sends_its_packets_through_the_backup_unless_a_routing_rule_fo
     )
     for host in lab.hosts.values():
         output = doctor(lab, host.name)
-        remedies = re.findall(r"ip (?:-6 )?rule add [^()]+? prohibit", output)
+        remedies = re.findall(r"ip (?:-6 )?rule add [^`]+? prohibit", output)
         assert len(remedies) == 2, output
         host.run(["sh", "-ec", "\n".join(remedies)])
     until(lambda: not rides_backup(lab) and proven(lab), lambda: str(lab.direct_addresses()), TAILSCALE_TIMEOUT_S)
@@ -94,6 +94,7 @@ def test_controller_and_doctor_explain_why_a_node_is_unreachable_over_tailscale(
     since = HistorySince(lab)
     lab.tailscale(lab["pi1"], *off.split())
     assert_reason_reported(lab, text)
+    assert f"To do: run `tailscale {on}`" in doctor(lab, "pi1")
     assert not since.events("drift")
     lab.tailscale(lab["pi1"], *on.split())
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.obstacle import Obstacle, enable_cluster_setting
 from vagus_protocol.messages import PodNetwork
 
 # For each risk code: what goes wrong, and the `[cluster]` setting that prevents the problem.
@@ -27,31 +27,37 @@ def find_problems(config: Config, network: PodNetwork) -> Iterator[Obstacle]:
     for code in network.risks:
         if code in _RISKS:
             text, setting = _RISKS[code]
-            remedy = f"set {setting} = true under [cluster], then systemctl reload vagus-agent"
+            remedy = enable_cluster_setting(setting)
             if getattr(config.cluster, setting):
-                remedy = f"cluster.{setting} is on but not applied: see journalctl -u vagus-agent"
+                remedy = f"look in `journalctl -u vagus-agent -n 50` for why the agent cannot apply cluster.{setting}"
             yield Obstacle(code, subject, text, remedy)
         else:
             text = "flannel sends between addresses that vagus does not move"
-            yield Obstacle(code, subject, text, "make them the nodes' `addresses`: docs/k3s.md")
+            yield Obstacle(code, subject, text, "make them the nodes' service addresses, as docs/k3s.md describes")
     for link in network.links:
         if link.state == "no-route":
-            remedy = "check tailscale status, and --accept-routes" if network.backend == "tailscale" else _RESTART
-            yield Obstacle("pods-no-route", subject, f"no route to {link.subnet} on {link.peer}", remedy)
+            remedy = _RESTART
+            if network.backend == "tailscale":
+                remedy = "run `tailscale set --accept-routes`, and approve the pod subnets in Tailscale's admin console"
+            text = f"this node has no route to the pods on {link.peer} ({link.subnet})"
+            yield Obstacle("pods-no-route", subject, text, remedy)
         elif link.state == "down":
-            remedy = f"if {link.peer} is up, run vagus-agent doctor there"
-            yield Obstacle("pods-down", subject, f"{link.subnet} on {link.peer} no longer answers", remedy)
+            text = f"the pod network on {link.peer} ({link.subnet}) no longer answers"
+            remedy = f"if {link.peer} itself answers, restart k3s (or flannel) there to restore its routes"
+            yield Obstacle("pods-down", subject, text, remedy)
 
 
 def find_notes(network: PodNetwork) -> Iterator[Obstacle]:
     subject = f"pods {network.network}"
     if network.backend == "unknown":
-        text = "no flannel device, and no peer's subnet is routed by Tailscale: pod traffic is not protected"
-        yield Obstacle("pods-unknown", subject, text, "vagus knows vxlan, wireguard-native and --vpn-auth")
-    elif not network.links:
-        yield Obstacle(
-            "pods-unknown", subject, "flannel has no route to any peer", f"if it should have one: {_RESTART}"
+        text = "pod traffic is not protected, because there is no flannel device and Tailscale routes no pod subnet"
+        remedy = (
+            "use flannel's vxlan or wireguard-native backend. With --vpn-auth, approve the pod subnets in Tailscale"
         )
+        yield Obstacle("pods-unknown", subject, text, remedy)
+    elif not network.links:
+        remedy = f"if a peer is in the same cluster, {_RESTART}"
+        yield Obstacle("pods-unknown", subject, "flannel has no route to any peer", remedy)
     if silent := [link.peer for link in network.links if link.state == "unknown"]:
-        remedy = f"allow ICMP from {network.network} there; with --vpn-auth both nodes need a pod"
-        yield Obstacle("pods-unproven", subject, f"no reply yet from {', '.join(silent)}", remedy)
+        remedy = f"allow ICMP from {network.network} there. With --vpn-auth, both nodes need a running pod"
+        yield Obstacle("pods-unproven", subject, f"the pod network on {', '.join(silent)} has not answered yet", remedy)

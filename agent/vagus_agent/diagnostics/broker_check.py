@@ -49,7 +49,7 @@ async def _check_broker(config: Config, broker: BrokerConfig) -> LoginFailure | 
         if isinstance(error.__cause__, OSError):
             return _connection_failure(broker, error.__cause__)
         if error.refused:
-            remedy = "correct [mqtt] and its files, or this node's account on the broker; run the doctor as root"
+            remedy = "correct [mqtt] and its files, or this node's account on the broker"
             return LoginFailure("broker-credentials", str(error), remedy)
         remedy = "compare port, tls, protocol and cert_file in [mqtt] with the broker's listener, and read its log"
         return LoginFailure("broker-mqtt", str(error), remedy)

@@ -26,7 +26,7 @@ def collect(settings: Path, target: Path, echo: Callable[[str], None]) -> None:
     agent = str(Path(sys.executable).with_name("vagus-agent"))
     agent_commands = (
         [agent, *subcommand.split(), "--config", str(settings)]
-        for subcommand in ("check-config", "doctor", "routes show")
+        for subcommand in ("check-config", "doctor --verbose", "routes show")
     )
     commands = [[agent, "--version"], *agent_commands, *(command.split() for command in _NETWORK_COMMANDS)]
     secrets = (settings.parent / "agent").glob("*")

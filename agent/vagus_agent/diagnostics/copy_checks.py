@@ -11,6 +11,7 @@ from vagus_agent.config import Config
 from vagus_agent.copies.table import TABLE
 from vagus_agent.diagnostics import volume
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus
+from vagus_agent.diagnostics.phrases import join_names
 from vagus_agent.links.obstacle import Obstacle
 from vagus_protocol.messages import Copies, CopyState, CopySupport
 
@@ -18,7 +19,7 @@ from vagus_protocol.messages import Copies, CopyState, CopySupport
 MODULES: Final = ("nf_tables", "nft_dup_ipv4", "nft_dup_ipv6", "nft_log", "nfnetlink_log", "nft_limit", "nft_hash")
 
 _SUBJECT: Final = "copies"
-_FALLBACK: Final = "this node falls back to fast probing, and a cut loses packets until the route has moved"
+_FALLBACK: Final = "Failover still works with fast probing, but a cut loses packets until the route has moved"
 # etcd's default heartbeat interval and election timeout.
 _HEARTBEAT_S, _ELECTION_S = 0.1, 1.0
 # Linux retransmits a TCP segment this many seconds after its acknowledgement was due.
@@ -43,15 +44,15 @@ def unavailable(error: str, missing: Sequence[str] | None) -> Obstacle:
         remedy = "install a kernel with these modules (on Ubuntu, try the package linux-modules-extra), and reboot"
     elif missing is None:
         remedy = (
-            "reboot if the kernel was upgraded; in a container, run this on the host and restart the agent: "
-            f"modprobe -a {' '.join(MODULES)}"
+            f"reboot if the kernel was upgraded. In a container, run `modprobe -a {' '.join(MODULES)}` on the host, "
+            "and restart the agent"
         )
     else:
         remedy = (
-            f"modprobe -a {' '.join(MODULES)} && systemctl restart vagus-agent; also check that no other program uses "
-            "the NFLOG group with the number of probe.port"
+            f"run `modprobe -a {' '.join(MODULES)} && systemctl restart vagus-agent`. If that does not help, check "
+            "that no other program uses the NFLOG group with the number of probe.port"
         )
-    return _obstacle("copies-unavailable", f"are unavailable, because {cause}: {_FALLBACK}", remedy)
+    return _obstacle("copies-unavailable", f"packet copies are unavailable, because {cause}. {_FALLBACK}", remedy)
 
 
 def find_saved_table(file: str, ruleset: str) -> Iterator[Obstacle]:
@@ -63,8 +64,8 @@ def find_saved_table(file: str, ruleset: str) -> Iterator[Obstacle]:
         yield _obstacle(
             "copies-table-saved",
             f"{file} contains the table {TABLE}, which may copy packets to the wrong interface after a boot",
-            f"delete every table named {TABLE} from the file, and test it with nft -c -f {file}; the agent creates "
-            "the table itself",
+            f"delete every table named {TABLE} from the file, and test it with `nft -c -f {file}`. The agent "
+            "creates the table itself",
         )
 
 
@@ -72,11 +73,11 @@ def find_notes(config: Config, agent: AgentStatus, copies: Copies) -> Iterator[O
     """Yield the notes for a node whose kernel has not refused the table."""
     if copies.support == CopySupport.OFF:
         ignored = ", so always_ports and always_etcd have no effect" if asks_for_always(config) else ""
-        yield _obstacle("copies-off", f"are turned off by copies.enabled{ignored}: {_FALLBACK}")
+        yield _obstacle("copies-off", f"packet copies are turned off by copies.enabled{ignored}. {_FALLBACK}")
         return
     for state, (reason, remedy) in _reasons(config).items():
         if peers := [peer.peer for peer in copies.peers if peer.state == state]:
-            text = f"none are sent to {', '.join(peers)}, because {reason}: {_FALLBACK}"
+            text = f"packets to {join_names(peers)} are not copied, because {reason}. {_FALLBACK}"
             yield _obstacle(f"copies-{state}", text, remedy)
     yield from _check_etcd_timers(config, agent, copies)
 
@@ -85,15 +86,16 @@ def _reasons(config: Config) -> dict[CopyState, tuple[str, str]]:
     """Map each state without copies to its reason and its remedy."""
     not_allowed = (
         "the controller has not allowed them",
-        'copies need a controller with failover.mode = "auto", and stop during pauses and maintenance windows',
+        'check that the controller has failover.mode = "auto", and that no pause or maintenance window is active',
     )
     return {
         CopyState.NOT_ALLOWED: not_allowed if config.automatic else ("this node has automatic = false", ""),
         CopyState.PEER_UNSUPPORTED: (
             "the other end runs a release before 0.4, or its copies are off or unavailable",
-            "upgrade the peer, or run vagus-agent doctor there",
+            "upgrade the other end. If it is up to date, check copies.enabled there, and look for the kernel's error "
+            "in its agent's log",
         ),
-        CopyState.NO_STANDBY: ("no other path is known to work", "see the peer's line below"),
+        CopyState.NO_STANDBY: ("no other path is known to work", "repair the standby"),
         CopyState.METERED: ("every standby path that works is metered", ""),
     }
 
@@ -117,7 +119,7 @@ def _check_etcd_timers(config: Config, agent: AgentStatus, copies: Copies) -> It
     worst_s, others = max(stalls.values()), len(agent.etcd_peers)
     text = (
         f"a cut can stall etcd's heartbeats to {', '.join(stalls)} for about {worst_s * 1000:.0f} ms, which risks an "
-        f"election: the election timeout is {election_s * 1000:.0f} ms"
+        f"election with a timeout of {election_s * 1000:.0f} ms"
     )
     remedy = (
         f"raise the election timeout to {ceil(_MARGIN * worst_s * 10) * 100} ms, or set copies.always_etcd = true on "

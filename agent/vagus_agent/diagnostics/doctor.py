@@ -6,91 +6,76 @@ import asyncio
 import os
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
+from ipaddress import ip_network
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
 from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
-from vagus_agent.diagnostics import broker_check, copy_checks, discovery_problem, status, volume
+from vagus_agent.diagnostics import broker_check, copy_checks, discovery_problem, doctor_text, outages, status, volume
 from vagus_agent.diagnostics import facts as read_facts
 from vagus_agent.diagnostics.checks.host import (
     check_address_placement,
     conntrack_obstacle,
 )
+from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, RESTART_TAILSCALED
 from vagus_agent.diagnostics.checks.table import check_link, check_path, check_peer
 from vagus_agent.diagnostics.checks.tailscale import (
     any_in_cgnat,
 )
+from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
+from vagus_agent.diagnostics.phrases import count, join_names, path_name
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
+from vagus_agent.diagnostics.wrapping import terminal_width
 from vagus_agent.kernel import host
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.links import pace
 from vagus_agent.links.obstacle import Obstacle
-from vagus_agent.overlay.ranges import CGNAT
+from vagus_agent.overlay import localapi
+from vagus_agent.overlay.checks import TailscaleSelf
+from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
 from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead
 from vagus_agent.settings import loader
 from vagus_agent.unprotected import findings as unprotected_findings
-from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport, UnprotectedCode
+from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12
 # Right after the agent starts, it does not know yet whether its links are up or down. The doctor asks the agent once
 # per second, for at most this number of seconds, until all link states are known.
 _SETTLE_S: Final = 10
+# A restarted agent reads its settings again, and repairs its rules and routes.
+_RESTART_AGENT: Final = f"run `systemctl restart vagus-agent`. If that does not help, read {AGENT_LOG}"
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """The result of one check. A `problem` makes the doctor exit with 1, while a `note` is only informational."""
-
-    state: Literal["ok", "problem", "note"]
-    subject: str
-    text: str
-    remedy: str = ""
-    # The obstacle's code, as listed in docs/interfaces.md.
-    code: str = ""
-
-    @classmethod
-    def of(cls, state: Literal["problem", "note"], obstacle: Obstacle) -> Finding:
-        return cls(state, obstacle.subject, obstacle.text, obstacle.remedy, obstacle.code)
-
-
-def run(config: Config, *, json: bool = False) -> int:
-    """Print all findings. Return 1 if any of them is a problem, otherwise 0."""
+def run(config: Config, *, json: bool = False, verbose: bool = False) -> int:
+    """Print the findings. Return 1 if any of them is a problem, otherwise 0."""
     findings = asyncio.run(run_checks(config))
-    problems = sum(finding.state == "problem" for finding in findings)
+    fit = not any(finding.state == "problem" for finding in findings)
     if json:
-        output = {"node": config.node, "fit": not problems, "findings": findings}
-        sys.stdout.write(msgspec.json.encode(output).decode() + "\n")
-        return 1 if problems else 0
-    for finding in findings:
-        sys.stdout.write(f"{finding.state:<8} {finding.subject:<18} {finding.text}\n")
-        if finding.remedy:
-            sys.stdout.write(f"{'':<27} → {finding.remedy}\n")
-    verdict = "ready to fail over"
-    if problems:
-        verdict = f"{problems} problem{'' if problems == 1 else 's'}"
-    elif any(finding.code in set(UnprotectedCode) for finding in findings):
-        verdict += ", except for the traffic that the notes above name"
-    sys.stdout.write(f"\n{verdict}\n")
-    return 1 if problems else 0
+        sys.stdout.write(msgspec.json.encode({"node": config.node, "fit": fit, "findings": findings}).decode() + "\n")
+    else:
+        sys.stdout.write(doctor_text.render(config, findings, terminal_width(), verbose=verbose))
+    return 0 if fit else 1
 
 
 async def run_checks(config: Config) -> list[Finding]:
     """Run all checks and return the findings without printing them."""
+    if unprivileged := list(_check_privilege()):
+        # The other checks would blame the node for everything that this user may not read.
+        return unprivileged
     agent = await _query_agent(config)
     address_devices = await threads.run("facts", partial(host.address_devices, config))
     findings = [
         *_check_keys(config),
         *_check_addresses(config, address_devices),
-        *_check_privilege(),
         *_check_pressure(),
         *_check_networkd(),
         *check_saved_ruleset(),
@@ -116,9 +101,10 @@ async def run_checks(config: Config) -> list[Finding]:
             findings += [finding async for finding in _check_routes(config, kernel, facts)]
             findings += _check_reverse_paths(config, facts)
         else:
-            findings.append(Finding("note", "steering", "is disabled in the configuration: this node only monitors"))
+            findings.append(Finding("note", "steering", "steering.enabled is false, so traffic never moves"))
     except SteeringError as error:
-        findings.append(Finding("problem", "kernel", str(error), "does the kernel have policy routing?"))
+        remedy = "use a kernel with policy routing (CONFIG_IP_MULTIPLE_TABLES). After a kernel upgrade, reboot"
+        findings.append(Finding("problem", "kernel", str(error), remedy))
         return findings
     finally:
         await kernel.close()
@@ -135,7 +121,17 @@ async def run_checks(config: Config) -> list[Finding]:
         *check_unprotected(config, agent),
         *check_copies(config, agent),
     ]
-    return [*findings, *check_standbys(config, agent)]
+    return await _with_outages(config, facts, [*check_standbys(config, agent), *findings])
+
+
+async def _with_outages(config: Config, facts: HostFacts, findings: list[Finding]) -> list[Finding]:
+    """Put the links that are down first, and mark the findings that they already name as their cause."""
+    tailscale = None
+    if config.tailscale is not None and any(link.state not in ANSWERING_STATES for link in facts.agent.links):
+        tailscale = await localapi.read_view(config.tailscale, {peer.name: peer.addresses for peer in config.peers})
+    found = list(outages.find(config, facts, tailscale))
+    remedies = {outage.remedy for outage in found}
+    return [*found, *(replace(each, implied=True) if each.remedy in remedies else each for each in findings)]
 
 
 async def _query_agent(config: Config) -> AgentStatus | None:
@@ -156,12 +152,14 @@ async def check_brokers(config: Config) -> list[Finding]:
     mqtt = config.mqtt
     files = (mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file)
     if any(file.startswith("/run/credentials/") and not os.access(file, os.R_OK) for file in files):
-        text = "not tested: only the service can read its systemd credentials"
-        return [Finding("note", "broker", text, "systemctl status vagus-agent shows its broker")]
+        text = "the login to the broker was not tested, because only the service can read its systemd credentials"
+        return [
+            Finding("note", "broker", text, "run `systemctl status vagus-agent` to see whether the agent is connected")
+        ]
     results = await broker_check.check(config)
     has_spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
     return [
-        Finding("ok", "broker", f"{broker.host}:{broker.port} accepts this node{' over TLS' if broker.tls else ''}")
+        Finding("ok", "broker", f"broker {broker.host}:{broker.port} accepts this node{' over TLS' * broker.tls}")
         if login_failure is None
         else Finding(
             "note" if has_spare and not login_failure.permanent else "problem",
@@ -180,7 +178,8 @@ def check_pods(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
         for obstacle in pod_findings.find_notes(network):
             yield Finding.of("note", obstacle)
         if proven := [link.peer for link in network.links if link.state == "up"]:
-            yield Finding("ok", f"pods {network.network}", f"{network.backend}: proven to {', '.join(proven)}")
+            text = f"the pod network ({network.backend}) is proven to {', '.join(proven)}"
+            yield Finding("ok", f"pods {network.network}", text)
 
 
 def check_unprotected(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
@@ -208,21 +207,27 @@ def check_copies(config: Config, agent: AgentStatus | None) -> Iterator[Finding]
         if copies.always_ports:
             text += f"; ports that are always copied: {', '.join(map(str, copies.always_ports))}"
         yield Finding("ok", "copies", text)
-    yield from (Finding.of("note", obstacle) for obstacle in copy_checks.find_notes(config, agent, copies))
+    for obstacle in copy_checks.find_notes(config, agent, copies):
+        yield replace(Finding.of("note", obstacle), implied=obstacle.code == f"copies-{CopyState.NO_STANDBY}")
 
 
 def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
     """Check that each peer answers probes over at least two paths: the one in use, and one to fail over to."""
     if agent is None:
-        remedy = "run the doctor as root; systemctl restart vagus-agent if the agent is stopped, or was just upgraded"
-        yield Finding("problem", "agent", "is not responding, so no standby is proven", remedy, "agent-silent")
+        text = "the agent is not responding, so no standby is proven"
+        yield Finding("problem", "agent", text, _RESTART_AGENT, "agent-silent")
         return
     peers = {peer.name: peer for peer in config.peers}
     for name in sorted({link.peer for link in agent.links} - peers.keys()):
-        remedy = "systemctl reload vagus-agent; if the peer comes from the roster, check the disk of state_dir"
-        yield Finding("problem", f"peer {name}", "is known to the running agent, but not in this node's files", remedy)
+        text = f"the running agent knows {name}, but this node's files do not"
+        remedy = (
+            f"run `systemctl reload vagus-agent`. If that does not help, check that {config.state_dir} is writable and "
+            "has free space"
+        )
+        yield Finding("problem", f"peer {name}", text, remedy)
     if not peers:
-        yield Finding("note", "standby", "this node has no peers yet")
+        remedy = "add a node on the controller's web page, or with `vagusctl nodes add NAME` there"
+        yield Finding("note", "standby", "this node has no peers yet", remedy)
     yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
     yield from (Finding.of("note", obstacle) for obstacle in agent.port_notes)
     for peer in peers.values():
@@ -235,28 +240,23 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
     blocked = {path for name, path, _ in agent.blocked if name == peer.name}
     summary = "; ".join(_format_link(link, link.path in blocked) for link in links)
     if sum(link.large_lost_s is None and link.path not in blocked for link in answering) > 1:
-        return Finding("ok", f"peer {peer.name}", f"standby proven: {summary}")
+        return Finding("ok", f"peer {peer.name}", f"{peer.name} has a proven standby: {summary}")
+    problem = partial(Finding, "problem", f"peer {peer.name}", code="standby-unproven")
+    if any(link not in agent.links for link in links):
+        return problem(
+            f"the agent runs with older settings, and does not probe every path to {peer.name}", _RESTART_AGENT
+        )
     if len(links) < 2:
-        remedy = "add a second network to [[paths]] on both nodes"
-    elif any(link not in agent.links for link in links):
-        remedy = "the agent is running with older settings: systemctl restart vagus-agent"
-    elif not answering:
-        remedy = f"check that {peer.name} is up and its agent is running"
-    elif blocked:
-        remedy = "open the firewall as shown above"
-    elif len(answering) > 1:
+        return problem(f"there is only one path to {peer.name}", "add a second network to [[paths]] on both nodes")
+    text = f"{peer.name} has no proven standby: {summary}"
+    if lossy := [path_name(link.path) for link in answering if link.large_lost_s is not None]:
         remedy = (
-            "check that the lines of both nodes carry packets of 1360 bytes; without Tailscale, lower the MTU of that "
-            "path's interface on both nodes (mtu in [paths.tunnel], if vagus manages it)"
+            "check that the internet connections of both nodes carry packets of 1360 bytes. Without Tailscale, lower "
+            "the MTU of that path's interface on both nodes; for vagus's own tunnel, set mtu in [paths.tunnel]"
         )
-    elif answered := [link.path for link in links if link not in answering and link.proven_s is not None]:
-        remedy = f"restore {answered[0]}, which worked before: see any problem above, or run the doctor on {peer.name}"
-    else:
-        remedy = (
-            f"fix any problem above, then run vagus-agent doctor on {peer.name}; both firewalls must allow every "
-            f"path's interface (probes use UDP port {config.probe.port})"
-        )
-    return Finding("problem", f"peer {peer.name}", f"no proven standby: {summary}", remedy, "standby-unproven")
+        return problem(f"large packets to {peer.name} are lost on {join_names(lossy)}", remedy)
+    # An outage or a blocked port has a finding of its own.
+    return problem(text, "open the blocked ports" if blocked else "restore the paths that are down", implied=True)
 
 
 def _format_link(link: Link, blocked: bool) -> str:
@@ -300,7 +300,7 @@ def _check_keys(config: Config) -> Iterator[Finding]:
     except loader.ConfigError as error:
         yield Finding("problem", "keys", str(error))
     else:
-        yield Finding("ok", "keys", f"{config.keys_file} has both keys, and only its owner can read it")
+        yield Finding("ok", "keys", f"{config.keys_file} has both keys, and safe permissions")
 
 
 def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str]]) -> Iterator[Finding]:
@@ -308,7 +308,7 @@ def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str
     for address in config.addresses:
         obstacle = check_address_placement(address, address_devices[str(address)], units.get(str(address), ""))
         if obstacle is None:
-            yield Finding("ok", "service address", f"{address} is on lo")
+            yield Finding("ok", "service address", f"the service address {address} is on lo")
         else:
             yield from _as_problems([obstacle])
 
@@ -316,10 +316,9 @@ def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str
 def _check_privilege() -> Iterator[Finding]:
     status = Path("/proc/self/status").read_text()
     effective = next(int(line.split()[1], 16) for line in status.splitlines() if line.startswith("CapEff:"))
-    if effective >> _CAP_NET_ADMIN & 1:
-        yield Finding("ok", "privilege", "CAP_NET_ADMIN is available")
-    else:
-        yield Finding("problem", "privilege", "CAP_NET_ADMIN is missing: routes cannot be changed", "run as root")
+    if not effective >> _CAP_NET_ADMIN & 1:
+        text = "nothing was checked, because the doctor needs root (CAP_NET_ADMIN)"
+        yield Finding("problem", "privilege", text, "run it again with sudo")
 
 
 def _check_pressure() -> Iterator[Finding]:
@@ -329,8 +328,9 @@ def _check_pressure() -> Iterator[Finding]:
         yield Finding(
             "note",
             "pressure",
-            "the kernel does not report pressure (PSI): load spikes are detected without it",
-            "psi=1 on the kernel command line (Raspberry Pi: /boot/firmware/cmdline.txt)",
+            "the kernel does not report pressure (PSI), so load spikes come with less detail about their cause",
+            "if you want that detail, add psi=1 to the kernel command line and reboot. On a Raspberry Pi, that line is "
+            "in /boot/firmware/cmdline.txt",
         )
     else:
         yield Finding("ok", "pressure", "the kernel reports pressure (PSI)")
@@ -339,7 +339,7 @@ def _check_pressure() -> Iterator[Finding]:
 def _estimate_volume(config: Config) -> Finding:
     quiet_mb = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
     watched_mb = max((volume.probes_mb(config, peer, watched=True) for peer in config.peers), default=0.0)
-    text = f"vagus sends and receives about {quiet_mb:.0f} MB a day"
+    text = f"with these settings, vagus should send and receive about {quiet_mb:.0f} MB a day"
     if watched_mb:
         text += f", and {watched_mb:.0f} MB more for each peer with traffic"
     if len(config.peers) > pace.MAX_WATCHED:
@@ -365,21 +365,18 @@ def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
     """
     observation = EtcdProbe(settings, only_path=partial(read_facts.only_path, config)).probe_once()
     if not observation.answering:
-        return [Finding("note", "etcd", f"cannot be monitored, and is reported as unknown: {observation.reason}")]
+        text = f"this node's etcd member cannot be monitored, and is reported as unknown: {observation.reason}"
+        remedy = f"check that etcd listens at {settings.endpoint}, and that [etcd] in agent.toml is correct"
+        return [Finding("note", "etcd", text, remedy)]
     if observation.reason or observation.read_error:
-        return [
-            Finding(
-                "note",
-                "etcd",
-                f"its member answers, but {observation.reason or f'reads fail: {observation.read_error}'}",
-            )
-        ]
+        text = f"this node's etcd member answers, but {observation.reason or f'reads fail: {observation.read_error}'}"
+        return [Finding("note", "etcd", text)]
     own_member = next(
         (member for member in observation.members if member.id == observation.member_id), EtcdMember(id="", name="")
     )
     if own_member.path and len(observation.members) > 1:
         address = own_member.peer_urls[0]
-        text = f"its member's peer address {address} is on path {own_member.path} only, and cannot fail over"
+        text = f"etcd's peer address {address} is on path {own_member.path} only, and cannot fail over"
         return [
             Finding(
                 "problem",
@@ -388,23 +385,25 @@ def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
                 "use that address as the service address, or rejoin the member with the current service address",
             )
         ]
-    return [Finding("ok", "etcd", f"its member at {settings.endpoint} answers and serves reads")]
+    return [Finding("ok", "etcd", f"the etcd member at {settings.endpoint} answers and serves reads")]
 
 
 def _check_networkd() -> Iterator[Finding]:
     if not Path("/run/systemd/netif/state").exists():
         return
-    files = [Path("/etc/systemd/networkd.conf"), *sorted(Path("/etc/systemd/networkd.conf.d").glob("*.conf"))]
+    folders = [Path(root, "systemd") for root in ("/usr/lib", "/run", "/etc")]
+    files = [file for folder in folders for file in (folder / "networkd.conf", *folder.glob("networkd.conf.d/*.conf"))]
     text = "".join(file.read_text(errors="replace") + "\n" for file in files if file.is_file())
     settings = {line.replace(" ", "").lower() for line in text.splitlines()}
-    for setting in ("ManageForeignRoutes", "ManageForeignRoutingPolicyRules"):
-        if f"{setting}=no".lower() not in settings:
-            yield Finding(
-                "note",
-                "systemd-networkd",
-                f"is running, and may delete our rules and routes when it reloads: {setting} is not off",
-                f"{setting}=no in the [Network] section of /etc/systemd/networkd.conf.d/vagus.conf",
-            )
+    needed = ("ManageForeignRoutes=no", "ManageForeignRoutingPolicyRules=no")
+    if missing := [setting for setting in needed if setting.lower() not in settings]:
+        yield Finding(
+            "note",
+            "systemd-networkd",
+            "systemd-networkd may delete vagus's rules and routes when it reloads",
+            f"put {' and '.join(missing)} under [Network] in /etc/systemd/networkd.conf.d/vagus.conf, and run "
+            "`systemctl restart systemd-networkd`",
+        )
 
 
 def check_saved_ruleset(file: Path = Path("/etc/nftables.conf")) -> list[Finding]:
@@ -427,38 +426,40 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
     rules = await kernel.rules()
     table = await kernel.routes()
     wanted = await current_wanted_routes(config, kernel)
-    start_remedy = "systemctl start vagus-agent (a running agent repairs this automatically)"
     for rule in sorted(layout.wanted_rules(config, kernel.families), key=str):
         if rule in rules:
-            yield Finding("ok", "rule", str(rule))
+            yield Finding("ok", "rule", f"a rule is in place: {rule}")
         else:
-            yield Finding("problem", "rule", f"is missing: {rule}", start_remedy)
+            yield Finding("problem", "rule", f"a rule is missing: {rule}", _RESTART_AGENT)
     ahead = await rules_ahead(kernel, config, rules)
     for rule in sorted(ahead & rules, key=str):
-        yield Finding("ok", "rule", f"{rule}, before a full-tunnel VPN's rules")
-    clear_remedy = f"{start_remedy}, or vagus-agent routes clear if no agent should run here"
+        yield Finding("ok", "rule", f"a rule is in place before those of a full-tunnel VPN: {rule}")
+    clear_remedy = "run `systemctl restart vagus-agent`, or `vagus-agent routes clear` if no agent should run here"
     for rule in sorted(rules - ahead - layout.wanted_rules(config, kernel.families), key=str):
         if rule.protocol == config.steering.protocol:
-            yield Finding("problem", "rule", f"is left over: {rule}", clear_remedy)
+            yield Finding("problem", "rule", f"a rule is left over: {rule}", clear_remedy)
     for stray in sorted(await kernel.strays(), key=str):
-        yield Finding("problem", "ladder", f"is left over: {stray}", clear_remedy)
+        yield Finding("problem", "ladder", f"a route is left over: {stray}", clear_remedy)
     add, remove = layout.diff(wanted.routes, table.own)
     for route in add:
-        yield Finding("problem", "ladder", f"is missing: {route}", start_remedy)
+        yield Finding("problem", "ladder", f"a route is missing: {route}", _RESTART_AGENT)
     for route in remove:
-        yield Finding("problem", "ladder", f"is unexpected: {route}", start_remedy)
+        yield Finding("problem", "ladder", f"a route is unexpected: {route}", _RESTART_AGENT)
     wanted_keys = {route.key for route in wanted.routes}
     for route in sorted(table.foreign, key=str):
         if route.key in wanted_keys:
             text = f"another protocol's route conflicts with ours: {route}"
             yield Finding("problem", "ladder", text, "remove it, or choose another steering.table")
     if not (add or remove):
-        yield Finding("ok", "ladder", f"{len(wanted.routes)} routes in table {config.steering.table}, as expected")
+        yield Finding(
+            "ok", "ladder", f"table {config.steering.table} has the expected {count(len(wanted.routes), 'route')}"
+        )
     if add or any(rule not in rules for rule in layout.wanted_rules(config, kernel.families)):
         return  # further findings would only be consequences of the missing routes or rules
     for conditional in (rule for rules in facts.shadowing.values() for rule in rules if rule.selector or rule.mask):
-        text = f"{conditional} ({conditional.owner}) comes before our rule: traffic that matches it bypasses vagus"
-        yield Finding("note", "rule", text)
+        text = f"traffic bypasses vagus if it matches this earlier rule: {conditional} ({conditional.owner})"
+        remedy = "if traffic between your nodes matches, set steering.priority below that rule and restart vagus-agent"
+        yield Finding("note", "rule", text, remedy)
     for peer in config.peers:
         found = check_peer("routing", config, peer, facts)
         misrouted = any(obstacle.code == "misrouted" for obstacle in found)
@@ -469,11 +470,13 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
             if lookup is None or lookup.table not in (0, config.steering.table):
                 continue
             if lookup.table and lookup.path:
-                yield Finding("ok", f"peer {peer.name}", f"{address} goes via {lookup.path}")
-            elif not misrouted:
                 yield Finding(
-                    "problem", f"peer {peer.name}", f"{address}: {lookup.error or 'no path of ours'}", start_remedy
+                    "ok", f"peer {peer.name}", f"the route to {peer.name} ({address}) uses {path_name(lookup.path)}"
                 )
+            elif not misrouted:
+                text = f"the route to {peer.name} ({address}) uses none of vagus's paths"
+                text += f": {lookup.error}" if lookup.error else ""
+                yield Finding("problem", f"peer {peer.name}", text, _RESTART_AGENT)
 
 
 def _check_traffic(config: Config, facts: HostFacts) -> list[Finding]:
@@ -493,7 +496,7 @@ def _check_reverse_paths(config: Config, facts: HostFacts) -> Iterator[Finding]:
                 dropped.setdefault(path.interface, obstacle)
     yield from _as_problems(dropped.values())
     if facts.drops and not dropped:
-        yield Finding("ok", "rp_filter", "accepts peers' packets on every path")
+        yield Finding("ok", "rp_filter", "rp_filter accepts the peers' IPv4 packets on every interface that is up")
 
 
 def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
@@ -519,17 +522,22 @@ def _check_tunnels(config: Config, facts: HostFacts) -> Iterator[Finding]:
         for silent in dict.fromkeys(
             obstacle for peer in peers for obstacle in check_link("moved endpoint", config, peer, path, assumed)
         ):
-            yield Finding("note", silent.subject, silent.text, silent.remedy)
+            yield Finding.of("note", silent)
         if facts.devices.get(path.name) is None:
             continue
         if path.interface not in facts.tunnels:
-            text = f"cannot tell whether {primary.name} captures the packets of {path.interface}: it is not WireGuard"
-            yield Finding("note", f"path {path.name}", text)
+            text = f"{path.interface} is not WireGuard, so it is unknown whether it runs through {primary.interface}"
+            remedy = f"if it is a tunnel, check that `ip route get ENDPOINT` does not show {primary.interface}"
+            yield Finding("note", f"path {path.name}", text, remedy)
             continue
         captured = _as_problems(check_path("captured endpoint", config, path, facts))
         yield from captured
-        if not captured:
-            yield Finding("ok", f"path {path.name}", f"its endpoints are reached outside {primary.interface}")
+        tunnel = facts.tunnels[path.interface]
+        if tunnel.mark:
+            yield Finding("ok", f"path {path.name}", f"{path.interface} marks its own packets with {tunnel.mark:#x}")
+        elif not captured and any(peer.endpoint for peer in tunnel.peers):
+            text = f"the routes to the endpoints of {path.interface} avoid {primary.interface}"
+            yield Finding("ok", f"path {path.name}", text)
 
 
 def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
@@ -537,18 +545,28 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
         return
     if facts.tailscale is None:
         text = f"tailscaled is not responding at {config.tailscale.socket}"
-        yield Finding("note", "tailscale", text, "systemctl status tailscaled")
+        remedy = f"{RESTART_TAILSCALED}, or correct tailscale.socket in agent.toml"
+        is_down = any(
+            link.path == config.tailscale.path and link.state not in ANSWERING_STATES for link in facts.agent.links
+        )
+        yield Finding("note", "tailscale", text, remedy, implied=is_down)
         return
     problems = _as_problems(
         obstacle for path in config.paths for obstacle in check_path("tailscale", config, path, facts)
     )
     yield from problems
     if not problems:
-        yield Finding(
-            "ok", "tailscale", "it advertises this node's service addresses, and accepts the other nodes' routes"
-        )
+        yield Finding("ok", "tailscale", describe_tailscale_setup(config, facts.tailscale))
     for expiry in (obstacle for path in config.paths for obstacle in check_path("key expiry", config, path, facts)):
         yield Finding.of("note", expiry)
+
+
+def describe_tailscale_setup(config: Config, tailscale: TailscaleSelf) -> str:
+    """Describe a Tailscale setup that has passed its checks. Tailscale's own addresses need no routes."""
+    text = "Tailscale is running"
+    if advertised := [str(address) for address in config.addresses if not in_tailscale_range(ip_network(address))]:
+        text += f", and has an approved route to {' and '.join(advertised)}"
+    return f"{text}. It accepts other nodes' routes" if tailscale.accepts_routes else text
 
 
 def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding]:
@@ -560,15 +578,15 @@ def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding
     )
     yield from problems
     if not problems:
-        yield Finding("ok", "tailscale", "its own packets stay out of the other paths' tunnels")
+        yield Finding("ok", "tailscale", "Tailscale's own packets are not routed into another path's tunnel")
 
 
 def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
     if not any_in_cgnat(config.peers):
         return
     if facts.firewall is None:
-        text = f"cannot read the firewall: does Tailscale drop {CGNAT} on other interfaces?"
-        yield Finding("problem", "cgnat", text, "install nftables, run as root")
+        text = f"the doctor cannot read the firewall, to check whether Tailscale drops {CGNAT} on the backup"
+        yield Finding("problem", "cgnat", text, "run `apt install nftables`")
         return
     found = [
         obstacle

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -12,6 +12,8 @@ import msgspec
 
 from vagus_agent.cluster import changes
 from vagus_agent.config import Config
+from vagus_agent.diagnostics.phrases import count
+from vagus_agent.diagnostics.wrapping import terminal_width, wrap
 from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing import layout
@@ -19,7 +21,7 @@ from vagus_agent.routing.layout import OVERRIDE_METRIC
 from vagus_agent.routing.steering import clear as clear_kernel
 from vagus_agent.routing.steering import installed_overrides, rules_ahead
 
-_HEADINGS = ("PEER", "DESTINATION", "PATH", "VIA", "METRIC", "NOTE")
+_NOTES = {"ok": "", "missing": "MISSING", "left-over": "left over"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +47,7 @@ class RouteLine:
 
     @property
     def note(self) -> str:
-        """Return the text for the NOTE column."""
+        """Return the remark that follows the route."""
         location = f"in table {self.table}" if self.table is not None else "no such peer"
         states = {
             "ok": "",
@@ -93,29 +95,52 @@ async def _show(config: Config, kernel: Kernel, json: bool) -> None:
     try:
         host_changes = changes.list_changes(config)
     except OSError as error:
-        read_error = f"changes outside the table cannot be read ({error.strerror}): run it with sudo"
+        read_error = f"The other changes to this host cannot be read ({error.strerror}). Run this again with sudo."
     if json:
         output = {"node": config.node, "rules": rules, "routes": routes, "host": None if read_error else host_changes}
         _echo(msgspec.json.encode(output).decode())
         return
-    for rule in rules:
-        note = {"ok": "", "missing": "   MISSING", "left-over": "   left over"}[rule.state]
-        _echo(f"{rule.rule}{note}")
-    _echo("")
-    _print_table(_HEADINGS, [_row(route) for route in routes])
-    _echo("")
-    if read_error:
-        _echo(read_error)
-    else:
-        notes = {"ok": "", "missing": "MISSING", "left-over": "left over"}
-        headings = f"OUTSIDE TABLE {config.steering.table}", "SETTING", "NOTE"
-        _print_table(headings, [(line.change, line.setting, notes[line.state]) for line in host_changes])
+    states = [*(rule.state for rule in rules), *(route.state for route in routes), *(c.state for c in host_changes)]
+    sections = [
+        wrap(_verdict(config.node, states), terminal_width()),
+        ["Rules", *_align([(rule.rule, _NOTES[rule.state]) for rule in rules], "  ")],
+        [f"Routes in table {config.steering.table}", *_format_groups(map(_route_row, routes))] if routes else [],
+        wrap(read_error, terminal_width()),
+    ]
+    if host_changes:
+        rows = ((change.setting, (change.change, _NOTES[change.state])) for change in host_changes)
+        sections.append(["Other changes to this host, by setting", *_format_groups(rows)])
+    _echo("\n\n".join("\n".join(section) for section in sections if section))
 
 
-def _print_table(headings: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
-    widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
-    for row in (headings, *rows):
-        _echo("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+def _verdict(node: str, states: Sequence[str]) -> str:
+    if wrong := sum(state != "ok" for state in states):
+        return (
+            f"Found {count(wrong, 'difference')} from the settings of {node}. A running agent repairs its own rules "
+            "and routes. For anything that remains, run `sudo vagus-agent doctor`."
+        )
+    return f"The rules and routes of {node} match its settings."
+
+
+def _format_groups(rows: Iterable[tuple[str, tuple[str, ...]]]) -> Iterator[str]:
+    """Yield each heading once, followed by its rows in aligned columns."""
+    groups: dict[str, list[tuple[str, ...]]] = {}
+    for heading, row in rows:
+        groups.setdefault(heading, []).append(row)
+    for heading, group in groups.items():
+        yield f"  {heading}"
+        yield from _align(group, "    ")
+
+
+def _align(rows: Sequence[tuple[str, ...]], indent: str) -> Iterator[str]:
+    """Align the columns. The last one is a note, which gets its own line if the terminal is too narrow for it."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for *cells, note in rows:
+        line = indent + "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=False))
+        if not note or len(f"{line}  {note}") <= terminal_width():
+            yield f"{line}  {note}".rstrip()
+        else:
+            yield from (line.rstrip(), f"{indent}  ({note})")
 
 
 async def _route_lines(config: Config, kernel: Kernel) -> list[RouteLine]:
@@ -178,9 +203,11 @@ def _route_line(peer: str, route: Route, path: str | None = None) -> RouteLine:
     )
 
 
-def _row(line: RouteLine) -> tuple[str, ...]:
-    via = f"{line.gateway} dev {line.device}" if line.gateway else line.device or line.kind
-    return line.peer or "-", line.destination, line.path or "-", via, str(line.metric), line.note
+def _route_row(line: RouteLine) -> tuple[str, tuple[str, ...]]:
+    """Return the heading under which the route is listed, and its columns."""
+    via = f"via {line.gateway} " if line.gateway else ""
+    target = f"{via}dev {line.device}" if line.device else line.kind
+    return f"{line.peer} {line.destination}".strip(), (line.path or "-", target, f"metric {line.metric}", line.note)
 
 
 async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: bool) -> None:
@@ -198,7 +225,7 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
     if not removed:
         _echo(f"nothing to remove: no vagus {noun} is installed")
     elif not overrides_only:
-        _echo("a running vagus-agent restores them: stop it first to remove them for good")
+        _echo("A running agent restores them. To remove them for good, stop it first.")
 
 
 def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> int:

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Collection, Sequence
 
 from vagus_agent.config import Address
+from vagus_agent.diagnostics.phrases import join_names
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import LinkState
 from vagus_runtime.sdnotify import Notifier
@@ -28,8 +29,10 @@ def status_line(links: Sequence[LinkMonitor], broker: str, moved: Collection[str
     path.
     """
     alive = sum(link.state in (LinkState.UP, LinkState.DEGRADED) for link in links)
-    line = f"{alive} of {len(links)} links up; broker {broker or 'none'}"
-    return f"{line}; on another path: {', '.join(moved)}" if moved else line
+    parts = [f"{alive} of {len(links)} links up", f"broker {broker}" if broker else "not connected to a broker"]
+    if moved:
+        parts.append(f"on another path: {join_names(list(moved))}")
+    return "; ".join(parts)
 
 
 def report_missing_addresses(notifier: Notifier, missing: Sequence[Address]) -> None:

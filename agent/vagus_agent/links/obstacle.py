@@ -30,6 +30,17 @@ class Obstacle:
         return f"{self.text}; {self.remedy}"
 
 
+def enable_cluster_setting(setting: str) -> str:
+    return f"set {setting} = true under [cluster] in agent.toml, and run `systemctl reload vagus-agent`"
+
+
+def add_capability(capability: str) -> str:
+    return (
+        f"run `systemctl edit vagus-agent`, add the lines AmbientCapabilities={capability} and "
+        f"CapabilityBoundingSet={capability} under [Service], and run `systemctl restart vagus-agent`"
+    )
+
+
 def format_obstacles(obstacles: Sequence[Obstacle]) -> str:
     """Join the obstacles into one text for the report. Return "" if there are none."""
     text = ". Also: ".join(str(obstacle) for obstacle in obstacles)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from vagus_agent.config import Network
 from vagus_agent.overlay.ranges import in_tailscale_range, is_covered
@@ -47,6 +48,24 @@ class TailscaleConnection:
     relayed_by: str = ""
     # The subnet routes that the peer offers and that the tailnet has approved.
     subnets: tuple[Network, ...] = field(default=(), compare=False)
+
+
+class TailscalePeer(NamedTuple):
+    """Tailscale's view of a peer. `online` only means that the peer is connected to Tailscale's control server."""
+
+    online: bool
+    expired: bool = False
+    relay: Relay = Relay.IDLE
+
+
+class TailscaleView(NamedTuple):
+    """What `tailscale status` would show. `peers` lacks each peer to whose service addresses Tailscale has no route."""
+
+    state: str
+    online: bool
+    shields_up: bool
+    health: tuple[str, ...]
+    peers: Mapping[str, TailscalePeer]
 
 
 def unassigned(status: TailscaleSelf, networks: Iterable[Network]) -> list[Network]:

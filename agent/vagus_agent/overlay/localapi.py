@@ -22,7 +22,13 @@ from msgspec import Struct
 from vagus_agent import config
 from vagus_agent.collectors import http
 from vagus_agent.config import Address, Network
-from vagus_agent.overlay.checks import TailscaleConnection, TailscaleSelf, TailscaleServices
+from vagus_agent.overlay.checks import (
+    TailscaleConnection,
+    TailscalePeer,
+    TailscaleSelf,
+    TailscaleServices,
+    TailscaleView,
+)
 from vagus_protocol.messages import Relay, Tailscale, Transport
 
 # Maximum response size in bytes. The status of a tailnet with thousands of nodes takes several MB.
@@ -52,6 +58,8 @@ class _PeerStatus(Struct, rename="pascal"):
     peer_relay: str = ""
     last_handshake: str = ""
     active: bool = False
+    online: bool = False
+    expired: bool = False
     rx_bytes: int = 0
     tx_bytes: int = 0
     key_expiry: str | None = None
@@ -72,6 +80,7 @@ class _Prefs(Struct, rename="pascal"):
     advertise_routes: list[str] | None = None
     run_ssh: bool = msgspec.field(name="RunSSH", default=False)
     run_web_client: bool = False
+    shields_up: bool = False
     no_snat: bool = msgspec.field(name="NoSNAT", default=True)
 
 
@@ -137,6 +146,23 @@ async def read_self(tailscale: config.TailscaleConfig) -> TailscaleSelf | None:
         return None
 
 
+async def read_view(tailscale: config.TailscaleConfig, peers: Mapping[str, Sequence[Address]]) -> TailscaleView | None:
+    """Return what Tailscale reports about this node and `peers`, or None if tailscaled does not answer."""
+    try:
+        async with asyncio.timeout(tailscale.timeout_s):
+            status = _decoder.decode(await _get(tailscale.socket, "status"))
+            prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
+    except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+    routes, found = _PeerRoutes((status.peer or {}).values()), {}
+    for name, addresses in peers.items():
+        if (peer := next(filter(None, map(routes.peer_for, addresses)), None)) is not None:
+            relay = _connection(peer, (), (), time.time()).relay
+            found[name] = TailscalePeer(peer.online, peer.expired, relay or Relay.IDLE)
+    online = status.self is not None and status.self.online
+    return TailscaleView(status.backend_state[:_MAX_TEXT], online, prefs.shields_up, _health(status), found)
+
+
 async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices | None:
     """Return the services that tailscaled provides itself, such as SSH, or None if it does not answer."""
     try:
@@ -186,7 +212,7 @@ def parse_status(
         return _error_result(f"cannot parse tailscaled's status: {error}")
     state = Tailscale(
         backend_state=status.backend_state[:_MAX_TEXT],
-        health=tuple(text[:_MAX_TEXT] for text in (status.health or [])[:_MAX_HEALTH]),
+        health=_health(status),
         key_expires_s=_key_seconds_left(status.self, wall) if status.self is not None else None,
         exit_node=status.exit_node_status is not None,
     )
@@ -207,6 +233,10 @@ def parse_status(
                 )
                 carried[name] = carrier.rx_bytes + carrier.tx_bytes
     return state, connections, carried
+
+
+def _health(status: _LocalApiStatus) -> tuple[str, ...]:
+    return tuple(text[:_MAX_TEXT] for text in (status.health or [])[:_MAX_HEALTH])
 
 
 def _error_result(error: str) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:

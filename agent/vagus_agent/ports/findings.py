@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.obstacle import Obstacle, add_capability
 from vagus_protocol.ports import Firewall
 
 _KNOWN_FIREWALLS: Final = ("ufw", "firewalld", "nftables", "iptables")
@@ -27,28 +27,29 @@ def blocked(block: PortBlock) -> Obstacle:
     node, kind = block.client if block.outgoing else block.server, block.firewall.kind
     traffic = f"new connections from {block.client} to {_format_ports(block.ports)} of {block.server} over {block.path}"
     if kind in _KNOWN_FIREWALLS:
-        text, remedy = f"the firewall of {node} ({kind}) blocks {traffic}", f"on {node}: {open_command(block)}"
+        text, remedy = f"the firewall of {node} ({kind}) blocks {traffic}", f"on {node}, run `{open_command(block)}`"
         if kind == "nftables":
-            remedy += " (and in /etc/nftables.conf)"
+            remedy += ", and make it permanent in /etc/nftables.conf"
         elif kind == "iptables":
-            remedy += " (and in /etc/iptables)"
+            remedy += ", and make it permanent in /etc/iptables"
     else:
         text = f"a firewall blocks {traffic}"
         remedy = (
-            f"allow them on {block.firewall.interface} on both nodes (with ufw on {node}: {open_command(block)}), and"
-            " in that network's own access rules"
+            f"allow them on {block.firewall.interface} on both nodes, and in that network's own access rules. If {node}"
+            f" uses ufw, run `{open_command(block)}` there"
         )
     return Obstacle("ports-blocked", "firewall", text, remedy)
 
 
 def unreachable(peer: str, ports: Sequence[int]) -> Obstacle:
     text = f"no path accepts new connections to {_format_ports(ports)} of {peer}"
-    return Obstacle("ports-unreachable", f"peer {peer}", text, "check both nodes' firewalls, and the service")
+    remedy = f"allow them in both nodes' firewalls, and check that the service on {peer} uses the service address"
+    return Obstacle("ports-unreachable", f"peer {peer}", text, remedy)
 
 
 def unprivileged() -> Obstacle:
     text = "the agent cannot test TCP ports without CAP_NET_RAW"
-    return Obstacle("ports-untested", "firewall", text, "use the unit from: vagus-agent example vagus-agent.service")
+    return Obstacle("ports-untested", "firewall", text, add_capability("CAP_NET_RAW"))
 
 
 def open_command(block: PortBlock) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.obstacle import Obstacle, enable_cluster_setting
 from vagus_agent.routing import layout
 from vagus_protocol.messages import FirewallRule, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
@@ -23,12 +23,12 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
         case Code.MASQUERADED:
             subject = "containers"
             text = f"every move resets connections from {networks} to other nodes, because they are masqueraded"
-            remedy = "set snat_containers = true under [cluster] in agent.toml, then systemctl reload vagus-agent"
+            remedy = enable_cluster_setting("snat_containers")
             if config.cluster.snat_containers:
-                remedy = "cluster.snat_containers is on but not applied: see journalctl -u vagus-agent"
+                remedy = "look in `journalctl -u vagus-agent -n 50` for why the agent cannot apply snat_containers"
         case Code.TRANSLATED:
             subject, own = "containers", layout.own_address(config, 6 if is_ipv6 else 4)
-            text = f"a move may reset connections from {networks} to other nodes: vagus cannot replace their NAT rule"
+            text = f"a move may reset connections from {networks} to other nodes, because of their NAT rule"
             remedy = f"for traffic to other nodes, use SNAT to {own} instead of masquerading (docs/networks.md)"
         case Code.FORWARDING_BLOCKED if finding.rule is not None:
             interface = next((path.interface for path in config.paths if path.name == finding.path), finding.path)
@@ -37,26 +37,26 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
         case Code.FORWARDING_OFF:
             text = f"other nodes route {networks} through this node, but IP forwarding is off"
             setting = "net.ipv6.conf.all.forwarding" if is_ipv6 else "net.ipv4.ip_forward"
-            remedy = f"sysctl -w {setting}=1, and add it to /etc/sysctl.d"
+            remedy = f"run `sysctl -w {setting}=1`, and make it permanent in /etc/sysctl.d"
         case Code.FORWARDING_RETURN_ROUTE:
             text = f"machines in {networks} need a route back through this node, which Tailscale's NAT hides"
-            remedy = "add that route, then tailscale set --snat-subnet-routes=false so that both paths behave alike"
+            remedy = "add that route, then run `tailscale set --snat-subnet-routes=false` so that both paths agree"
         case Code.FORWARDING_UNCHECKED if finding.peer:
             text = f"{finding.peer} has not checked whether it forwards {networks} on the backup"
-            remedy = f"make sure that {finding.peer} runs vagus 0.4 or later, then run vagus-agent doctor there"
+            remedy = f"start the agent on {finding.peer}, or upgrade it if it is older than release 0.4"
         case Code.FORWARDING_UNCHECKED:
             text = f"cannot check forwarded traffic of {networks}, because this node uses iptables-legacy"
             remedy = "make sure that the FORWARD chain admits the backup's interface in both directions"
         case Code.TAILSCALE_SSH:
             subject, text = (
                 "tailscale",
-                "Tailscale SSH is on: its sessions end inside tailscaled, and a move resets them",
+                "Tailscale SSH is on, and a move resets its sessions",
             )
             remedy = "check that your key logs in to this node's own SSH server, which takes over on the backup"
         case Code.TAILSCALE_SSH_ONLY:
             subject = "tailscale"
-            text = "Tailscale SSH is the only way to log in: while Tailscale is down, nobody can reach this node by SSH"
-            remedy = "apt install openssh-server, and add your key to ~/.ssh/authorized_keys"
+            text = "Tailscale SSH is the only way to log in, so nobody can log in here while Tailscale is down"
+            remedy = "run `apt install openssh-server`, and add your key to ~/.ssh/authorized_keys"
         case Code.TAILSCALE_SERVE:
             subject = "tailscale"
             text = f"tailscaled serves TCP port {ports} itself (tailscale serve), and those connections cannot move"
@@ -66,7 +66,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             text = f"a move would reset the open connection to port {ports} of {finding.peer}, which ends in tailscaled"
             remedy = "close it before a drill or switchover"
         case _:
-            text, remedy = f"the running agent reports {finding.code}", "systemctl restart vagus-agent"
+            text, remedy = f"the running agent reports {finding.code}", "run `systemctl restart vagus-agent`"
     return Obstacle(finding.code, subject, text, remedy)
 
 
@@ -77,15 +77,15 @@ def _open_forwarding(rule: FirewallRule, interface: str) -> str:
             # By default, ufw adds a rule at the end. The new rules would then come after the rule that drops the
             # traffic.
             allow = "prepend allow" if rule.chain.endswith("user-forward") else "allow"
-            return f"ufw route {allow} in on {interface} && ufw route {allow} out on {interface}"
+            return f"run `ufw route {allow} in on {interface} && ufw route {allow} out on {interface}`"
         case "firewalld":
             return f"put {interface} into the same firewalld zone as the primary path's interface"
         case "iptables":
             tool = "ip6tables" if rule.table.startswith("ip6") else "iptables"
             commands = (f"{tool} -I FORWARD -{direction} {interface} -j ACCEPT" for direction in "io")
-            return f"{' && '.join(commands)} (and in /etc/iptables)"
+            return f"run `{' && '.join(commands)}`, and make it permanent in /etc/iptables"
         case _:
             commands = (
                 f"nft insert rule {rule.table} {rule.chain} {direction}ifname {interface} accept" for direction in "io"
             )
-            return f"{' && '.join(commands)} (and in /etc/nftables.conf)"
+            return f"run `{' && '.join(commands)}`, and make it permanent in /etc/nftables.conf"

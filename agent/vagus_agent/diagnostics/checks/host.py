@@ -35,7 +35,7 @@ def check_interface(config: Config, path: PathConfig, facts: HostFacts) -> Itera
             start_command(path, facts),
         )
     elif not device.up:
-        remedy = RELOAD_TUNNEL if path.tunnel is not None else f"ip link set {path.interface} up"
+        remedy = RELOAD_TUNNEL if path.tunnel is not None else f"run `ip link set {path.interface} up`"
         yield Obstacle("interface-down", f"path {path.name}", f"interface {path.interface} is down", remedy)
 
 
@@ -48,7 +48,7 @@ def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Ob
         yield Obstacle(
             "small-mtu",
             f"path {path.name}",
-            f"the MTU of {path.interface} is {device.mtu}, below the {MIN_MTU} that traffic needs: {consequence}",
+            f"the MTU of {path.interface} is {device.mtu}, below the {MIN_MTU} that traffic needs, so {consequence}",
             interface_remedy(f"ip link set {path.interface} mtu {MIN_MTU}", "MTU", path, facts),
         )
 
@@ -60,20 +60,19 @@ def check_address_placement(address: Address, devices: Iterable[str], unit: str)
     """
     if "lo" in devices:
         return None
-    remedy = (
-        f"ip addr add {address}/{address.max_prefixlen} dev lo (and in the network configuration, for the next boot)"
-    )
+    remedy = f"run `ip addr add {address}/{address.max_prefixlen} dev lo`, and make it permanent for the next boot"
     if unit:
-        remedy = f"systemctl restart {unit}"
+        remedy = f"run `systemctl restart {unit}`"
     names = ", ".join(sorted(devices))
     if names:
         return Obstacle(
             "address-misplaced",
             "service address",
-            f"{address} is only on {names}: its connections break if that interface goes away",
+            f"the service address {address} is only on {names}, so its connections break if that interface goes away",
             remedy,
         )
-    return Obstacle("address-missing", "service address", f"{address} is not on any interface", remedy)
+    text = f"the service address {address} is not on any interface"
+    return Obstacle("address-missing", "service address", text, remedy)
 
 
 def check_service_addresses(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
@@ -102,9 +101,11 @@ def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: Host
         if reason and not (
             facts.routed_paths.get(str(address)) and facts.lookups.get(str(address), RouteLookup()).error
         ):
-            remedy = f"sysctl -w net.ipv4.conf.{path.interface}.rp_filter=2 (and in /etc/sysctl.d)"
+            # sysctl writes a dot in an interface's name as a slash.
+            setting = f"net.ipv4.conf.{path.interface.replace('.', '/')}.rp_filter=2"
+            remedy = f"run `sysctl -w {setting}`, and make it permanent in /etc/sysctl.d"
             if "rp_filter" not in reason:
-                remedy = f"is our service address on lo, and {path.interface} up?"
+                remedy = f"check that this node's service address is on lo, and that {path.interface} is up"
             yield Obstacle("rp-filter", "rp_filter", reason, remedy)
             return
 
@@ -116,7 +117,7 @@ def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacl
         and any(candidate.version == 6 for candidate in peer.addresses)
     ):
         remedy = "remove ipv6.disable=1 from the kernel command line, or the IPv6 service address from the settings"
-        yield Obstacle("family-missing", "IPv6", "this host has no IPv6: only IPv4 is steered", remedy)
+        yield Obstacle("family-missing", "IPv6", "this host has no IPv6, so only IPv4 fails over", remedy)
 
 
 def check_conntrack(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
@@ -130,5 +131,5 @@ def check_conntrack(config: Config, path: PathConfig, facts: HostFacts) -> Itera
 
 def conntrack_obstacle(error: str) -> Obstacle:
     text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
-    remedy = "run as root; modprobe nf_conntrack_netlink; or turn flush_conntrack off"
+    remedy = "run `modprobe nf_conntrack_netlink`, or turn steering.flush_conntrack off"
     return Obstacle("conntrack-refused", "conntrack", text, remedy)

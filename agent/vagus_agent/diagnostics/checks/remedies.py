@@ -13,22 +13,28 @@ from vagus_agent.diagnostics.model import (
 )
 
 # This command reapplies the tunnel's mark, MTU and rules, and keeps its peers.
-RELOAD_TUNNEL: Final = "systemctl reload-or-restart vagus-tunnel"
+RELOAD_TUNNEL: Final = "run `systemctl reload-or-restart vagus-tunnel`"
+RESTART_TAILSCALED: Final = "run `systemctl restart tailscaled`"
+# If Tailscale has any non-default setting, a bare `tailscale up` only prints the full command.
+TAILSCALE_LOGIN: Final = "run `tailscale up`, then open the link or run the command that it prints"
+AGENT_LOG: Final = "`journalctl -u vagus-agent -n 50`"
 
 
 def start_command(path: PathConfig, facts: HostFacts) -> str:
     if path.tunnel is not None:
-        return "systemctl restart vagus-tunnel"
+        return "run `systemctl restart vagus-tunnel`"
     if path.interface in facts.wg_quick:
-        return f"systemctl restart wg-quick@{path.interface}"
-    return "systemctl restart tailscaled" if path.interface.startswith("tailscale") else "start its tunnel"
+        return f"run `systemctl restart wg-quick@{path.interface}`"
+    if path.interface.startswith("tailscale"):
+        return RESTART_TAILSCALED
+    return f"start the program that creates {path.interface}"
 
 
 def with_persistence_hint(command: str, setting: str, path: PathConfig, facts: HostFacts) -> str:
-    """Return `command` with a hint on making it permanent. `setting` is wg-quick's name for the option."""
+    """Return a remedy that runs `command` and makes it permanent. `setting` is wg-quick's name for the option."""
     if path.interface in facts.wg_quick:
-        return f"{command} (and as {setting} in /etc/wireguard/{path.interface}.conf)"
-    return f"{command} (and in its tunnel's configuration)"
+        return f"run `{command}`, and make it permanent with {setting} in /etc/wireguard/{path.interface}.conf"
+    return f"run `{command}`, and make it permanent in the configuration of {path.interface}"
 
 
 def interface_remedy(command: str, setting: str, path: PathConfig, facts: HostFacts) -> str:

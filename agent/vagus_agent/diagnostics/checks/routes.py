@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from vagus_agent.config import Address, Config, PathConfig, Peer
 from vagus_agent.diagnostics.checks.remedies import (
+    AGENT_LOG,
     interface_remedy,
 )
 from vagus_agent.diagnostics.model import (
@@ -30,7 +31,7 @@ def check_route_installed(config: Config, peer: Peer, path: PathConfig, facts: H
                 "route-refused",
                 f"peer {peer.name}",
                 f"table {config.steering.table} has no route to {address} via {path.interface}",
-                "see the vagus-agent log for the kernel's error",
+                f"look for the kernel's error in {AGENT_LOG}",
             )
 
 
@@ -62,7 +63,7 @@ def _shadowed(config: Config, peer: Peer, facts: HostFacts, harmless_path: str |
             "rule-before-ours",
             f"peer {peer.name}",
             f"{label} matches a rule before ours, and goes via dev {lookup.device}, table {lookup.table}",
-            f"remove, or choose a lower priority than: {culprits}",
+            f"remove that rule, or set steering.priority below it and restart vagus-agent. Earlier rules: {culprits}",
         )
 
 
@@ -100,7 +101,10 @@ def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Ob
             ]:
                 text += f" ({'; '.join(map(str, refusing[:3]))})"
             yield Obstacle(
-                "misrouted", f"peer {peer.name}", text, f"remove it: see {ip} rule and {ip} route show table {table}"
+                "misrouted",
+                f"peer {peer.name}",
+                text,
+                f"find it with `{ip} rule` or `{ip} route show table {table}`, and remove it",
             )
 
 
@@ -125,7 +129,7 @@ def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFact
     address = first_misrouted_address(peer, facts) or peer.addresses[0]
     lookup, earlier_rules = facts.lookups.get(str(address), RouteLookup()), facts.shadowing.get(address.version, ())
     marked = {rule: device for (target, rule), device in facts.marked.items() if target == str(address)}
-    remedy = f"see ip route get {address}, and remove that route or exclude {address} from the VPN"
+    remedy = f"find the route with `ip route get {address}`, and remove it or exclude {address} from the VPN"
     if lookup.error:
         device, rules = "", [rule for rule in earlier_rules if rule.action != "lookup"] or list(earlier_rules)
         cause = "the kernel has no route for it"
@@ -138,7 +142,7 @@ def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFact
     else:
         device, rules = "", [rule for rule in earlier_rules if rule.selector and not rule.suppresses]
         cause = "a firewall or a conditional rule intercepts it"
-        remedy = f"allow {address} in the VPN's kill switch or the firewall: see nft list ruleset"
+        remedy = f"allow {address} in the VPN's kill switch or the firewall, whose rules `nft list ruleset` shows"
     if rules:
         cause += f" ({'; '.join(map(str, rules[:3]))})"
         remedy = f"remove that rule, or exclude {address} from it"
@@ -157,8 +161,8 @@ def check_prefix_overlap(config: Config, peer: Peer, facts: HostFacts) -> Iterat
         for network, device in facts.lans.items():
             if network.version == prefix.version and network.overlaps(prefix):
                 text = (
-                    f"its prefix {prefix} overlaps {network} on {device}: traffic for that local network goes to the "
-                    "peer"
+                    f"the prefix {prefix} of {peer.name} overlaps {network} on {device}, so traffic for that local "
+                    f"network goes to {peer.name}"
                 )
                 yield Obstacle(
                     "prefix-overlap",
@@ -193,7 +197,7 @@ def _captured_endpoints(
             yield Obstacle(
                 "tunnel-captured",
                 f"path {path.name}",
-                f"the route to its endpoint {tunnel_peer.endpoint} goes through {primary.interface}",
+                f"the route to {path.interface}'s endpoint {tunnel_peer.endpoint} goes through {primary.interface}",
                 interface_remedy(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
             )
 
@@ -210,8 +214,8 @@ def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: 
                 "network-captured",
                 f"path {path.name}",
                 f"the route to {address}, {peer.name}'s address on {path.interface}, goes through {primary.interface}",
-                "with an exit node: tailscale set --exit-node-allow-lan-access; otherwise do not accept a subnet "
-                "route that covers it",
+                "if this node uses an exit node, run `tailscale set --exit-node-allow-lan-access`. Otherwise, withdraw "
+                "the subnet route that covers this address",
             )
             return
 
@@ -237,6 +241,6 @@ def check_behind_vpn(config: Config, peer: Peer, path: PathConfig, facts: HostFa
                 "behind-vpn",
                 subject,
                 text,
-                f"do not mark these packets, or set steering.priority below {rule.priority}",
+                f"do not mark these packets, or set steering.priority below {rule.priority} and restart vagus-agent",
             )
             return

@@ -8,13 +8,15 @@ from typing import Final
 
 from vagus_agent.config import Address, Config, PathConfig, Peer
 from vagus_agent.diagnostics.checks.remedies import (
+    RESTART_TAILSCALED,
+    TAILSCALE_LOGIN,
     interface_remedy,
 )
 from vagus_agent.diagnostics.model import (
     HostFacts,
 )
 from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
-from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.obstacle import Obstacle, enable_cluster_setting
 from vagus_agent.overlay.checks import TailscaleSelf, unadvertised, unapproved, unassigned
 from vagus_agent.overlay.firewall_text import (
     PASSING_VERDICT,
@@ -32,14 +34,14 @@ _STOPPED_STATES: Final = {
     "NeedsLogin": (
         "tailscale-logged-out",
         "Tailscale is logged out",
-        "tailscale up, then the command that it prints",
+        TAILSCALE_LOGIN,
     ),
     "NeedsMachineAuth": (
         "tailscale-not-approved",
         "Tailscale is waiting for an admin to approve this machine",
-        "approve it in the admin console",
+        "approve it in Tailscale's admin console",
     ),
-    "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "tailscale up"),
+    "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "run `tailscale up`"),
 }
 
 
@@ -55,7 +57,7 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         unknown = (
             "tailscale-stopped",
             f"Tailscale is not running: its state is {status.state}",
-            "systemctl status tailscaled",
+            f"{RESTART_TAILSCALED}. If that does not help, read `journalctl -u tailscaled -n 50`",
         )
         code, text, remedy = _STOPPED_STATES.get(status.state, unknown)
         if status.state == "NeedsLogin" and status.key_left_s is not None and status.key_left_s <= 0:
@@ -67,12 +69,12 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         routes = ",".join(map(str, (*status.advertised, *missing)))
         text = f"Tailscale does not advertise {' and '.join(map(str, missing))}"
         remedy = (
-            f"tailscale set --advertise-routes={routes}, and approve it; "
-            "k3s withdraws advertised routes in k3s-killall.sh, and at each start with --vpn-auth"
+            f"run `tailscale set --advertise-routes={routes}`, and approve the routes in Tailscale's admin console. "
+            "Note that k3s withdraws advertised routes in k3s-killall.sh, and at each start with --vpn-auth"
         )
         yield Obstacle("route-not-advertised", "tailscale", text, remedy)
     if pending := unapproved(status, networks):
-        text = f"Tailscale does not carry {' and '.join(map(str, pending))}: advertised, but not approved"
+        text = f"Tailscale's route to {' and '.join(map(str, pending))} is advertised, but not approved"
         yield Obstacle(
             "route-not-approved",
             "tailscale",
@@ -81,15 +83,18 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         )
     if foreign := unassigned(status, networks):
         addresses = " and ".join(map(layout.format_destination, foreign))
-        text = f"{addresses} is not this node's address in Tailscale: see tailscale ip"
-        remedy = "correct `addresses` here and at its peers, or add the node again (vagusctl nodes add --again)"
+        text = f"{addresses} is not this node's address in Tailscale"
+        remedy = (
+            f"on the controller, run `vagusctl nodes add {config.node} --again`, and run the line that it prints here. "
+            "If you did not add this node with such a line, put the addresses from `tailscale ip` into its settings"
+        )
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
     # Tailscale always routes the addresses in its own range. `--accept-routes` is needed only if a service address or a
     # peer's prefix lies outside this range.
     routed = [*networks, *(destination for peer in config.peers for destination in layout.destinations(peer))]
     if not status.accepts_routes and not all(map(in_tailscale_range, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
-        yield Obstacle("routes-not-accepted", "tailscale", text, "tailscale set --accept-routes")
+        yield Obstacle("routes-not-accepted", "tailscale", text, "run `tailscale set --accept-routes`")
 
 
 def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
@@ -103,10 +108,7 @@ def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iter
         # Use whole days, so that the text changes only once a day.
         days = int(status.key_left_s / _DAY_S)
         when = "in less than a day" if days < 1 else f"in {days} day{'s' if days > 1 else ''}"
-        remedy = (
-            "disable key expiry in the admin console, or run tailscale up --force-reauth, then the command that it "
-            "prints"
-        )
+        remedy = "disable key expiry in Tailscale's admin console, or log in again with `tailscale up --force-reauth`"
         yield Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
 
 
@@ -127,14 +129,17 @@ def check_cgnat(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) 
     peer_address = _cgnat_address(peer)
     first_rule = next((line for line in facts.firewall or () if applies_to_device(line, path.interface)), None)
     if peer_address is not None and first_rule is not None and not PASSING_VERDICT.search(first_rule):
-        remedy = "set admit_backup = true under [cluster] and reload vagus-agent, or "
+        attribute = (
+            "give this node the attribute disable-linux-cgnat-drop-rule in your tailnet (Tailscale 1.98 or later)"
+        )
+        remedy = f"{enable_cluster_setting('admit_backup')}. Alternatively, {attribute}"
         if config.cluster.admit_backup:
-            remedy = "cluster.admit_backup needs a running agent and iptables-nft; with iptables-legacy "
+            remedy = f"check that the agent is running. If this node uses iptables-legacy, {attribute}"
         yield Obstacle(
             "cgnat-dropped",
             "cgnat",
             f"Tailscale's firewall drops {peer_address} (and all of {CGNAT}) on every interface but its own",
-            f"{remedy}set node attribute disable-linux-cgnat-drop-rule (Tailscale 1.98)",
+            remedy,
         )
 
 
@@ -163,5 +168,5 @@ def check_shared_path(config: Config, peer: Peer, path: PathConfig, facts: HostF
                 "shared-path",
                 f"path {other.name}",
                 f"Tailscale may send its own packets through {other.interface}, so both paths would fail together",
-                interface_remedy(" and ".join(commands), "PostUp", other, facts),
+                interface_remedy(" && ".join(commands), "PostUp", other, facts),
             )

@@ -6,6 +6,7 @@ from collections.abc import Container, Iterator
 
 from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.diagnostics.checks.remedies import (
+    AGENT_LOG,
     start_command,
     with_persistence_hint,
 )
@@ -14,7 +15,7 @@ from vagus_agent.diagnostics.model import (
     peer_covering,
     tunnel_peers_of,
 )
-from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.obstacle import Obstacle, add_capability
 from vagus_agent.routing import layout
 from vagus_protocol.messages import LinkState, Transport
 
@@ -51,16 +52,16 @@ def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostF
         problems.append(
             f"{' and '.join(unassigned)} of {peer.name} {verb} in no WireGuard peer's AllowedIPs on {path.interface}"
         )
-    remedy = f"add the missing addresses to the AllowedIPs of {peer.name} (with wg set, and in the configuration file)"
+    remedy = f"add the missing addresses to the AllowedIPs of {peer.name} in the configuration of {path.interface}"
     if path.name in peer.tunnels:
         remedy = (
-            "the running agent sets them, unless a peer that it did not add has this key or these addresses: remove"
-            f" that peer from {path.interface}; journalctl -u vagus-agent shows other errors"
+            f"check that the agent is running. If you added a peer with this key or these addresses to {path.interface}"
+            f" yourself, remove it. Otherwise, look for an error in {AGENT_LOG}"
         )
     elif path.tunnel is not None:
         remedy = (
-            f"this node has no WireGuard key for {peer.name}: run vagus-agent doctor there or, if agent.toml lists "
-            f"that peer, add its tunnels.{path.name}"
+            f"this node has no WireGuard key for {peer.name}. If agent.toml lists that peer, add tunnels.{path.name} to"
+            f" its entry. Otherwise, check that {peer.name} has [paths.tunnel] and that its agent reaches the broker"
         )
     elif expected is not None:
         wanted = [*(str(network) for network in expected.allowed), *unassigned, *(prefix for prefix, _ in misassigned)]
@@ -79,14 +80,14 @@ def check_endpoint_moved(config: Config, peer: Peer, path: PathConfig, facts: Ho
         return
     for tunnel_peer in tunnel_peers_of(peer, path, facts):
         if tunnel_peer.silent:
-            update = f"wg set {path.interface} peer {tunnel_peer.key} endpoint HOST:PORT"
+            update = f"run `wg set {path.interface} peer {tunnel_peer.key} endpoint HOST:PORT`"
             if path.interface in facts.wg_quick:
-                update = f"systemctl reload wg-quick@{path.interface} (resolves its name again)"
+                update = f"run `systemctl reload wg-quick@{path.interface}` to look up its name again"
             yield Obstacle(
                 "endpoint-silent",
                 f"path {path.name}",
                 f"{peer.name} does not answer at {tunnel_peer.endpoint}, its endpoint on {path.interface}",
-                f"if it has a new address: {update}; otherwise a firewall is blocking it",
+                f"if {peer.name} has a new address, {update}. Otherwise, open WireGuard's port in its firewall",
             )
 
 
@@ -107,16 +108,16 @@ def _fault_obstacles(path: PathConfig, facts: HostFacts, parts: Container[str]) 
     if "device" in parts:
         text = f"the agent cannot manage the WireGuard peers of {path.interface}: {errors['device']}"
         yield Obstacle(
-            "wireguard-refused", subject, text, f"with wireguard-go: {_capability_remedy('CAP_DAC_OVERRIDE')}"
+            "wireguard-refused", subject, text, f"if this node uses wireguard-go, {add_capability('CAP_DAC_OVERRIDE')}"
         )
     if "discovery" in parts:
         text = f"the agent cannot find LAN or direct endpoints without CAP_NET_RAW: {errors['discovery']}"
-        yield Obstacle("discovery-refused", subject, text, _capability_remedy("CAP_NET_RAW"))
+        yield Obstacle("discovery-refused", subject, text, add_capability("CAP_NET_RAW"))
     if "relay" in parts:
         text = f"this relay cannot write its nftables table: {errors['relay']}"
         remedy = (
-            "modprobe nft_fwd_netdev (in a container: on its host; after a kernel upgrade: reboot), or set relay ="
-            " false in [paths.tunnel] and let another node relay"
+            "run `modprobe nft_fwd_netdev`, on the host if this is a container. After a kernel upgrade, reboot. "
+            "Alternatively, set relay = false in [paths.tunnel] and let another node relay"
         )
         yield Obstacle("relay-refused", subject, text, remedy)
     if "route" in parts:
@@ -136,13 +137,6 @@ def _needed_parts(config: Config, peer: Peer, path: PathConfig, facts: HostFacts
         yield "relay"
     if not path.endpoint and (link.state is LinkState.DOWN or link.transport == Transport.RELAYED):
         yield from ("discovery", "route")
-
-
-def _capability_remedy(capability: str) -> str:
-    return (
-        f"systemctl edit vagus-agent, add AmbientCapabilities={capability} and CapabilityBoundingSet={capability} under"
-        " [Service], and restart it"
-    )
 
 
 def check_peer_unreachable(config: Config, peer: Peer, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
@@ -167,7 +161,8 @@ def check_peer_unreachable(config: Config, peer: Peer, path: PathConfig, facts: 
     elif path.endpoint:
         text = f"{peer.name} cannot reach this node at {path.endpoint}"
         remedy = (
-            f"{_open_port_remedy(config.node, path.endpoint)}; if it is open, run vagus-agent doctor on {peer.name}"
+            f"{_open_port_remedy(config.node, path.endpoint)}. If it is open, check that the tunnel of "
+            f"{peer.name} is up, and that its network allows outgoing UDP"
         )
         yield Obstacle("own-endpoint-unreached", f"path {path.name}", text, remedy)
     else:
@@ -181,27 +176,32 @@ def _check_relaying(config: Config, peer: Peer, path: PathConfig, facts: HostFac
     relays = [other for other in reachable if other.tunnels[path.name].relay]
     working = [other for other in relays if facts.agent.link(other, path).state is not LinkState.DOWN]
     if not peer.tunnels[path.name].port:
-        text = f"{peer.name} cannot be relayed: it runs release 0.2, or its agent does not manage its WireGuard peers"
-        yield Obstacle("peer-not-relayable", subject, text, f"upgrade {peer.name}, or give either node an endpoint")
+        text = f"{peer.name} cannot be relayed, because it runs release 0.2 or manages no WireGuard peers"
+        remedy = f"upgrade {peer.name} as docs/maintenance.md describes, or give either node an endpoint"
+        yield Obstacle("peer-not-relayable", subject, text, remedy)
     elif not reachable:
         remedy = (
-            "add a node with a public address, or forward a UDP port to one node and set its endpoint (agent.toml;"
-            " with Ansible: vagus_backup_endpoint)"
+            "add a node with a public address, or forward a UDP port to one node and set endpoint in its"
+            " agent.toml. With Ansible, set vagus_backup_endpoint"
         )
         yield Obstacle("no-reachable-node", subject, "no node has an endpoint, so none can relay", remedy)
     elif not relays:
-        remedy = f"{reachable[0].name} needs release 0.3, [paths.tunnel] with relay = true, and an unmetered path"
+        remedy = (
+            f"{reachable[0].name} needs release 0.3 or later, [paths.tunnel] with relay = true, and an unmetered path"
+        )
         yield Obstacle("no-relay", subject, "no reachable node offers to relay", remedy)
     elif not any(address.version == 4 for address in peer.via.get(path.name, ())):
-        text = f"{peer.name} cannot be relayed: it has no IPv4 address on {path.interface}"
+        text = f"{peer.name} cannot be relayed, because it has no IPv4 address on {path.interface}"
         yield Obstacle("peer-not-relayable", subject, text, "give every node an IPv4 address in this path's networks")
     elif not working:
         yield from (_silent_endpoint(other, path) for other in relays)
     else:
         text = f"relay {working[0].name} answers, but {peer.name} does not answer through it"
-        yield Obstacle(
-            "relayed-peer-silent", subject, text, f"run vagus-agent doctor on {peer.name} and {working[0].name}"
+        remedy = (
+            f"check that the tunnel of {peer.name} is up, and that its network allows outgoing UDP. On {peer.name} and "
+            f"{working[0].name}, {AGENT_LOG} shows any cause that their agents found"
         )
+        yield Obstacle("relayed-peer-silent", subject, text, remedy)
 
 
 def _silent_endpoint(peer: Peer, path: PathConfig) -> Obstacle:

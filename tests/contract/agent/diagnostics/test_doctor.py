@@ -6,6 +6,7 @@ import asyncio
 import json
 import logging
 import pathlib
+import re
 import sys
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
@@ -100,9 +101,9 @@ def test_doctor_reports_leftover_routes_and_rules(host: Netns) -> None:
         "route add 10.99.0.9/32 dev backup0 metric 10 table 6000 proto 118",
     )
     assert run_doctor(host) == {
-        ("problem", "rule", "is left over: IPv4 rule 4900: from all lookup 6000"),
-        ("problem", "ladder", "is left over: 10.99.0.9/32 dev backup0 metric 10 table 254"),
-        ("problem", "ladder", "is left over: 10.99.0.9/32 dev backup0 metric 10 table 6000"),
+        ("problem", "rule", "a rule is left over: IPv4 rule 4900: from all lookup 6000"),
+        ("problem", "ladder", "a route is left over: 10.99.0.9/32 dev backup0 metric 10 table 254"),
+        ("problem", "ladder", "a route is left over: 10.99.0.9/32 dev backup0 metric 10 table 6000"),
     }
 
 
@@ -111,7 +112,7 @@ def test_doctor_reports_another_programs_rule_that_diverts_traffic_to_a_peer(hos
     rule = "IPv4 rule 4000: from all to 192.168.30.0/25 lookup 77"
     assert run_doctor(host) == {
         ("problem", "peer tokyo", f"192.168.30.0/24 {wording.RULE_BEFORE_OURS}, and goes via dev lan0, table 77"),
-        ("note", "rule", f"{rule} (protocol 4, static) comes before our rule: traffic that matches it bypasses vagus"),
+        ("note", "rule", f"traffic bypasses vagus if it matches this earlier rule: {rule} (protocol 4, static)"),
     }
 
 
@@ -125,8 +126,8 @@ def test_rule_that_diverts_only_some_packets_is_reported_as_a_note_and_not_as_a_
 ) -> None:
     host.ip("route add default dev lan0 table 77", f"rule add pref 4000 {condition} lookup 77 protocol static")
     text = (
-        f"IPv4 rule 4000: from all{expected} lookup 77 (protocol 4, static) comes before our rule: traffic that "
-        "matches it bypasses vagus"
+        f"traffic bypasses vagus if it matches this earlier rule: IPv4 rule 4000: from all{expected} lookup 77 "
+        "(protocol 4, static)"
     )
     assert run_doctor(host) == {("note", "rule", text)}
 
@@ -134,9 +135,25 @@ def test_rule_that_diverts_only_some_packets_is_reported_as_a_note_and_not_as_a_
 def test_doctor_reports_a_peer_address_range_that_overlaps_a_local_network(host: Netns) -> None:
     host.ip("addr add 192.168.30.5/25 dev lan0")
     text = (
-        "its prefix 192.168.30.0/24 overlaps 192.168.30.0/25 on lan0: traffic for that local network goes to the peer"
+        "the prefix 192.168.30.0/24 of tokyo overlaps 192.168.30.0/25 on lan0, so traffic for that local network goes "
+        "to tokyo"
     )
     assert run_doctor(host) == {("problem", "peer tokyo", text)}
+
+
+def test_doctor_and_routes_show_start_with_a_verdict_and_fit_80_columns(
+    host: Netns, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    host.ip("route del 10.99.0.2/32 table 5180 metric 100", "route add 10.99.0.9/32 dev backup0 table 6000 proto 118")
+    with host.inside():
+        assert doctor.run(CONFIG, verbose=True) == 1
+        findings = capsys.readouterr().out
+        assert routes_command.show(CONFIG) == 0
+        routes = capsys.readouterr().out
+    assert re.match(r"Found \d problems on austin", findings)
+    assert re.match(r"Found \d differences from the settings of austin", routes)
+    assert max(map(len, (findings + routes).splitlines())) <= 80
 
 
 def test_doctor_and_routes_commands_support_json_output(host: Netns, capsys: pytest.CaptureFixture[str]) -> None:
@@ -155,9 +172,11 @@ def test_doctor_and_routes_commands_support_json_output(host: Netns, capsys: pyt
     assert {
         "state": "ok",
         "subject": "service address",
-        "text": "10.99.0.1 is on lo",
+        "text": "the service address 10.99.0.1 is on lo",
         "remedy": "",
         "code": "",
+        "evidence": [],
+        "implied": False,
     } in report["findings"]
     assert {rule["state"] for rule in listing["rules"]} == {"ok"}
     states = {(route["peer"], route["destination"], route["metric"]): route["state"] for route in listing["routes"]}

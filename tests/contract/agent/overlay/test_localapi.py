@@ -5,17 +5,26 @@ from __future__ import annotations
 import asyncio
 import json
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 
 from vagus_agent import config
-from vagus_agent.overlay.checks import TailscaleConnection, TailscaleSelf, TailscaleServices
-from vagus_agent.overlay.localapi import MAX_RESPONSE_BYTES, TailscaleProbe, read_self, read_services
+from vagus_agent.overlay.checks import (
+    TailscaleConnection,
+    TailscalePeer,
+    TailscaleSelf,
+    TailscaleServices,
+    TailscaleView,
+)
+from vagus_agent.overlay.localapi import MAX_RESPONSE_BYTES, TailscaleProbe, read_self, read_services, read_view
 from vagus_protocol.messages import Relay, Tailscale
 
+T = TypeVar("T")
 PEERS = {"pi-2": (ip_address("10.118.0.2"),)}
 STATUS = json.dumps(
     {
@@ -147,14 +156,41 @@ SELF = {
 PREFS = {"RouteAll": False, "AdvertiseRoutes": ["10.118.0.1/32", "fd76::1/128"], "NetfilterMode": 2}
 
 
-async def read_own_state(socket_path: str, responses: dict[bytes, bytes]) -> TailscaleSelf | None:
+async def query_tailscaled(
+    socket_path: str, responses: dict[bytes, bytes], read: Callable[[config.TailscaleConfig], Awaitable[T]]
+) -> T:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         target = (await reader.readuntil(b"\r\n\r\n")).split()[1]
         writer.write(with_length(responses[target]) if target in responses else b"HTTP/1.1 404 Not Found\r\n\r\n")
         writer.close()
 
     async with await asyncio.start_unix_server(serve, socket_path):
-        return await read_self(config.TailscaleConfig(socket=socket_path, timeout_s=0.5))
+        return await read(config.TailscaleConfig(socket=socket_path, timeout_s=30))
+
+
+async def read_own_state(socket_path: str, responses: dict[bytes, bytes]) -> TailscaleSelf | None:
+    return await query_tailscaled(socket_path, responses, read_self)
+
+
+def test_tailscales_view_of_the_peers_is_read_from_tailscaled(socket_path: str) -> None:
+    peers = {
+        "a": {"TailscaleIPs": ["100.64.0.2"], "Online": True, "CurAddr": "192.0.2.2:41641"},
+        "b": {"PrimaryRoutes": ["100.64.0.3/32"], "Expired": True},
+    }
+    status = {"BackendState": "Running", "Self": {"Online": True}, "Health": ["no DERP"], "Peer": peers}
+    responses = {
+        b"/localapi/v0/status": json.dumps(status).encode(),
+        b"/localapi/v0/prefs": json.dumps(PREFS | {"ShieldsUp": True}).encode(),
+    }
+    read = partial(read_view, peers={f"pi{number}": [ip_address(f"100.64.0.{number}")] for number in (2, 3, 4)})
+    assert asyncio.run(query_tailscaled(socket_path, responses, read)) == TailscaleView(
+        state="Running",
+        online=True,
+        shields_up=True,
+        health=("no DERP",),
+        peers={"pi2": TailscalePeer(online=True, relay=Relay.DIRECT), "pi3": TailscalePeer(online=False, expired=True)},
+    )
+    assert asyncio.run(query_tailscaled(socket_path, {}, read)) is None
 
 
 def test_nodes_own_tailscale_state_is_read_from_tailscaled(socket_path: str) -> None:

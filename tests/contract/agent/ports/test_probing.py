@@ -111,8 +111,9 @@ def test_blocking_firewall_is_identified_and_the_suggested_command_opens_the_por
         firewall = read_firewall("wg0", target is IPV6_TARGET, [2380], "output" if outgoing else "input")
     assert (firewall.kind, firewall.tunnel) == (kind, False)
     block = findings.PortBlock("a", "b", "backup", [2380], [other], replace(firewall, tunnel=tunnel), outgoing)
-    assert findings.blocked(block).remedy.startswith(f"on {'a' if outgoing else 'b'}: {findings.open_command(block)}")
-    shell(findings.open_command(block))
+    place, command, _ = findings.blocked(block).remedy.split("`")
+    assert place == f"on {'a' if outgoing else 'b'}, run "
+    shell(command)
     assert_probe_outcome(client, target, "wg0", SynOutcome.OPEN)
 
 

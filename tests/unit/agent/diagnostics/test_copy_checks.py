@@ -81,7 +81,7 @@ def test_covered_peers_and_always_copied_ports_are_listed() -> None:
 def test_peers_without_copies_share_one_note_for_each_reason(state: CopyState) -> None:
     found = findings(CONFIG, status(pi1=state, vps=CopyState.READY, pi2=state))
     assert {code: finding.state for code, finding in found.items()} == {"": "ok", f"copies-{state}": "note"}
-    assert "to pi1, pi2, because" in found[f"copies-{state}"].text
+    assert "to pi1 and pi2 are not copied, because" in found[f"copies-{state}"].text
     assert "fast probing" in found[f"copies-{state}"].text
     assert "pi1" not in found[""].text
 
@@ -118,8 +118,8 @@ def test_unavailable_copies_are_a_problem_only_if_the_settings_ask_for_them(conf
 @pytest.mark.parametrize(
     ("missing", "cause", "remedy"),
     [
-        (["nft_dup_ipv4", "nft_hash"], "lacks nft_dup_ipv4, nft_hash:", "install a kernel"),
-        ([], "(refused)", "modprobe -a nf_tables nft_dup_ipv4"),
+        (["nft_dup_ipv4", "nft_hash"], "lacks nft_dup_ipv4, nft_hash.", "install a kernel"),
+        ([], "(refused)", "run `modprobe -a nf_tables nft_dup_ipv4"),
         (None, "(refused)", "reboot if the kernel was upgraded"),
     ],
 )

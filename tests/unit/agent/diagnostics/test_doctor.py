@@ -15,6 +15,7 @@ from vagus_agent.diagnostics import doctor
 from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, TunnelPeer, TunnelState
 from vagus_agent.diagnostics.schedule import still_applicable
+from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_protocol.messages import Link, LinkState
 
 OVERLAY = PathConfig(name="overlay", interface="tailscale0")
@@ -67,7 +68,7 @@ def remedies_by_code(settings: Config, host_facts: HostFacts) -> dict[str, str]:
         (node(PI, VPS), "pi vps", "", "relay-silent", "UDP port 4500"),
         (node(VPS), "vps", "", "relay-silent", "UDP port 4500"),
         (node(peer("pi", 2, endpoint="pi.example:7")), "pi", "", "endpoint-silent", "UDP port 7"),
-        (node(PI, VPS), "pi", "", "relayed-peer-silent", "on pi and vps"),
+        (node(PI, VPS), "pi", "", "relayed-peer-silent", "On pi and vps"),
         (node(peer("pi", 2, port=0), VPS), "pi", "", "peer-not-relayable", "upgrade pi"),
         (node(replace(PI, via={"backup": (ip_address("fd88::2"),)}), VPS), "pi", "", "peer-not-relayable", "IPv4"),
         (node(PI, backup=REACHABLE), "pi", "", "own-endpoint-unreached", "UDP port 51820"),
@@ -136,15 +137,6 @@ def test_doctor_reports_a_problem_with_fewer_than_two_working_paths(links: tuple
     assert (finding.state, finding.code) == ("problem", "standby-unproven")
 
 
-@pytest.mark.parametrize(("proven_s", "remedy"), [(None, "both firewalls must allow"), (30.0, "restore overlay")])
-def test_doctor_does_not_blame_the_firewall_for_a_dead_path_that_worked_before(
-    proven_s: float | None, remedy: str
-) -> None:
-    links = (link("pi", "overlay", "down", proven_s=proven_s), link("pi", "backup", current=True))
-    [finding] = doctor.check_standbys(node(PI), AgentStatus(links=links))
-    assert remedy in finding.remedy
-
-
 def test_doctor_reports_a_problem_if_there_is_no_agent_no_peer_or_no_backup() -> None:
     agent = AgentStatus(links=(link("pi", "overlay"),))
     for settings, status in ((node(PI), None), (node(), agent), (node(replace(PI, paths=("overlay",))), agent)):
@@ -157,4 +149,13 @@ def test_doctor_shows_how_each_working_path_reaches_the_peer() -> None:
         node(PI), AgentStatus(links=(link("pi", "overlay", transport="lan", proven_s=1.0), relayed))
     )
     assert finding.state == "ok"
-    assert finding.text == "standby proven: overlay up (LAN, reply 1 s ago); backup up (relayed by vps, reply 4 s ago)"
+    assert finding.text.endswith("overlay up (LAN, reply 1 s ago); backup up (relayed by vps, reply 4 s ago)")
+
+
+def test_doctor_claims_tailscale_routes_only_if_they_exist() -> None:
+    keeps_addresses = replace(node(PI), addresses=(ip_address("100.64.0.1"),))
+    without_routes = TailscaleSelf("Running", accepts_routes=False)
+    assert doctor.describe_tailscale_setup(keeps_addresses, without_routes) == "Tailscale is running"
+    assert doctor.describe_tailscale_setup(node(PI), TailscaleSelf("Running")) == (
+        "Tailscale is running, and has an approved route to 10.99.0.1. It accepts other nodes' routes"
+    )

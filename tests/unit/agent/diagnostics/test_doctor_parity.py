@@ -20,7 +20,6 @@ REPORTED_AS = {
     "_check_routes": "repaired with a drift event, or Observed.state is failed",
     "check_standbys": "the node's liveness",
     "check_brokers": "the node's liveness, and Report.broker",
-    "_check_standby": "the links' states",
     "check_unprotected": "Report.unprotected",
     "check_copies": "Report.copies",
     "check_etcd": "EtcdMember.path",

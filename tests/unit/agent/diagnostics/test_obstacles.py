@@ -108,7 +108,7 @@ def test_no_problem_is_reported_for_a_healthy_host_or_one_that_cannot_be_inspect
 @pytest.mark.parametrize(
     ("changes", "code", "expected_text", "remedy"),
     [
-        ({"devices": {"backup": None}}, "interface-missing", "interface wg0 is missing", "start its tunnel"),
+        ({"devices": {"backup": None}}, "interface-missing", "interface wg0 is missing", "creates wg0"),
         ({"devices": {"backup": DeviceState(False)}}, "interface-down", "interface wg0 is down", "ip link set wg0 up"),
         (
             {"devices": {"backup": DeviceState(True, 1200)}},
@@ -125,14 +125,14 @@ def test_no_problem_is_reported_for_a_healthy_host_or_one_that_cannot_be_inspect
         (
             {"address_devices": {"fd76::1": frozenset({"tailscale0"})}},
             "address-misplaced",
-            "fd76::1 is only on tailscale0: its connections break if that interface goes away",
+            "fd76::1 is only on tailscale0, so its connections break if that interface goes away",
             "ip addr add fd76::1/128 dev lo",
         ),
         (
             {"routed_paths": {"fd76::2": frozenset({"overlay"})}},
             "route-refused",
             "table 5180 has no route to fd76::2 via wg0",
-            "see the vagus-agent",
+            "journalctl -u vagus-agent",
         ),
         (
             {"drops": {("10.118.0.2", "wg0"): "strict rp_filter drops 10.118.0.2 → 10.118.0.1"}},
@@ -183,6 +183,12 @@ def test_other_routing_rules_are_not_blamed_while_vagus_has_not_added_its_own_ru
     )
 
 
+def test_rp_filter_remedy_escapes_the_dot_in_a_vlan_interface() -> None:
+    vlan = structs.replace(BACKUP, interface="eth0.7")
+    [obstacle] = find_obstacles(HostFacts(drops={("10.118.0.2", "eth0.7"): "strict rp_filter drops"}), vlan)
+    assert "`sysctl -w net.ipv4.conf.eth0/7.rp_filter=2`" in obstacle.remedy
+
+
 def test_rp_filter_is_not_blamed_when_the_kernel_rejects_packets_for_another_reason() -> None:
     rejection = "cannot accept 10.118.0.2: No route to host"
     [obstacle] = find_obstacles(healthy_facts(CONFIG, drops={("10.118.0.2", "wg0"): rejection}))
@@ -222,18 +228,18 @@ HEALTHY_TAILSCALE = TailscaleSelf(
             {"state": "NoState"},
             "tailscale-stopped",
             "Tailscale is not running: its state is NoState",
-            "systemctl status tailscaled",
+            "systemctl restart tailscaled",
         ),
         (
             {"advertised": networks("0.0.0.0/0", "10.118.0.1/32")},
             "route-not-advertised",
             "does not advertise fd76::1/128",
-            "tailscale set --advertise-routes=0.0.0.0/0,10.118.0.1/32,fd76::1/128, and approve it; k3s withdraws",
+            "tailscale set --advertise-routes=0.0.0.0/0,10.118.0.1/32,fd76::1/128`, and approve the routes",
         ),
         (
             {"allowed": networks("100.64.0.1/32", "10.118.0.1/32")},
             "route-not-approved",
-            "Tailscale does not carry fd76::1/128: advertised, but not approved",
+            "route to fd76::1/128 is advertised, but not approved",
             "approve it in the admin console",
         ),
         (
@@ -384,7 +390,7 @@ def test_remedy_adds_all_missing_allowed_ips_in_one_command() -> None:
     assert obstacle.code == "allowed-ips"
     assert "10.118.0.2/32 of tokyo is in no WireGuard peer's AllowedIPs on wg0" in obstacle.text
     assert f"assign fd76::2/128 of tokyo to WireGuard peer {OTHER_KEY}" in obstacle.text
-    assert obstacle.remedy.startswith(f"wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128 (")
+    assert obstacle.remedy.startswith(f"run `wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128`")
     [both] = find_obstacles(facts_with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32"))))
     assert both.code == "allowed-ips"
     assert "10.118.0.2/32 and fd76::2/128 of tokyo are in no WireGuard peer's AllowedIPs on wg0" in both.text
@@ -434,8 +440,8 @@ def test_backup_tunnel_that_runs_through_the_overlay_is_reported() -> None:
     inside = {"203.0.113.2": "tailscale0", "203.0.113.3": "eth0"}
     [obstacle] = find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0, peers)}, exits=inside))
     assert obstacle.code == "tunnel-captured"
-    assert obstacle.text == "the route to its endpoint 203.0.113.2 goes through tailscale0"
-    assert obstacle.remedy.startswith("wg set wg0 fwmark 0x80000 ")
+    assert obstacle.text == "the route to wg0's endpoint 203.0.113.2 goes through tailscale0"
+    assert obstacle.remedy.startswith("run `wg set wg0 fwmark 0x80000`")
     assert find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0x80000, peers)}, exits=inside)) == []
     elsewhere = {"203.0.113.2": "eth0", "203.0.113.3": "tailscale0"}
     assert find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0, peers)}, exits=elsewhere)) == [], (

@@ -12,5 +12,5 @@ def test_status_line_counts_working_links_and_names_moved_peers() -> None:
     links = [LinkMonitor(peer, "overlay", 0.2, ProbeConfig(), 0.0, []) for peer in "bcd"]
     for link, state in zip(links, (LinkState.UP, LinkState.DEGRADED, LinkState.DOWN), strict=True):
         link.state = state
-    assert status_line(links, "", ()) == "2 of 3 links up; broker none"
-    assert status_line(links, "hub:1883", ("c", "d")) == "2 of 3 links up; broker hub:1883; on another path: c, d"
+    assert status_line(links, "", ()) == "2 of 3 links up; not connected to a broker"
+    assert status_line(links, "hub:1883", ("c", "d")) == "2 of 3 links up; broker hub:1883; on another path: c and d"

@@ -473,7 +473,7 @@ def test_missing_key_and_certificate_files_are_errors_only_when_files_are_checke
 
 def test_check_config_confirms_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check-config", "--config", str(write_config_with_keys(tmp_path, KEYS))]) == 0
-    assert "valid: node tokyo of fleet home, 2 peers, paths overlay, backup" in capsys.readouterr().out
+    assert "valid: node tokyo of fleet home\n  2 peers; paths: overlay, backup" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", [["check-config"], ["run"], ["doctor"], ["routes", "show"]])

@@ -1,0 +1,189 @@
+"""Explains the links that do not answer: what is down, what Tailscale reports about it, and what to try. Does no I/O.
+
+Peers with the same symptom and the same cause share one finding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from vagus_agent.config import Config, PathConfig, Peer
+from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, RESTART_TAILSCALED, TAILSCALE_LOGIN
+from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.finding import Finding
+from vagus_agent.diagnostics.model import ANSWERING_STATES, HostFacts
+from vagus_agent.diagnostics.phrases import join_names, path_name
+from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.overlay.checks import TailscalePeer, TailscaleView
+from vagus_protocol.messages import Relay
+
+# These obstacles harm traffic but let probes pass, so they cannot explain why a link does not answer.
+_NOT_CAUSES: Final = frozenset(
+    {
+        *("tailscale-key-expires", "shared-path", "small-mtu", "address-misplaced", "family-missing"),
+        *("conntrack-refused", "prefix-overlap", "rule-before-ours", "misrouted", "traffic-diverted"),
+        *("route-refused", "network-captured"),
+    }
+)
+
+
+class _Symptom(NamedTuple):
+    path: PathConfig
+    answered_before: bool
+    # The path that the traffic uses now, or "" if that is unknown.
+    current: str
+    # The remedy of the obstacle that probably causes the symptom, or "".
+    remedy: str
+
+
+def find(config: Config, facts: HostFacts, tailscale: TailscaleView | None) -> Iterator[Finding]:
+    """Yield a problem for each outage. `tailscale` is None if tailscaled does not answer, or is not configured."""
+    unreachable: list[Peer] = []
+    affected: dict[_Symptom, list[Peer]] = {}
+    causes: dict[_Symptom, Obstacle | None] = {}
+    for peer in config.peers:
+        links = [(path, facts.agent.link(peer, path)) for path in config.paths_to(peer)]
+        silent = [(path, link) for path, link in links if link.state not in ANSWERING_STATES]
+        if any(link not in facts.agent.links for _, link in links):
+            continue  # The agent runs with older settings, which the doctor reports separately.
+        if len(silent) == len(links):
+            unreachable.append(peer)
+            continue
+        current = next((path.name for path, link in links if link.current), "")
+        for path, link in silent:
+            obstacles = find_for_link(config, peer, path, facts)
+            cause = next((obstacle for obstacle in obstacles if obstacle.code not in _NOT_CAUSES), None)
+            symptom = _Symptom(path, link.proven_s is not None, current, cause.remedy if cause else "")
+            affected.setdefault(symptom, []).append(peer)
+            causes.setdefault(symptom, cause)
+    if unreachable:
+        yield _unreachable(config, unreachable, tailscale)
+    for symptom, peers in affected.items():
+        yield _path_down(config, symptom, peers, causes[symptom], tailscale)
+
+
+def _unreachable(config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None) -> Finding:
+    names = _names(peers)
+    remedy = (
+        f"check the power and network of {names}. If those are fine, run `systemctl restart vagus-agent` there, and "
+        f"check that both firewalls allow UDP port {config.probe.port}"
+    )
+    if len(peers) == len(config.peers) > 1:
+        remedy = (
+            "no peer answers, so check this node's own internet connection, and that its firewall allows UDP port "
+            f"{config.probe.port}"
+        )
+    text = f"{names} {'is' if len(peers) == 1 else 'are'} unreachable on every path"
+    evidence = tuple(_describe_tailscale(config, peers, tailscale))
+    return Finding("problem", "peers", text, remedy, "peer-unreachable", evidence)
+
+
+def _path_down(
+    config: Config, symptom: _Symptom, peers: Sequence[Peer], cause: Obstacle | None, tailscale: TailscaleView | None
+) -> Finding:
+    path, first = symptom.path, peers[0]
+    is_tailscale = config.tailscale is not None and config.tailscale.path == path.name
+    state = "is down" if symptom.answered_before else "has not answered since the agent started"
+    text = f"{path_name(path.name)} to {_names(peers)} {state}"
+    evidence = []
+    if symptom.current == path.name:
+        pair = "--".join(sorted((config.node, first.name)))
+        evidence.append(f"Traffic has not moved. On the controller, `vagusctl why {pair}` shows what blocks the move.")
+    elif symptom.current:
+        evidence.append(
+            f"Traffic uses {path_name(symptom.current)}, so {first.name} is reachable at {_address(first)}."
+        )
+    if cause is not None:
+        evidence.append(f"The probable cause is that {cause.text}.")
+    if is_tailscale:
+        evidence += _describe_tailscale(config, peers, tailscale)
+    if cause is not None:
+        remedy = cause.remedy
+    elif is_tailscale:
+        remedy = _tailscale_remedy(config, peers, tailscale)
+    else:
+        remedy = _tunnel_remedy(config, symptom, peers)
+    return Finding("problem", f"path {path.name}", text, remedy, "path-down", tuple(evidence))
+
+
+def _tunnel_remedy(config: Config, symptom: _Symptom, peers: Sequence[Peer]) -> str:
+    remedy = (
+        f"check that the interface of {path_name(symptom.path.name)} is up on {_names(peers)}, where {AGENT_LOG} "
+        "shows any cause that the agent found"
+    )
+    if symptom.answered_before:
+        return f"{remedy}. If it shows none, the network between the nodes is probably at fault"
+    return f"{remedy}. Both firewalls must allow UDP port {config.probe.port} on that interface"
+
+
+def _describe_tailscale(config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None) -> Iterator[str]:
+    if config.tailscale is None:
+        return
+    if tailscale is None:
+        yield f"tailscaled does not respond at {config.tailscale.socket}."
+        return
+    if tailscale.state != "Running":
+        yield f"Tailscale reports its state as {tailscale.state}."
+    else:
+        yield f"Tailscale is running, and reports this node as {'online' if tailscale.online else 'offline'}."
+    if tailscale.shields_up:
+        yield "Tailscale blocks incoming connections to this node (--shields-up)."
+    yield from (f"Tailscale warns: {warning}" for warning in tailscale.health)
+    by_state: dict[str, list[Peer]] = {}
+    # A stopped or offline Tailscale still lists its peers, but with stale data.
+    for peer in peers if tailscale.state == "Running" and tailscale.online else ():
+        by_state.setdefault(_describe_peer(tailscale.peers.get(peer.name)), []).append(peer)
+    yield from (sentence.format(_names(same)) for sentence, same in by_state.items())
+
+
+def _describe_peer(peer: TailscalePeer | None) -> str:
+    """Return a sentence with a placeholder for the names of the peers."""
+    if peer is None:
+        return "Tailscale has no route to {}."
+    if peer.expired:
+        return "Tailscale reports an expired key for {}."
+    if not peer.online:
+        return "Tailscale reports {} as offline."
+    connection = {Relay.IDLE: "but not connected", Relay.DERP: "and relayed", Relay.PEER_RELAY: "and relayed"}
+    return f"Tailscale reports {{}} as online {connection.get(peer.relay, 'and directly connected')}."
+
+
+def _tailscale_remedy(config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None) -> str:
+    if tailscale is None or tailscale.state != "Running":
+        return RESTART_TAILSCALED
+    if tailscale.shields_up:
+        return "run `tailscale set --shields-up=false`"
+    if not tailscale.online:
+        return (
+            "test this node's connection to Tailscale's servers with `tailscale netcheck`. If that works, "
+            f"{RESTART_TAILSCALED}"
+        )
+    known = [(peer, tailscale.peers[peer.name]) for peer in peers if peer.name in tailscale.peers]
+    if missing := [peer for peer in peers if peer.name not in tailscale.peers]:
+        return (
+            f"on {_names(missing)}, check with `tailscale status` that the node is logged in. In Tailscale's admin "
+            "console, check that its routes are advertised and approved, and that the access rules include both nodes"
+        )
+    if expired := [peer for peer, status in known if status.expired]:
+        return f"on {_names(expired)}, {TAILSCALE_LOGIN}"
+    if offline := [peer for peer, status in known if not status.online]:
+        return (
+            f"on {_names(offline)}, run `tailscale status` and follow its advice. If it gives none, run "
+            "`systemctl restart tailscaled` there"
+        )
+    # A fault that affects every peer is probably on this node.
+    places = ("here", f"on {_names(peers)}") if len(peers) == len(config.peers) else (f"on {_names(peers)}", "here")
+    return (
+        f"run `tailscale ping {_address(peers[0])}`. If there is no reply, run `systemctl restart tailscaled` "
+        f"{places[0]}, then {places[1]}. If there is a reply, allow UDP port {config.probe.port} in Tailscale's access "
+        "rules and in both firewalls"
+    )
+
+
+def _names(peers: Sequence[Peer]) -> str:
+    return join_names([peer.name for peer in peers])
+
+
+def _address(peer: Peer) -> str:
+    return str(peer.addresses[0])

@@ -1,0 +1,47 @@
+"""Wraps text for a terminal, so that the commands in it can still be copied."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from typing import Final
+
+_MAX_WIDTH: Final = 100
+# A word, or a command in backticks together with the punctuation around it.
+_TOKEN: Final = re.compile(r"(?:`[^`]*`|\S)+")
+
+
+def terminal_width() -> int:
+    """Return the width for prose, which is 80 if the output is not a terminal."""
+    return min(shutil.get_terminal_size().columns, _MAX_WIDTH)
+
+
+def wrap(text: str, width: int, first: str = "", rest: str = "") -> list[str]:
+    """Wrap `text` after the prefix `first`, and start the following lines with `rest`.
+
+    A command stays on one line if it fits. Otherwise its lines end with a backslash, so that a shell joins them again.
+    Control characters are replaced, because the text may quote other programs.
+    """
+    lines: list[str] = []
+    for token in _TOKEN.findall("".join(char if char.isprintable() else " " for char in text)):
+        if lines and len(lines[-1]) + 1 + len(token) <= width:
+            lines[-1] += f" {token}"
+            continue
+        prefix = rest if lines else first
+        if len(prefix) + len(token) <= width:
+            lines.append(prefix + token)
+        else:
+            lines += _split_command(token, width, prefix, rest)
+    return lines
+
+
+def _split_command(command: str, width: int, first: str, rest: str) -> list[str]:
+    head, *words = command.split()
+    lines = [first + head]
+    for word in words:
+        if len(f"{lines[-1]} {word} \\") <= width:
+            lines[-1] += f" {word}"
+        else:
+            lines[-1] += " \\"
+            lines.append(rest + word)
+    return lines
