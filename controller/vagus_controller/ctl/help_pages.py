@@ -18,21 +18,21 @@ from typer.core import TyperCommand, TyperGroup
 from vagus_controller.ctl.help_text import COMMAND_GROUPS, EXAMPLES, FOOTER
 
 
-class _Command(TyperCommand):
+class _CommandWithHelp(TyperCommand):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(_page(self, ctx, formatter.width))
 
 
-class _Group(TyperGroup):
+class _GroupWithHelp(TyperGroup):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(_page(self, ctx, formatter.width))
 
 
 def install(app: typer.Typer) -> None:
     """Use these pages for `app` and its subcommands. Call this after all commands have been registered."""
-    app.info.cls = _Group
+    app.info.cls = _GroupWithHelp
     for command in app.registered_commands:
-        command.cls = _Command
+        command.cls = _CommandWithHelp
     for group in app.registered_groups:
         assert group.typer_instance is not None
         install(group.typer_instance)
