@@ -18,6 +18,7 @@ from unittest import mock
 from accounts_under_test import make_access
 from browser.fake_charts import FakeCharts
 from browser.gallery.fleet import GalleryFleet
+from contract.ctl_clients import closing_clients
 from settings_under_test import make_settings_store
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.operator import LiveOperator
@@ -42,6 +43,7 @@ def run_vagusctl(command: str, url: str = "") -> str:
         mock.patch.object(sys.modules["__main__"], "__package__", None),
         redirect_stdout(output),
         redirect_stderr(output),
+        closing_clients(),
         suppress(SystemExit),
     ):
         vagusctl()

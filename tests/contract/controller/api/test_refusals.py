@@ -5,8 +5,6 @@ The tests use a real controller core and store, with a simulated fleet in virtua
 
 from __future__ import annotations
 
-import contextlib
-import importlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,9 +16,10 @@ from typer.testing import CliRunner
 import wording
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import ctl_environment
+from contract.ctl_clients import closing_clients
 from contract.engine_operator import EngineOperator
 from unit.controller.core.engine_harness import ControllerHarness, MemoryOutbox
-from vagus_controller.ctl.client import ApiClient, CtlError
+from vagus_controller.ctl.client import CtlError
 from vagus_controller.ctl.main import app
 from vagus_controller.history.event_log import EventLog
 from vagus_lab.offline import messages as build
@@ -40,23 +39,6 @@ class CtlResult(NamedTuple):
     returncode: int
     stdout: str
     stderr: str
-
-
-@contextlib.contextmanager
-def closing_clients() -> Iterator[None]:
-    """Close the HTTP clients that an in-process command opens, as the exit of a real process would."""
-    clients: list[ApiClient] = []
-
-    class TrackedClient(ApiClient):
-        def __init__(self, url: str, token: str) -> None:
-            super().__init__(url, token)
-            clients.append(self)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(importlib.import_module("vagus_controller.ctl.main"), "ApiClient", TrackedClient)
-        yield
-    for client in clients:
-        client._http.close()
 
 
 class RefusalHarness:
