@@ -20,7 +20,7 @@ def nodes_rows(fleet: FleetView) -> dict[str, str]:
     """Return the rows of `vagusctl nodes` by their first word."""
     output = io.StringIO()
     print_nodes(Console(file=output, width=1000), fleet.nodes)
-    return {line.split()[0]: line for line in output.getvalue().splitlines()}
+    return {line.split()[0]: line for line in output.getvalue().splitlines() if line}
 
 
 def _watch_rows(render: Callable[..., list], fleet: FleetView) -> dict[str, str]:

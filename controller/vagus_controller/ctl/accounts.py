@@ -154,7 +154,12 @@ def tokens_revoke(
 
 def _print_users(console: Console, entries: list[UserRow]) -> None:
     columns = (TableColumn("user"), TableColumn("role"), TableColumn("since", 1))
-    table(console, columns, [(user.name, user.role, _format_date(user.made_at)) for user in entries], "no users")
+    table(
+        console,
+        columns,
+        [(user.name, user.role, _format_date(user.made_at)) for user in entries],
+        "There are no users.",
+    )
 
 
 def _print_tokens(console: Console, entries: list[TokenRow]) -> None:
@@ -169,7 +174,7 @@ def _print_tokens(console: Console, entries: list[TokenRow]) -> None:
         )
         for token in entries
     ]
-    table(console, columns, rows, "no tokens")
+    table(console, columns, rows, "There are no tokens. To create one, run `vagusctl tokens create NAME`.")
 
 
 def _format_date(at: float) -> str:

@@ -1,13 +1,15 @@
 """Lays out tables for a terminal of any width.
 
-When a table is too wide, the least important columns are dropped first. If the name in the first column still does not
-fit beside the other columns, the name gets its own line. A name is split across lines only as a last resort.
+When a table is too wide, its column of sentences moves beneath each row, and then the least important columns are
+dropped. If the name in the first column still does not fit beside the other columns, the name gets its own line. A name
+is split across lines only as a last resort.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Final, NamedTuple
 
 from rich.cells import cell_len
@@ -18,7 +20,9 @@ _GAP: Final = 2
 _INDENT: Final = 2
 # A column of sentences must be at least this many characters wide. If there is less room, the column's text is printed
 # beneath the row.
-_MIN_READABLE_WIDTH: Final = 24
+_MIN_READABLE_WIDTH: Final = 36
+# Text of at most this many characters stays in its row, even if other columns must be dropped to make room.
+_SHORT_NOTE_WIDTH: Final = 20
 _MIN_COLUMN_WIDTH: Final = 8
 # The positions at which a pair's name may be split across lines.
 _BREAK_POINT: Final = re.compile(r"(?<=--)|(?=/)|(?<= )")
@@ -51,15 +55,11 @@ class TableLayout(NamedTuple):
     beneath: int | None = None
 
 
-def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Sequence[Text]], empty: Text) -> None:
-    """Print a table, or the message `empty` if there are no rows.
+def table(console: Console, columns: Sequence[TableColumn], rows: Sequence[Sequence[Text]]) -> None:
+    """Print a table with at least one row.
 
     Each row must have a cell for every column, including the columns that are dropped for lack of space.
     """
-    rows = list(rows)
-    if not rows:
-        console.print(empty)
-        return
     max_widths = [
         max(cell_len(column.title), *(row[index].cell_len for row in rows)) for index, column in enumerate(columns)
     ]
@@ -78,9 +78,11 @@ def choose_layout(columns: Sequence[TableColumn], max_widths: Sequence[int], wid
         (index for index, column in enumerate(columns) if column.drop_order), key=lambda i: -columns[i].drop_order
     )
     wrapping_column = max((index for index, column in enumerate(columns) if column.wraps), default=None)
-    placements = [(False, None), (False, wrapping_column), (True, None), (True, wrapping_column)]
-    for above, beneath in placements:
-        for dropped in range(len(order) + 1):
+    attempts = list(product(range(len(order) + 1), (None, wrapping_column)))
+    if wrapping_column is not None and max_widths[wrapping_column] <= _SHORT_NOTE_WIDTH:
+        attempts.sort(key=lambda attempt: attempt[1] is not None)
+    for above in (False, True):
+        for dropped, beneath in attempts:
             hidden = {*order[:dropped], *((0,) if above else ()), beneath}
             shown = tuple(index for index in range(len(columns)) if index not in hidden)
             room = width - (_INDENT if above else 0) - _GAP * (len(shown) - 1)

@@ -15,7 +15,7 @@ from vagus_controller.ctl.output import Json, parse_duration, show
 from vagus_controller.models.views import HeartbeatView
 
 _STATE_NOTES: Final = {
-    "off": "no heartbeat; add one with `vagusctl heartbeat set`",
+    "off": "no heartbeat is set",
     "withheld": "the controller is not connected to its MQTT broker",
 }
 
@@ -86,4 +86,9 @@ def _print_heartbeat(console: Console, view: HeartbeatView) -> None:
         "settings file" if view.in_file else "page or vagusctl",
         _STATE_NOTES.get(view.state, view.failure),
     )
-    tables.table(console, columns, [] if view.state == "off" else [row], _STATE_NOTES["off"])
+    tables.table(
+        console,
+        columns,
+        [] if view.state == "off" else [row],
+        "No heartbeat is set. To set one, run `vagusctl heartbeat set`.",
+    )

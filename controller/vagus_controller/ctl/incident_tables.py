@@ -8,72 +8,120 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.tables import cause_lines, duration, empty_message, format_time, table, text
-from vagus_controller.models.phrases import rescued_packets
-from vagus_controller.models.records import IncidentView, Severity
-from vagus_controller.models.views import ChannelView
+from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, say, verb, with_stop
+from vagus_controller.ctl.ratings import state_label
+from vagus_controller.ctl.styles import text
+from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_time, table
+from vagus_controller.models.phrases import count, join_and, rescued_packets, sentence
+from vagus_controller.models.records import IncidentView, Severity, rank
+from vagus_controller.models.views import ChannelView, FaultView
 
 
-def print_incidents(console: Console, views: Sequence[IncidentView], about: str | None = None) -> None:
+def print_incidents(
+    console: Console, views: Sequence[IncidentView], about: str | None = None, *, every: bool = False
+) -> None:
+    """Print a list of incidents. `every` is whether closed incidents were requested too."""
+    if not views:
+        say(console, empty_message("There are no incidents" if every else "There are no open incidents", about))
+        return
+    if still_open := sorted((view for view in views if view.state == "open"), key=lambda view: -rank(view.severity)):
+        number, worst = len(still_open), still_open[0]
+        advice = f"To see what to do, run `vagusctl incident {worst.id}`."
+        explain(console, f"{count(number, 'incident')} {verb(number, 'is', 'are')} open.", worst.severity, advice)
+    else:
+        say(console, "All of these incidents are closed.", Severity.OK)
+    console.print()
     columns = (
-        *(
-            TableColumn("id"),
-            TableColumn("state"),
-            TableColumn("started (UTC)", 1),
-            TableColumn("for", 3),
-            TableColumn("what", wraps=True),
-        ),
-        *(TableColumn("action", wraps=True), TableColumn("acknowledged", 2)),
+        *(TableColumn("id"), TableColumn("state"), TableColumn("started (UTC)", 1), TableColumn("for", 2)),
+        TableColumn("what", wraps=True),
     )
     rows = [
-        (
-            *(str(view.id), _state_cell(view), format_time(view.at), duration(view.duration_s), view.title),
-            *(view.did, view.resolved_by or view.acknowledged_by),
-        )
+        (str(view.id), _state_cell(view), format_time(view.at), duration(view.duration_s), _describe(view))
         for view in views
     ]
-    table(console, columns, rows, empty_message("no incident", about))
+    table(console, columns, rows, "")
 
 
-def print_incident(console: Console, view: IncidentView) -> None:
-    """Print one incident in detail: its cause, the problems that belong to it, its timeline and its notes."""
-    console.print(text(f"incident {view.id}, {view.state}: {view.title}", view.severity))
-    reopened = f", reopened {view.reopened} times" if view.reopened else ""
-    console.print(text(f"since {format_time(view.at)} UTC, for {duration(view.duration_s)}{reopened}"))
-    for line in cause_lines(view):
-        console.print(text(line))
-    console.print(text(f"action: {view.did or 'no automatic action'}"))
-    if view.rescued:
-        console.print(text(rescued_packets(view.rescued)))
+def print_incident(
+    console: Console, view: IncidentView, faults: Sequence[FaultView] = (), *, verbose: bool = False
+) -> None:
+    """Print an incident. The advice comes from the fleet's current `faults`. `verbose` adds findings and timeline."""
+    is_open = view.state == "open"
+    explain(
+        console,
+        with_stop(f"Incident {view.id}{'' if is_open else ' is closed'}: {view.title}"),
+        view.severity if is_open else None,
+        *(_advice(view, faults) if is_open else [NO_ACTION]),
+        sentence(view.did),
+        sentence(rescued_packets(view.rescued)) if view.rescued else "",
+        _describe_times(view),
+        _describe_owner(view),
+    )
+    bullets(console, "Notes", [f"{note.who} wrote on {format_time(note.at)}: {note.text}" for note in view.notes])
+    if view.why:
+        heading(console, "Cause")
+        say(console, view.why)
+    bullets(console, "Not known", view.doubts)
+    if verbose:
+        _print_findings(console, view)
+        _print_steps(console, view)
+    else:
+        hint(console, "Add --verbose to see the findings and the timeline.")
+
+
+def _advice(view: IncidentView, faults: Sequence[FaultView]) -> list[str]:
+    related = [fault for fault in faults if fault.incident == view.id or (view.quorum_lost and fault.kind == "quorum")]
+    advice = list(dict.fromkeys(fault.advice for fault in related if fault.advice))
+    return advice or ([NO_ACTION] if related else [])
+
+
+def _describe(view: IncidentView) -> str:
+    summary, owner = "; ".join(filter(None, (view.title, view.did))), _describe_owner(view)
+    return f"{with_stop(summary)} {owner}" if owner else summary
+
+
+def _describe_times(view: IncidentView) -> str:
+    lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {duration(view.duration_s)}"
+    reopened = f" It has reopened {count(view.reopened, 'time')}." if view.reopened else ""
+    return f"It began on {format_time(view.at)} UTC, and {lasted}.{reopened}"
+
+
+def _describe_owner(view: IncidentView) -> str:
     if view.merged_into is not None:
-        console.print(text(f"merged into incident {view.merged_into}"))
+        return f"It is now part of incident {view.merged_into}."
     if view.resolved_by:
-        console.print(text(f"resolved by {view.resolved_by}: {view.resolution}"))
-    elif view.acknowledged_by:
-        console.print(text(f"acknowledged by {view.acknowledged_by}"))
+        return f"Resolved by {view.resolved_by}: {view.resolution}"
+    return view.acknowledged_by and f"Acknowledged by {view.acknowledged_by}."
+
+
+def _print_findings(console: Console, view: IncidentView) -> None:
+    heading(console, "Findings")
     columns = (
-        TableColumn("", 1),
-        TableColumn("what"),
-        TableColumn("state"),
-        TableColumn("for", 2),
+        *(TableColumn("what"), TableColumn("state"), TableColumn("for", 2), TableColumn("due to", 1)),
         TableColumn("reason", wraps=True),
     )
     rows = [
         (
-            *("cause" if trouble.is_cause else trouble.because or "so", f"{trouble.kind} {trouble.subject}"),
-            text("over" if trouble.over else trouble.state, None if trouble.over else trouble.severity),
-            *(duration(trouble.since_s), trouble.reason),
+            f"{trouble.kind} {trouble.subject}",
+            text("over") if trouble.over else text(state_label(trouble.state), trouble.severity),
+            duration(trouble.since_s),
+            "(the cause)" if trouble.is_cause else trouble.because or ABSENT,
+            trouble.reason,
         )
         for trouble in view.troubles
     ]
-    table(console, columns, rows, "all its findings have cleared")
+    table(console, columns, rows, "All findings have cleared.")
     if view.troubles_total > len(view.troubles):
-        console.print(text(f"and {view.troubles_total - len(view.troubles)} more"))
+        say(console, f"{view.troubles_total - len(view.troubles)} more are not listed.")
+
+
+def _print_steps(console: Console, view: IncidentView) -> None:
+    heading(console, "Timeline")
+    rows = []
     for step in view.timeline:
-        subject = f"{step.subject} " if step.kind in ("verdict", "action") and step.subject else ""
-        console.print(text(f"{format_time(step.at)} {subject}{step.text}", step.severity))
-    for note in view.notes:
-        console.print(text(f"{format_time(note.at)} {note.who}: {note.text}"))
+        subject = f"{step.subject}: " if step.kind in ("verdict", "action") and step.subject else ""
+        rows.append((format_time(step.at), text(f"{subject}{step.text}", step.severity)))
+    table(console, (TableColumn("when (UTC)"), TableColumn("what happened", wraps=True)), rows, "It is empty.")
 
 
 def incident_line(view: IncidentView) -> Text:
@@ -82,6 +130,10 @@ def incident_line(view: IncidentView) -> Text:
 
 
 def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
+    if failing := [channel.name for channel in views if channel.state == "fails"]:
+        advice = f"Check the URL and the service, then run `vagusctl notify test {failing[0]}`."
+        explain(console, f"Notifications do not reach {join_and(failing)}.", Severity.CRITICAL, advice)
+        console.print()
     columns = (
         *(
             TableColumn("channel"),
@@ -108,7 +160,12 @@ def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
         )
         for channel in views
     ]
-    table(console, columns, rows, "no channels; add one with `vagusctl notify add`")
+    table(
+        console,
+        columns,
+        rows,
+        "There are no channels, so nobody is notified. To add one, run `vagusctl notify add NAME`.",
+    )
 
 
 def _state_cell(view: IncidentView) -> Text:

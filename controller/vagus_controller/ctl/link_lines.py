@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
-from vagus_controller.ctl.ratings import pair_severity, path_severity, status_severity
+from vagus_controller.ctl.ratings import pair_severity, path_severity, state_label, status_severity
+from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, plural, row, section_title
-from vagus_controller.ctl.tables import duration, percent, text, transport, worst_measurement
+from vagus_controller.ctl.tables import duration, percent, transport, worst_measurement
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import FleetView, PairView, PathView
 
@@ -56,12 +57,12 @@ def render_links(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
     names = (
         *layout.paths[:-1],
         *(f"{path}{more}" for path in layout.paths[-1:]),
-        "standing",
+        "status",
         *(("why",) if layout.has_reason else ()),
     )
     lines = [header_row((title, *names), layout.widths)]
     if not fleet.pairs:
-        return [*lines, text("no pairs yet: no two nodes have each other as peers")][:room]
+        return [*lines, text("no pairs yet")][:room]
     room -= 1
     if len(fleet.pairs) > room >= _MIN_MATRIX_LINES:
         lines += (sites := _site_summary(fleet, severities, room // 2, width, symbols))
@@ -135,7 +136,7 @@ def _path_cell(pair: PairView, path: PathView, width: int, symbols: Symbols) -> 
 def _path_label(path: PathView, room: int) -> str:
     """Return the transport (LAN, direct or relay) of a healthy link, and the state of any other link."""
     if path.verdict.severity is not Severity.OK or not path.transport:
-        return path.verdict.state.replace("-", " ")
+        return state_label(path.verdict.state).replace("-", " ")
     label = transport(path)
     return "relay" if path.transport == "relayed" and len(label) > room else label
 
@@ -157,6 +158,8 @@ def _status_cell(pair: PairView, age: float, symbols: Symbols) -> Text:
 
 
 def _reason(pair: PairView) -> str:
+    if pair.summary is not None:
+        return pair.summary.brief
     if pair.status != "settled" or is_moved(pair):
         return pair.reason
     for path in pair.paths:

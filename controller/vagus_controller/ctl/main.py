@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, NoReturn, TypeVar
 from urllib.parse import quote
@@ -12,13 +13,24 @@ from urllib.parse import quote
 import typer
 from rich.console import Console
 
-from vagus_controller.ctl import complete, help_pages, incident_tables, move_warnings, survival_tables, tables
+from vagus_controller.ctl import (
+    complete,
+    help_pages,
+    incident_tables,
+    move_warnings,
+    moves,
+    survival_tables,
+    tables,
+)
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, decode
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
 from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.nodes import nodes
-from vagus_controller.ctl.output import Json, new_console, parse_duration, show
+from vagus_controller.ctl.output import Json, Verbose, new_console, parse_duration, show
+from vagus_controller.ctl.pairs import print_pairs
+from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.settings import (
     Kinds,
     Quiet,
@@ -32,7 +44,11 @@ from vagus_controller.ctl.settings import (
     warn_unmatched,
     windows,
 )
+from vagus_controller.ctl.status import print_guide, print_pause, print_status
+from vagus_controller.ctl.timeline import as_entry, print_timeline
 from vagus_controller.ctl.upgrade import upgrade
+from vagus_controller.ctl.why import print_why
+from vagus_controller.models.guide import GuideView
 from vagus_controller.models.names import parse_pair
 from vagus_controller.models.records import (
     MAX_PAUSE_S,
@@ -52,7 +68,7 @@ from vagus_controller.models.views import (
     NodeView,
     NotificationTest,
     PairView,
-    QuorumView,
+    TimelineEntry,
     WhyView,
 )
 from vagus_protocol import __version__
@@ -110,8 +126,8 @@ def _completion_client(context: typer.Context) -> ApiClient:
 
 
 def _parameter_hint(parameter: typer.CallbackParam) -> str:
-    name = parameter.metavar or parameter.opts[-1]
-    return f"'{name if name.startswith('-') else name.upper()}'"
+    name = parameter.opts[-1]
+    return f"'{name if name.startswith('-') else parameter.metavar or name.upper()}'"
 
 
 def _check_length(context: typer.Context, parameter: typer.CallbackParam, value: str | None) -> str | None:
@@ -196,7 +212,7 @@ def _discard_output() -> None:
 
 def _exit_with_error(message: str, code: int) -> NoReturn:
     with contextlib.suppress(OSError):
-        sys.stderr.write(f"vagusctl: {tables.text(message).plain}\n")
+        say(new_console(stderr=True), f"vagusctl: {message}")
         sys.stderr.flush()
     sys.exit(code)
 
@@ -243,20 +259,35 @@ def _common(
 
 
 @app.command()
-def status(context: typer.Context, json: Json = False) -> None:
+def status(
+    context: typer.Context,
+    verbose: Verbose = False,
+    hide_guide: Annotated[bool, typer.Option("--hide-guide", help="Stop showing the steps for a new fleet.")] = False,
+    json: Json = False,
+) -> None:
     """Show what is wrong, and whether you have to act."""
-    data = _client(context).request("GET", "/fleet")
-    show(json, data, FleetView, tables.print_status)
+    client = _client(context)
+    if hide_guide:
+        client.request("DELETE", "/guide")
+
+    def render(console: Console, fleet: FleetView) -> None:
+        print_status(console, fleet, verbose=verbose)
+        with contextlib.suppress(UnknownRoute):
+            print_guide(console, decode(client.request("GET", "/guide"), GuideView))
+
+    show(json, client.request("GET", "/fleet"), FleetView, render)
 
 
 @app.command()
-def links(context: typer.Context, json: Json = False) -> None:
-    """Show which path each pair uses, and if its standby is proven."""
+def links(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
+    """Show which path each pair uses, and if its standby is proven.
+
+    A standby is proven if recent tests from both nodes show that it can carry the traffic.
+    """
     client = _client(context)
 
     def render(console: Console, pairs: tuple[PairView, ...]) -> None:
-        tables.print_links(console, pairs)
-        tables.print_copies(console, pairs)
+        print_pairs(console, pairs, verbose=verbose)
         if any(path.relayed_by for pair in pairs for path in pair.paths):
             tables.print_relays(console, decode(client.request("GET", "/nodes"), tuple[NodeView, ...]))
 
@@ -264,10 +295,12 @@ def links(context: typer.Context, json: Json = False) -> None:
 
 
 @app.command()
-def quorum(context: typer.Context, json: Json = False) -> None:
+def quorum(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
     """Show whether etcd has quorum, and the state of its members."""
-    data = _client(context).request("GET", "/quorum")
-    show(json, data, QuorumView, tables.print_quorum)
+    if json:
+        typer.echo(_client(context).request("GET", "/quorum").decode())
+    else:
+        print_quorum(new_console(), _fleet(context), verbose=verbose)
 
 
 @app.command()
@@ -292,11 +325,24 @@ def events(
         ),
     ] = None,
     limit: Limit = 30,
+    verbose: Verbose = False,
     json: Json = False,
 ) -> None:
-    """List events, newest first."""
-    data = _client(context).request("GET", "/events", limit=limit, subject=subject)
-    show(json, data, list[EventEntry], lambda console, entries: tables.print_events(console, entries, about=subject))
+    """List what has happened, newest first.
+
+    A failover is one entry, however many pairs it moved. --verbose expands each entry into its events and decisions.
+    --json prints the single events.
+    """
+    client = _client(context)
+    if json:
+        typer.echo(client.request("GET", "/events", limit=limit, subject=subject).decode())
+        return
+    try:
+        entries = decode(client.request("GET", "/timeline", limit=limit, subject=subject), list[TimelineEntry])
+    except UnknownRoute:
+        data = client.request("GET", "/events", limit=limit, subject=subject)
+        entries = [as_entry(event) for event in decode(data, list[EventEntry])]
+    print_timeline(new_console(), entries, subject, verbose=verbose)
 
 
 @app.command()
@@ -311,11 +357,12 @@ def why(
             autocompletion=_completions.why_subjects,
         ),
     ],
+    verbose: Verbose = False,
     json: Json = False,
 ) -> None:
     """Explain the state of a node or pair, and what happens next."""
     data = _client(context).request("GET", f"/why/{quote(subject, safe='/')}")
-    show(json, data, WhyView, tables.print_why)
+    show(json, data, WhyView, lambda console, view: print_why(console, view, _fleet(context), verbose=verbose))
 
 
 @app.command()
@@ -359,18 +406,20 @@ def switchover(
     scope, target = chosen[0] if chosen else ("", "")
     move_warnings.warn(_client(context), scope or "pair", pairs or [target], may_prompt=not (dry_run or json))
     if pairs and len(pairs) == 1 and to and not dry_run:
-        _post_command(context, "/switchover", {"pair": pairs[0], "path": to, "reason": reason, "force": force}, json)
+        _post_command(
+            context, "/switchover", {"pair": pairs[0], "path": to, "reason": reason, "force": force}, json, to
+        )
         return
     body = {"path": to, "pairs": pairs or [], "scope": scope, "target": target}
     data = _client(context).request("POST", "/plans", {**body, "reason": reason, "force": force, "dry_run": dry_run})
-    show(json, data, PlanView, tables.print_plan)
+    show(json, data, PlanView, moves.print_plan)
 
 
 @app.command()
-def plans(context: typer.Context, json: Json = False) -> None:
+def plans(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
     """Show the progress of moves of several pairs."""
     data = _client(context).request("GET", "/plans")
-    show(json, data, tuple[PlanView, ...], tables.print_plans)
+    show(json, data, tuple[PlanView, ...], partial(moves.print_plans, verbose=verbose))
 
 
 @app.command()
@@ -397,16 +446,14 @@ def drill(
     scope, target = chosen[0]
     move_warnings.warn(_client(context), scope, [target], may_prompt=not json)
     data = _client(context).request("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
-    show(json, data, DrillView, lambda console, view: tables.print_drills(console, [view]))
-    if not json:
-        typer.echo("follow it with: vagusctl drills")
+    show(json, data, DrillView, moves.print_drill_state)
 
 
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
     """Show the progress and results of drills."""
     data = _client(context).request("GET", "/drills")
-    show(json, data, tuple[DrillView, ...], tables.print_drills)
+    show(json, data, tuple[DrillView, ...], moves.print_drills)
 
 
 @app.command()
@@ -446,7 +493,7 @@ def pause(
     scope, target = chosen[0]
     body = {"scope": scope, "target": target, "reason": reason, "for_s": parse_pause_duration(for_)}
     data = _client(context).request("POST", "/pauses", body)
-    show(json, data, PauseView, lambda console, view: tables.print_pauses(console, [view]))
+    show(json, data, PauseView, print_pause)
 
 
 @app.command()
@@ -476,12 +523,12 @@ def resume(
     for ended_id in ids:
         client.request("DELETE", f"/pauses/{ended_id}")
         if not json:
-            typer.echo(f"pause {ended_id} has ended")
+            typer.echo(f"Pause {ended_id} has ended.")
     if json:
         # With --json, print the pauses that are still active.
         typer.echo(client.request("GET", "/pauses").decode())
     elif not ids:
-        typer.echo("no pause is active")
+        typer.echo("No pause is active.")
 
 
 @app.command()
@@ -499,9 +546,7 @@ def incidents(
 ) -> None:
     """List open incidents, one line per cause."""
     data = _client(context).request("GET", "/incidents", show="all" if every else "open", limit=limit, subject=subject)
-    show(
-        json, data, list[IncidentView], lambda console, views: incident_tables.print_incidents(console, views, subject)
-    )
+    show(json, data, list[IncidentView], partial(incident_tables.print_incidents, about=subject, every=every))
 
 
 IncidentArgument = Annotated[
@@ -511,18 +556,22 @@ IncidentArgument = Annotated[
 
 
 @app.command()
-def incident(context: typer.Context, incident_id: IncidentArgument, json: Json = False) -> None:
-    """Show an incident's cause, effects, actions and notes."""
-    show(
-        json, _client(context).request("GET", f"/incidents/{incident_id}"), IncidentView, incident_tables.print_incident
-    )
+def incident(
+    context: typer.Context, incident_id: IncidentArgument, verbose: Verbose = False, json: Json = False
+) -> None:
+    """Show an incident's cause, and what to do about it."""
+
+    def render(console: Console, view: IncidentView) -> None:
+        incident_tables.print_incident(console, view, _fleet(context).faults, verbose=verbose)
+
+    show(json, _client(context).request("GET", f"/incidents/{incident_id}"), IncidentView, render)
 
 
 @app.command()
 def ack(context: typer.Context, incident_id: IncidentArgument, json: Json = False) -> None:
     """Acknowledge an incident, to show that you are working on it."""
     data = _client(context).request("POST", f"/incidents/{incident_id}/acknowledge")
-    show(json, data, IncidentView, incident_tables.print_incident)
+    _confirm(json, data, f"You have acknowledged incident {incident_id}.")
 
 
 @app.command()
@@ -534,7 +583,7 @@ def note(
 ) -> None:
     """Add a note to an incident."""
     data = _client(context).request("POST", f"/incidents/{incident_id}/note", {"text": text})
-    show(json, data, IncidentView, incident_tables.print_incident)
+    _confirm(json, data, f"Your note was added to incident {incident_id}.")
 
 
 @app.command()
@@ -549,7 +598,7 @@ def resolve(
     You can close an incident whose problems remain. A new or worse problem reopens it.
     """
     data = _client(context).request("POST", f"/incidents/{incident_id}/resolve", {"note": why})
-    show(json, data, IncidentView, incident_tables.print_incident)
+    _confirm(json, data, f"Incident {incident_id} is closed. A new or worse problem would reopen it.")
 
 
 notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
@@ -676,9 +725,17 @@ def _client(context: typer.Context) -> ApiClient:
     return session.client()
 
 
-def _post_command(context: typer.Context, path: str, body: dict[str, Any], json: bool) -> None:
+def _fleet(context: typer.Context) -> FleetView:
+    return decode(_client(context).request("GET", "/fleet"), FleetView)
+
+
+def _confirm(json: bool, data: bytes, message: str) -> None:
+    show(json, data, IncidentView, lambda console, _incident: say(console, message))
+
+
+def _post_command(context: typer.Context, path: str, body: dict[str, Any], json: bool, held_on: str = "") -> None:
     data = _client(context).request("POST", path, body)
-    show(json, data, LedgerEntry, lambda console, entry: console.print(tables.ledger_line(entry)))
+    show(json, data, LedgerEntry, partial(moves.print_move, held_on=held_on))
 
 
 def _load_token(file: Path | None) -> str:

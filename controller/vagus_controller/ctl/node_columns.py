@@ -12,9 +12,12 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.ratings import current_system, is_stale, node_label, node_severity
-from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table, text
-from vagus_controller.models.records import Severity
+from vagus_controller.ctl.prose import explain, say, some_names, verb
+from vagus_controller.ctl.ratings import current_system, is_stale, node_label, node_severity, state_label
+from vagus_controller.ctl.styles import text
+from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table
+from vagus_controller.models.phrases import count
+from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import NodeView
 from vagus_protocol.messages import System
 from vagus_protocol.metrics import SENSORS, Sensor, memory_used
@@ -48,12 +51,12 @@ def _figure(render: Callable[[NodeView, System], Cell]) -> Callable[[NodeView], 
 
 
 def _liveness(node: NodeView) -> Cell:
-    return text(node.liveness.state, node_severity(node))
+    return text(state_label(node.liveness.state), node_severity(node))
 
 
 def _condition(node: NodeView) -> Cell:
     severity = node_severity(node)
-    return text(node.liveness.state if severity is Severity.OK else node_label(node), severity)
+    return text(state_label(node.liveness.state) if severity is Severity.OK else node_label(node), severity)
 
 
 def _load(node: NodeView, system: System) -> Cell:
@@ -97,14 +100,14 @@ def _sensor_column(sensor: Sensor) -> NodeColumn:
 COLUMNS: Final = (
     NodeColumn("site", lambda node: node.site, drop_order=2, watch_width=12, watch_from=110),
     NodeColumn("state", _liveness, drop_order=0),
-    NodeColumn("state", _condition, watch_width=12, with_symbol=True),
-    NodeColumn("heard", lambda node: duration(node.report_age_s), drop_order=1),
-    NodeColumn("load", _figure(_load), drop_order=0),
-    NodeColumn("per core", _figure(_load_per_core), watch_width=8, watch_from=42),
-    NodeColumn("cpu/io/mem", _figure(_pressure), watch_width=11, watch_from=64),
+    NodeColumn("state", _condition, watch_width=13, with_symbol=True),
+    NodeColumn("last seen", lambda node: duration(node.report_age_s), drop_order=1),
+    NodeColumn("load/cores", _figure(_load), drop_order=0),
+    NodeColumn("per core", _figure(_load_per_core), watch_width=8, watch_from=43),
+    NodeColumn("cpu/io/mem", _figure(_pressure), watch_width=11, watch_from=65),
     NodeColumn("memory", _figure(_memory), drop_order=3, watch_width=6, watch_from=100),
     NodeColumn("disk", _figure(_disk), drop_order=4, watch_width=6, watch_from=100),
-    NodeColumn("temp", _figure(_temperature), drop_order=5, watch_width=6, watch_from=52),
+    NodeColumn("temp", _figure(_temperature), drop_order=5, watch_width=6, watch_from=53),
     *map(_sensor_column, SENSORS),
     NodeColumn("version", lambda node: node.version, drop_order=7),
 )
@@ -124,7 +127,12 @@ def describe_problems(node: NodeView) -> list[str]:
 
 
 def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
-    """Print the table of `vagusctl nodes`, followed by the traffic that the nodes relay."""
+    """Print which nodes need attention, the table of all nodes, and the traffic that they relay."""
+    if not nodes:
+        say(console, "No node has reported yet. To add one, run `vagusctl nodes add NAME`.")
+        return
+    _print_summary(console, nodes)
+    console.print()
     columns = [
         column
         for column in COLUMNS
@@ -137,8 +145,24 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
         TableColumn("note", wraps=True),
     )
     rows = ((node.name, *(column.cell(node) for column in columns), _note(node)) for node in nodes)
-    table(console, headings, rows, "no node has reported yet")
+    table(console, headings, rows, "")
     print_relays(console, nodes)
+
+
+def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
+    troubled = [node for node in nodes if rank(node_severity(node)) > rank(Severity.INFO)]
+    if not troubled:
+        subject = "The only node is" if len(nodes) == 1 else f"All {len(nodes)} nodes are"
+        say(console, f"{subject} healthy.", Severity.OK)
+        return
+    troubled.sort(key=lambda node: -rank(node_severity(node)))
+    share = f"{len(troubled)} of {count(len(nodes), 'node')} {verb(len(troubled), 'has', 'have')}"
+    explain(
+        console,
+        f"{share} a problem: {some_names(node.name for node in troubled)}.",
+        node_severity(troubled[0]),
+        f"To see what to do, run `vagusctl why {troubled[0].name}`.",
+    )
 
 
 def _note(node: NodeView) -> str:
@@ -148,5 +172,5 @@ def _note(node: NodeView) -> str:
     "state" column already shows the same label.
     """
     label = node_label(node)
-    is_shown = node_severity(node) is Severity.OK or label == node.liveness.state
+    is_shown = node_severity(node) is Severity.OK or label == state_label(node.liveness.state)
     return "; ".join([*(() if is_shown else (label,)), *describe_problems(node)])

@@ -9,8 +9,9 @@ from rich.text import Text
 
 from vagus_controller.ctl.node_columns import COLUMNS, Cell, NodeColumn, describe_problems
 from vagus_controller.ctl.ratings import current_system, node_severity
+from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, row, section_title
-from vagus_controller.ctl.tables import describe_relaying, duration, text
+from vagus_controller.ctl.tables import describe_relaying, duration
 from vagus_controller.models.records import rank
 from vagus_controller.models.views import FleetView, NodeView
 from vagus_protocol.messages import System, Unread

@@ -18,6 +18,7 @@ T = TypeVar("T")
 _UNITS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 Json = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
+Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Also show the evidence.")]
 
 
 def show(json: bool, data: bytes, kind: type[T], render: Callable[[Console, T], None]) -> None:
@@ -29,7 +30,7 @@ def show(json: bool, data: bytes, kind: type[T], render: Callable[[Console, T], 
 
 def new_console(*, stderr: bool = False) -> Console:
     # In a pipe or file, use an unlimited width so that each row is one line with all its columns.
-    width = None if sys.stdout.isatty() or "COLUMNS" in os.environ else 1_000_000
+    width = None if (sys.stderr if stderr else sys.stdout).isatty() or "COLUMNS" in os.environ else 1_000_000
     return Console(stderr=stderr, width=width, highlight=False, markup=False, emoji=False)
 
 

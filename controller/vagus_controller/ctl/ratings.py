@@ -6,9 +6,24 @@ value from the other data in the response. Do not add new severity rules here. T
 
 from __future__ import annotations
 
+from typing import Final
+
+from vagus_controller.models.phrases import path_name
 from vagus_controller.models.records import Severity, worst
-from vagus_controller.models.views import MemberView, NodeView, PairView, PathView, QuorumView
+from vagus_controller.models.views import MemberView, NodeView, PairView, PathView, QuorumView, SummaryView
 from vagus_protocol.messages import System
+
+# The states whose names in the API would puzzle a reader.
+_STATE_LABELS: Final = {
+    "fresh": "online",
+    "cut off": "no reports",
+    "node down": "unreachable",
+    "direct-but-dead": "down",
+}
+
+
+def state_label(state: str) -> str:
+    return _STATE_LABELS.get(state, state)
 
 
 def path_severity(pair: PairView, path: PathView) -> Severity:
@@ -25,6 +40,27 @@ def pair_severity(pair: PairView) -> Severity:
     return pair.severity or worst(path_severity(pair, path) for path in pair.paths)
 
 
+def pair_summary(pair: PairView) -> SummaryView:
+    if pair.summary is not None:
+        return pair.summary
+    where = f"Traffic between {pair.nodes[0]} and {pair.nodes[1]} is on {path_name(pair.assigned)}."
+    problems = [
+        f"The state of {path_name(path.path)} is '{state_label(path.verdict.state)}'."
+        if path.verdict.severity is not Severity.OK
+        else f"Tests have not proven {path_name(path.path)}."
+        for path in pair.paths
+        if path.verdict.severity is not Severity.OK or not path.proven
+    ]
+    if pair.status in ("waiting", "recommended"):
+        problems.append(f"A move is waiting: {pair.reason}.")
+    is_ok = not problems and (pair.status, pair.origin) == ("settled", "default")
+    return SummaryView(
+        state="ok" if is_ok else "unknown",
+        text=" ".join((where, *problems)),
+        brief=" ".join((pair.assigned, *problems)),
+    )
+
+
 def node_severity(node: NodeView) -> Severity:
     return node.severity or worst(verdict.severity for verdict in node.verdicts)
 
@@ -34,7 +70,7 @@ def node_label(node: NodeView) -> str:
     if node.label:
         return node.label[:1].lower() + node.label[1:]
     severity = node_severity(node)
-    return next(verdict.state for verdict in node.verdicts if verdict.severity is severity)
+    return next(state_label(verdict.state) for verdict in node.verdicts if verdict.severity is severity)
 
 
 def quorum_severity(quorum: QuorumView) -> Severity:

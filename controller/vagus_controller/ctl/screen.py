@@ -17,12 +17,14 @@ from rich.text import Text
 from vagus_controller.ctl.link_lines import render_links
 from vagus_controller.ctl.node_lines import render_nodes
 from vagus_controller.ctl.ratings import member_severity, quorum_severity
+from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural
-from vagus_controller.ctl.tables import duration, format_time, percent, text
-from vagus_controller.ctl.watch_state import HistoryEntry, WatchState
+from vagus_controller.ctl.tables import duration, format_time, percent
+from vagus_controller.ctl.timeline import as_entry, entry_text
+from vagus_controller.ctl.watch_state import WatchState
 from vagus_controller.models.hours import with_zone
-from vagus_controller.models.records import Severity, rank
-from vagus_controller.models.views import EventEntry, FleetView, MemberView, QuorumView
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FleetView, MemberView, QuorumView, TimelineEntry
 
 # The screen warns that its data is outdated after this many seconds without a message. A working controller sends a
 # message at least every 3 seconds.
@@ -200,7 +202,8 @@ def _slow_disk_warnings(quorum: QuorumView) -> list[str]:
 def _section_lines(
     state: WatchState, fleet: FleetView, width: int, room: int, now: float, at: float, symbols: Symbols
 ) -> list[Text]:
-    wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(state.entries), 1)]
+    entries = state.timeline if state.timeline is not None else tuple(map(as_entry, state.entries))
+    wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(entries), 1)]
     # Each section needs four lines: a heading and three rows. Leave out the sections that do not fit.
     count = max(min(len(wants), room // 4), 0)
     allocated = allocate_lines(room - count, wants[:count], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
@@ -210,7 +213,7 @@ def _section_lines(
     if count > 1:
         lines += render_nodes(fleet, _ages(state.nodes_at, now), allocated[1] + 1, width, symbols)
     if count > 2:
-        lines += _entry_lines(state.entries, allocated[2] + 1, width, at, symbols)
+        lines += _entry_lines(entries, allocated[2] + 1, width, at, symbols)
     return lines
 
 
@@ -232,7 +235,7 @@ def _ages(since: Mapping[str, float], now: float) -> dict[str, float]:
     return {name: now - then for name, then in since.items()}
 
 
-def _entry_lines(entries: Sequence[HistoryEntry], room: int, width: int, at: float, symbols: Symbols) -> list[Text]:
+def _entry_lines(entries: Sequence[TimelineEntry], room: int, width: int, at: float, symbols: Symbols) -> list[Text]:
     legend = (
         f"{symbols.traffic} traffic  {symbols.one_way} from one end  "
         f"{symbols.proven} standby proven  {symbols.unproven} not"
@@ -243,17 +246,11 @@ def _entry_lines(entries: Sequence[HistoryEntry], room: int, width: int, at: flo
     return [title, *(_entry_line(entry, at, symbols) for entry in entries[: room - 1])][:room]
 
 
-def _entry_line(entry: HistoryEntry, at: float, symbols: Symbols) -> Text:
+def _entry_line(entry: TimelineEntry, at: float, symbols: Symbols) -> Text:
     # Omit the date for entries from the last 12 hours.
     when = format_time(entry.at)
     when = when.partition(" ")[2] or when if abs(at - entry.at) < 12 * 3600 else when
-    if isinstance(entry, EventEntry):
-        severity = entry.severity if rank(entry.severity) > rank(Severity.INFO) else None
-        return text(f"{when} {symbols.severity[entry.severity]} {entry.subject}: {entry.text}", severity)
-    outcome = f" ({entry.outcome})" if entry.outcome else ""
-    line = text(f"{when} = {entry.who}: {entry.action} {entry.subject}{outcome}: {entry.reason}")
-    line.stylize("bold", 0, len(line.plain) - len(entry.reason))
-    return line
+    return text(f"{when} {symbols.severity[entry.severity]} ").append_text(entry_text(entry))
 
 
 def _wrap_lines(content: str, width: int, max_lines: int) -> list[str]:

@@ -15,7 +15,8 @@ from vagus_controller.config import with_limits
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, parse_duration, parse_number, show
+from vagus_controller.ctl.output import Json, new_console, parse_duration, parse_number, show
+from vagus_controller.ctl.prose import say
 from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
 
@@ -112,7 +113,7 @@ def warn_unmatched(context: typer.Context) -> None:
     # Print the controller's warnings about its settings. Ignore errors, because older controllers lack this API route.
     with suppress(CtlError):
         for warning in decode(_client(context).request("GET", "/settings/warnings"), list[str]):
-            typer.echo(f"warning: {tables.text(warning).plain}", err=True)
+            say(new_console(stderr=True), f"warning: {warning}")
 
 
 @windows.callback(invoke_without_command=True)
@@ -260,7 +261,12 @@ def _print_thresholds(console: Console, entries: list[ThresholdRow]) -> None:
         )
         for threshold in entries
     ]
-    tables.table(console, columns, rows, "no thresholds; add one with `vagusctl thresholds set`")
+    tables.table(
+        console,
+        columns,
+        rows,
+        "There are no thresholds besides the defaults. To set one, run `vagusctl thresholds set`.",
+    )
 
 
 def _print_versions(console: Console, versions: list[VersionRow]) -> None:
@@ -271,4 +277,4 @@ def _print_versions(console: Console, versions: list[VersionRow]) -> None:
         TableColumn("change", wraps=True),
     )
     rows = [(str(version.number), tables.format_time(version.at), version.who, version.what) for version in versions]
-    tables.table(console, columns, rows, "no settings have been changed on the page or with vagusctl")
+    tables.table(console, columns, rows, "No settings have been changed on the web page or with vagusctl.")

@@ -8,12 +8,14 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.tables import ABSENT, table, text
+from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.styles import text
+from vagus_controller.ctl.tables import ABSENT, table
 from vagus_controller.models.survival import KubernetesView, RemainingView, RiskView, SurvivalView
 
 
 def print_survival(console: Console, view: SurvivalView) -> None:
-    console.print(text(view.summary, view.severity))
+    say(console, view.summary, view.severity)
     if not view.scenarios:
         return
     console.print()
@@ -41,13 +43,13 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     if view.notes:
         console.print()
     for note in view.notes:
-        console.print(text(note))
+        say(console, note)
 
 
 def print_kubernetes(console: Console, view: KubernetesView) -> None:
-    console.print(text(view.summary, view.severity))
+    say(console, view.summary, view.severity)
     for error in view.errors:
-        _print_indented(console, text(error), "  ")
+        say(console, error, first="  ", rest="  ")
     if not view.nodes:
         return
     console.print()
@@ -80,11 +82,5 @@ def _remaining_cell(remaining: RemainingView | None) -> Text:
 
 def _print_risks(console: Console, risks: Iterable[RiskView]) -> None:
     for risk in risks:
-        _print_indented(console, text(risk.text, risk.severity), "- ")
-        _print_indented(console, text(risk.remedy), "  ")
-
-
-def _print_indented(console: Console, content: Text, prefix: str) -> None:
-    for index, line in enumerate(content.wrap(console, max(console.width - len(prefix), 8), overflow="fold")):
-        line.rstrip()
-        console.print(Text(" " * len(prefix) if index else prefix).append_text(line))
+        say(console, risk.text, risk.severity, first="- ", rest="  ")
+        say(console, risk.remedy, first="  ", rest="  ")

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
-from vagus_controller.ctl.tables import text
+from vagus_controller.ctl.styles import text
 from vagus_controller.models.records import Severity, rank, worst
 
 

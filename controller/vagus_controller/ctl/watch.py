@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from rich.console import Console
 from rich.live import Live
 
-from vagus_controller.ctl import incident_tables, tables
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, ServerSentEvent, decode
+from vagus_controller.ctl import incident_tables, styles, tables
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, ServerSentEvent, UnknownRoute, decode
 from vagus_controller.ctl.screen import draw
 from vagus_controller.ctl.symbols import ASCII_SYMBOLS, UNICODE_SYMBOLS
 from vagus_controller.ctl.watch_state import HistoryEntry, WatchState, apply_message, with_entries
 from vagus_controller.models.records import IncidentView, LedgerEntry
-from vagus_controller.models.views import EventEntry, FleetChange, FleetView
+from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, FleetChange, FleetView, TimelineEntry
 
 _RECONNECT_S: Final = (1.0, 2.0, 5.0, 10.0)
 _MESSAGE_TYPES: Final[dict[str, type[FleetView | FleetChange | HistoryEntry]]] = {
@@ -38,6 +38,10 @@ _INITIAL_ENTRIES: Final = 100
 _REDRAW_INTERVAL_S: Final = 0.5
 _AGE_REFRESH_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.1
+# The timeline is fetched this many seconds after an event, because the other events of a failover follow closely.
+_TIMELINE_DELAY_S: Final = 1.0
+
+_Update = ServerSentEvent | tuple[TimelineEntry, ...] | BaseException
 
 
 def stream_messages(client: ApiClient, last_id: str, *, has_connected: bool) -> Iterator[ServerSentEvent | CtlError]:
@@ -71,7 +75,7 @@ def watch_lines(client: ApiClient, console: Console, *, json: bool) -> None:
     for message in stream_messages(client, "", has_connected=False):
         if isinstance(message, CtlError):
             if not error_reported:
-                typer.echo(f"vagusctl: {tables.text(str(message)).plain}; trying again", err=True)
+                typer.echo(f"vagusctl: {styles.text(str(message)).plain}; trying again", err=True)
             error_reported = True
             continue
         error_reported = False
@@ -100,14 +104,21 @@ def watch_screen(client: ApiClient, console: Console) -> None:
     ledger = decode(client.request("GET", "/ledger", limit=_INITIAL_ENTRIES), list[LedgerEntry])
     # Start the stream after the newest entries just fetched, so that entries added in the meantime are not missed.
     last_id = f"{events[0].id if events else 0}-{ledger[0].id if ledger else 0}"
-    queue: Queue[ServerSentEvent | BaseException] = Queue(1000)
-    threading.Thread(target=_read_stream, args=(client, last_id, queue), daemon=True).start()
+    queue: Queue[_Update] = Queue(1000)
+    history_changed = threading.Event()
+    try:
+        timeline = _fetch_timeline(client)
+    except UnknownRoute:
+        timeline = None
+    else:
+        threading.Thread(target=_follow_timeline, args=(client, history_changed, queue), daemon=True).start()
+    threading.Thread(target=_read_stream, args=(client, last_id, history_changed, queue), daemon=True).start()
     for signum in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(signum, lambda signum, _: sys.exit(128 + signum))
     symbols = (
         UNICODE_SYMBOLS if "utf" in console.encoding.lower() and os.environ.get("TERM") != "linux" else ASCII_SYMBOLS
     )
-    state = with_entries(WatchState(last_message_at=time.monotonic()), [*events, *ledger])
+    state = with_entries(WatchState(timeline=timeline, last_message_at=time.monotonic()), [*events, *ledger])
     drawn, drawn_at, size = None, 0.0, console.size
     with Live(console=console, screen=True, auto_refresh=False, redirect_stdout=False, redirect_stderr=False) as live:
         while True:
@@ -120,16 +131,34 @@ def watch_screen(client: ApiClient, console: Console) -> None:
             live.update(draw(state, size.width, size.height, now, time.time(), symbols), refresh=True)
 
 
-def _read_stream(client: ApiClient, last_id: str, queue: Queue[ServerSentEvent | BaseException]) -> None:
+def _read_stream(client: ApiClient, last_id: str, history_changed: threading.Event, queue: Queue[_Update]) -> None:
     """Read the stream into `queue`. This runs in a thread, so that the screen keeps updating while nothing arrives."""
     try:
         for message in stream_messages(client, last_id, has_connected=True):
             queue.put(message)
+            if isinstance(message, ServerSentEvent) and message.topic in ("event", "ledger"):
+                history_changed.set()
     except BaseException as error:
         queue.put(error)
 
 
-def _apply_queued(queue: Queue[ServerSentEvent | BaseException], state: WatchState) -> WatchState:
+def _fetch_timeline(client: ApiClient) -> tuple[TimelineEntry, ...]:
+    entries = decode(client.request("GET", "/timeline", limit=_INITIAL_ENTRIES), tuple[TimelineEntry, ...])
+    return tuple(entry for entry in entries if entry.kind not in ACCOUNT_ACTIONS)
+
+
+def _follow_timeline(client: ApiClient, history_changed: threading.Event, queue: Queue[_Update]) -> None:
+    """Put the timeline into `queue` after each change. A failed request is repeated, and the stream reports why."""
+    while history_changed.wait():
+        time.sleep(_TIMELINE_DELAY_S)
+        history_changed.clear()
+        try:
+            queue.put(_fetch_timeline(client))
+        except CtlError:
+            history_changed.set()
+
+
+def _apply_queued(queue: Queue[_Update], state: WatchState) -> WatchState:
     """Wait briefly for messages, and return the state with all queued messages applied."""
     wait: float | None = _POLL_INTERVAL_S
     while True:
@@ -142,6 +171,8 @@ def _apply_queued(queue: Queue[ServerSentEvent | BaseException], state: WatchSta
             kind = _MESSAGE_TYPES.get(message.topic)
             payload = decode(message.data, kind) if kind is not None else None
             state = apply_message(state, payload, time.monotonic())
+        elif isinstance(message, tuple):
+            state = replace(state, timeline=message)
         elif isinstance(message, CtlError) and message.code != EXIT_FORBIDDEN:
             state = replace(state, connection_error=str(message))
         else:

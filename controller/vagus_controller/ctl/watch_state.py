@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.models.records import LedgerEntry
-from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, FleetChange, FleetView
+from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, FleetChange, FleetView, TimelineEntry
 
 HistoryEntry = EventEntry | LedgerEntry
 
@@ -35,6 +35,8 @@ class WatchState(Struct, frozen=True, kw_only=True):
     pairs_at: Mapping[str, float] = {}
     # Recent events, decisions and commands, newest first.
     entries: tuple[HistoryEntry, ...] = ()
+    # The same history with one entry per occurrence, or None if the controller is too old to provide that.
+    timeline: tuple[TimelineEntry, ...] | None = None
     last_message_at: float = 0.0
     connection_error: str = ""
 

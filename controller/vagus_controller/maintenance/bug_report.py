@@ -20,7 +20,7 @@ def collect(settings: Path, target: Path, echo: Printer) -> None:
         config = load(settings)
         http, options = config.http, ["--url", config.http.local_url, "--token-file", config.http.token_file]
     programs = Path(sys.executable).parent
-    views = ("status", "nodes", "links", "quorum", "incidents", "events -n 300", "why fleet")
+    views = ("status -v", "nodes", "links -v", "quorum -v", "incidents", "events -v -n 300", "why fleet -v")
     commands = [
         [str(programs / "vagus-controller"), "--version"],
         [str(programs / "vagus-controller"), "check-config", "--config", str(settings)],

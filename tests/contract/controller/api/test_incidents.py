@@ -117,17 +117,17 @@ def test_vagusctl_lists_shows_and_updates_incidents(api_server: ApiServer, ctl: 
     assert "overlay of pi-osaka is dead" in listed.stdout
     assert "load spike" not in listed.stdout
     assert f"{wording.LOAD_SPIKE} pi-berlin" in ctl("incidents", "--all").stdout
-    output = ctl("incident", str(OPEN_ID)).stdout
+    output = ctl("incident", str(OPEN_ID), "--verbose").stdout
     for expected in (
-        "moved 3 pairs to backup",
+        "Moved 3 pairs to backup.",
         "pi-berlin--pi-osaka/overlay",
         "failover: confirmed",
         "the provider knows",
     ):
         assert expected in output
-    assert "acknowledged by" in ctl("ack", str(OPEN_ID)).stdout
+    assert f"acknowledged incident {OPEN_ID}" in ctl("ack", str(OPEN_ID)).stdout
     assert ctl("note", str(OPEN_ID), "router ordered").returncode == 0
-    assert "resolved by" in ctl("resolve", str(OPEN_ID), "--note", "replaced").stdout
+    assert f"Incident {OPEN_ID} is closed" in ctl("resolve", str(OPEN_ID), "--note", "replaced").stdout
     assert [call[0] for call in api_server.operator.calls] == ["acknowledge", "note", "resolve"]
     assert "no open or recent incident 99" in assert_ctl_error(ctl("incident", "99"), 1)
     assert msgspec.json.decode(ctl("incidents", "--json").stdout)[0]["id"] == OPEN_ID

@@ -23,7 +23,7 @@ from contract.api_harness import PAIR, TOKEN, ApiServer
 from contract.clients import CtlRunner, assert_ctl_error, ctl_environment
 from contract.vagusctl import PROGRAM
 from unit.controller.core.incidents.relay_harness import RelayHarness
-from vagus_controller.models.records import DrillRequest, PlanRequest, Severity
+from vagus_controller.models.records import DrillRequest, PlanRequest
 from vagus_controller.models.views import FleetView, MoveWarning, WindowView
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -38,30 +38,32 @@ def with_open_session(view):
 # --- Read-only commands ----------------------------------------------------------------------------------------------
 
 
-def test_status_command_shows_a_summary_of_the_fleet_and_its_problems(api_server: ApiServer, ctl: CtlRunner) -> None:
+def test_status_command_shows_each_fault_and_what_to_do(api_server: ApiServer, ctl: CtlRunner) -> None:
     healthy = ctl("status")
     assert healthy.returncode == 0
-    assert samples.healthy().summary in healthy.stdout
-    assert "nothing needs attention" in healthy.stdout
+    assert healthy.stdout.splitlines()[:2] == [samples.healthy().summary, "  No action is needed."]
     api_server.operator.view = samples.troubled()
+    [fault] = samples.troubled().faults
     bad = ctl("status").stdout
-    assert samples.troubled().summary in bad
-    for node in samples.troubled().nodes:
-        if node.load.severity is Severity.CRITICAL:
-            assert f"load {node.name}" in bad
-    assert samples.troubled().pauses[0].reason in bad
-    assert "standby and makes no decisions" not in bad
+    assert bad.splitlines()[:2] == [fault.text, f"  {fault.advice}"]
+    assert "load pi-osaka" not in bad
+    assert "load pi-osaka" in ctl("status", "--verbose").stdout
+    assert "on standby" not in bad
     api_server.operator.view = samples.standby()
-    assert f"this controller is on standby and makes no decisions: brain-1 {wording.LEADER} 3" in ctl("status").stdout
+    assert f"This controller is on standby, because brain-1 {wording.LEADER} 3" in ctl("status").stdout
 
 
-def test_status_lists_pauses_and_maintenance_windows_first(api_server: ApiServer, ctl: CtlRunner) -> None:
+def test_status_lists_pauses_and_maintenance_windows(api_server: ApiServer, ctl: CtlRunner) -> None:
     window = WindowView(scope="site", target="osaka", at="sun 02:00-04:00", reason="router firmware")
     api_server.operator.view = replace(samples.troubled(), windows=(window,))
-    lines = ctl("status").stdout.splitlines()
-    assert lines[2].startswith("site lisbon paused by ines (router swap): ")
-    assert lines[2].endswith("`vagusctl resume 4` ends it")
-    assert lines[3] == "site osaka in maintenance (router firmware): sun 02:00-04:00 UTC"
+    assert ctl("status").stdout.splitlines()[3:9] == [
+        "Automatic moves are paused for site lisbon, and resume in 42 min.",
+        "  Paused by ines: router swap",
+        "  To end the pause now, run `vagusctl resume 4`.",
+        "",
+        "Automatic moves are off for site osaka during the maintenance window sun 02:00-04:00 UTC.",
+        "  Reason: router firmware",
+    ]
 
 
 def test_nodes_links_and_quorum_commands_list_every_entry(api_server: ApiServer, ctl: CtlRunner) -> None:
@@ -73,7 +75,7 @@ def test_nodes_links_and_quorum_commands_list_every_entry(api_server: ApiServer,
     assert "overlay" in links
     assert "backup" in links
     quorum = ctl("quorum").stdout
-    assert view.quorum.verdict.state in quorum
+    assert quorum.startswith("etcd has quorum with 3 of 3 members")
     assert all(member.node in quorum for member in view.quorum.members)
 
 
@@ -84,15 +86,16 @@ def test_links_and_nodes_commands_show_relay_traffic(api_server: ApiServer, ctl:
 
 
 def test_events_and_why_commands_show_history_of_a_subject(api_server: ApiServer, ctl: CtlRunner) -> None:
-    assert "no events yet" in ctl("events").stdout
+    assert "There are no events." in ctl("events").stdout
     api_server.record_event(f"{PAIR}/overlay", "the overlay is down")
     api_server.record_event("pi-9", "another thing")
     api_server.record_decision(PAIR)
-    assert "another thing" in ctl("events").stdout
-    assert "another thing" not in ctl("events", PAIR).stdout
-    assert "another thing" not in ctl("events", "-n", "1", PAIR).stdout
-    assert "no two nodes" not in ctl("why", "fleet").stdout, "only pairs get a table of links"
-    why = ctl("why", PAIR)
+    assert "Another thing" in ctl("events").stdout
+    assert "Another thing" not in ctl("events", PAIR).stdout
+    assert "Another thing" not in ctl("events", "-n", "1", PAIR).stdout
+    assert "PAIR" not in ctl("why", "fleet").stdout, "only pairs get a table of links"
+    assert "6 probes in a row" not in ctl("why", PAIR).stdout
+    why = ctl("why", PAIR, "--verbose")
     assert why.returncode == 0
     assert ctl("why", f"{PAIR}\r").returncode == 0, "a trailing carriage return should be ignored"
     for expected in ("failover", "6 probes in a row without an answer", "the overlay is down", "backup"):
@@ -145,10 +148,10 @@ def test_narrow_tables_do_not_truncate_names_or_states(api_server: ApiServer, ct
     api_server.operator.view = msgspec.json.decode(text, type=FleetView)
     nodes = ctl("nodes", COLUMNS=columns).stdout
     for node in api_server.operator.view.nodes:
-        assert any(node.name in line and node.liveness.state in line.split() for line in nodes.splitlines())
+        assert any(node.name in line and "online" in line.split() for line in nodes.splitlines())
     links = ctl("links", COLUMNS=columns).stdout
     assert "STATE" in links
-    assert "STATUS" in links
+    assert "proven standby" in links
     for pair in api_server.operator.view.pairs:
         assert f"{pair.nodes[0]}--" in links
         assert pair.nodes[1] in links
@@ -158,7 +161,7 @@ def test_narrow_tables_do_not_truncate_names_or_states(api_server: ApiServer, ct
 def test_piped_output_does_not_wrap_rows(api_server: ApiServer, ctl: CtlRunner) -> None:
     api_server.record_event("pi-1", "a long story, " * 60 + "and its end")
     [line] = [line for line in ctl("events").stdout.splitlines() if "pi-1" in line]
-    assert line.endswith("and its end")
+    assert line.endswith("and its end.")
 
 
 def test_escape_sequences_and_markup_in_data_are_not_interpreted(api_server: ApiServer, ctl: CtlRunner) -> None:
@@ -208,7 +211,7 @@ def test_closed_output_pipe_causes_no_error_message(api_server: ApiServer) -> No
 def test_switchover_and_failback_commands_reach_the_controller(api_server: ApiServer, ctl: CtlRunner) -> None:
     result = ctl("switchover", PAIR, "--to", "backup", "--reason", "new router", "--force")
     assert result.returncode == 0
-    assert f"switchover {PAIR}: new router (started)" in result.stdout
+    assert f"accepted the switchover of {PAIR} to the backup" in result.stdout
     assert json.loads(ctl("failback", PAIR, "--json").stdout)["action"] == "failback"
     (kind, pair, path, author, reason, force), failback = api_server.operator.calls
     assert (kind, pair, path, reason, force) == ("switchover", PAIR, "backup", "new router", True)
@@ -220,7 +223,14 @@ def test_switchover_command_can_move_many_pairs_or_preview_the_move(api_server: 
     dry = ctl("switchover", "--fleet", "--to", "backup", "--dry-run")
     assert dry.returncode == 0
     canary, other = (pair.name for pair in api_server.operator.view.pairs[:2])
-    for expected in ("dry run: switchover of 2 pairs", canary, other, "on trial", "waits", "blocked by", "already"):
+    for expected in (
+        "dry run of the switchover of 2 pairs",
+        canary,
+        "being tested",
+        "waiting",
+        "Blocked by",
+        "already",
+    ):
         assert expected in dry.stdout
     assert dry.stdout.index(canary) < dry.stdout.index(other)
     assert ctl("switchover", "--node", "pi-osaka", "--home").returncode == 0
@@ -240,7 +250,7 @@ def test_switchover_command_can_move_many_pairs_or_preview_the_move(api_server: 
 def test_drill_command_starts_drills_and_results_are_listed(api_server: ApiServer, ctl: CtlRunner) -> None:
     started = ctl("drill", PAIR, "--reason", "to know")
     assert started.returncode == 0
-    assert "vagusctl drills" in started.stdout
+    assert started.stdout.startswith("Drill 3 passed for 1 pair.")
     assert ctl("drill", "--site", "osaka").returncode == 0
     assert ctl("drill", "--fleet").returncode == 0
     assert ctl("drill").returncode == 2
@@ -251,9 +261,9 @@ def test_drill_command_starts_drills_and_results_are_listed(api_server: ApiServe
         DrillRequest(scope="fleet"),
     ]
     output = ctl("drills").stdout
-    for expected in (PAIR, "ok", "40 ms", "none"):
+    for expected in (PAIR, "passed", "40 ms", "none"):
         assert expected in output
-    assert f"last drill 3 d ago: ok: backup: {wording.MOVE_DONE}" in ctl("why", PAIR).stdout
+    assert "The last drill, 3 d ago, passed." in ctl("why", PAIR).stdout
 
 
 @pytest.mark.parametrize(
@@ -294,7 +304,7 @@ def test_user_in_a_terminal_must_confirm_a_move_that_would_cut_a_connection(api_
 
 def test_approve_command_approves_a_recommended_move(api_server: ApiServer, ctl: CtlRunner) -> None:
     result = ctl("approve", PAIR, "--reason", "seen")
-    assert f"failover {PAIR}: seen (on trial at both ends)" in result.stdout
+    assert f"accepted the failover of {PAIR}" in result.stdout
     assert api_server.operator.calls[0][:2] == ("approve", PAIR)
 
 
@@ -308,12 +318,12 @@ def test_pause_and_resume_commands_create_and_end_pauses(api_server: ApiServer, 
         ("pause", "fleet", "", "", 7200.0),
     ]
     first, second = [str(pause.id) for pause in api_server.operator.view.pauses]
-    assert f"pause {first} has ended" in ctl("resume", first).stdout
+    assert f"Pause {first} has ended" in ctl("resume", first).stdout
     assert f"no pause {first}; active pauses: {second}" in assert_ctl_error(ctl("resume", first), 1)
     assert json.loads(ctl("resume", "--all", "--json").stdout) == []
     assert ctl("pause", "--fleet", "--for", "2h").returncode == 0
     assert "has ended" in ctl("resume", "--all").stdout
-    assert "no pause is active" in ctl("resume", "--all").stdout
+    assert "No pause is active" in ctl("resume", "--all").stdout
 
 
 @pytest.mark.parametrize(
@@ -378,8 +388,8 @@ def test_help_does_not_truncate_command_summaries(ctl: CtlRunner) -> None:
 
 
 def test_events_and_incidents_commands_print_a_message_when_nothing_matches_the_name(ctl: CtlRunner) -> None:
-    assert "no events about nobody; `vagusctl nodes`" in ctl("events", "nobody").stdout
-    assert "no incident about nobody" in ctl("incidents", "nobody").stdout
+    assert "no events about nobody. To check the name, run `vagusctl nodes`" in ctl("events", "nobody").stdout
+    assert "no open incidents about nobody" in ctl("incidents", "nobody").stdout
 
 
 def test_refused_command_prints_the_controllers_reason(api_server: ApiServer, ctl: CtlRunner) -> None:
@@ -431,6 +441,32 @@ def test_error_hints_at_wrong_url_when_server_is_not_a_controller(ctl: CtlRunner
         finally:
             server.shutdown()
             thread.join()
+
+
+def test_status_and_events_work_without_the_routes_of_release_0_4(ctl: CtlRunner) -> None:
+    responses = {"fleet": samples.healthy(), "events": samples.events()}
+
+    class OldControllerHandler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            response = responses.get(self.path.partition("?")[0].removeprefix("/api/v1/"))
+            self.send_response(200 if response else 404)
+            self.end_headers()
+            self.wfile.write(msgspec.json.encode(response or {"detail": "nothing is served here"}))
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with HTTPServer(("127.0.0.1", 0), OldControllerHandler) as server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        try:
+            url = f"http://127.0.0.1:{server.server_port}"
+            status, events = ctl("status", VAGUS_URL=url), ctl("events", VAGUS_URL=url)
+        finally:
+            server.shutdown()
+            thread.join()
+    assert (status.returncode, status.stderr) == (0, "")
+    assert all(event.text in events.stdout for event in samples.events())
 
 
 def test_vagusctl_explains_an_unknown_api_route_and_an_http_redirect(ctl: CtlRunner) -> None:

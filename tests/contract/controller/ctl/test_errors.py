@@ -153,7 +153,7 @@ def test_pair_name_is_accepted_in_any_order_and_notation(api_server: ApiServer, 
     assert run_ctl(api_server.url, "switchover", spelling, "--to", "backup").returncode == 0
     assert [call[:2] for call in api_server.operator.calls] == [("failback", PAIR), ("switchover", PAIR)]
     assert json.loads(run_ctl(api_server.url, "why", spelling, "--json").stdout)["subject"] == PAIR
-    assert "the overlay is down" in run_ctl(api_server.url, "events", f"{spelling}/overlay").stdout
+    assert "The overlay is down" in run_ctl(api_server.url, "events", f"{spelling}/overlay").stdout
 
 
 def test_two_node_arguments_are_treated_as_one_pair(api_server: ApiServer) -> None:

@@ -104,7 +104,7 @@ def test_watch_redraws_when_the_fleet_changes_or_the_terminal_is_resized(
     watcher = terminal("watch")
     watcher.wait_for(samples.healthy().summary)
     assert ENTER_FULL_SCREEN in watcher.raw
-    assert "before anybody looked" in watcher.screen
+    assert "Before anybody looked" in watcher.screen
     assert "✓ live" in watcher.screen
 
     api_server.publish("fleet", samples.troubled())
@@ -114,9 +114,9 @@ def test_watch_redraws_when_the_fleet_changes_or_the_terminal_is_resized(
     assert "! down" in line
     assert "▶ ✓ direct" in line
     api_server.publish("event", api_server.record_event("pi-1", "the overlay is down"))
-    watcher.wait_for("pi-1: the overlay is down")
+    watcher.wait_for("pi-1: The overlay is down")
     api_server.publish("ledger", api_server.record_decision(PAIR))
-    watcher.wait_for(f"= vagus: failover {PAIR} (done)")
+    watcher.wait_for(f"{PAIR.replace('--', ' ↔ ')}: ")
 
     assert max(map(len, watcher.screen.splitlines())) == 80
     watcher.resize(120, 40)
@@ -128,7 +128,7 @@ def test_watch_redraws_when_the_fleet_changes_or_the_terminal_is_resized(
     api_server.record_event("pi-1", "while nobody was there")
     api_server.operator.view = samples.healthy()
     api_server.start()
-    watcher.wait_for("while nobody was there")
+    watcher.wait_for("While nobody was there")
     watcher.wait_for("✓ live")
     watcher.wait_for(samples.healthy().summary)
 

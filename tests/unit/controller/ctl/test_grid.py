@@ -22,14 +22,15 @@ COLUMNS = (
 def render(width: int, *rows: tuple[str, ...]) -> list[str]:
     out = io.StringIO()
     console = Console(file=out, width=width, highlight=False, markup=False, emoji=False)
-    table(console, COLUMNS, [[Text(cell) for cell in row] for row in rows], Text("nothing"))
+    table(console, COLUMNS, [[Text(cell) for cell in row] for row in rows])
     return out.getvalue().splitlines()
 
 
 def test_narrow_table_drops_minor_columns_and_moves_long_text_below() -> None:
     row = ("tokyo-1--austin-2", "down", "120 ms", "100 %", "no probe gets through in either direction")
     assert render(90, row)[0].split() == ["PAIR", "STATE", "RTT", "LOSS", "REASON"]
-    assert render(64, row)[0].split() == ["PAIR", "STATE", "RTT", "REASON"]
+    assert render(64, row)[0].split() == ["PAIR", "STATE", "RTT", "LOSS"]
+    assert render(34, row)[0].split() == ["PAIR", "STATE", "RTT"]
     assert render(40, row) == [
         "PAIR               STATE  RTT     LOSS",
         "tokyo-1--austin-2  down   120 ms  100 %",
@@ -48,8 +49,11 @@ def test_name_too_wide_for_the_table_gets_its_own_line() -> None:
     ]
 
 
-def test_empty_table_prints_the_placeholder_text() -> None:
-    assert render(80) == ["nothing"]
+def test_short_note_stays_in_its_row() -> None:
+    assert render(44, ("tokyo-1--austin-2", "down", "120 ms", "100 %", "on backup")) == [
+        "PAIR               STATE  RTT     REASON",
+        "tokyo-1--austin-2  down   120 ms  on backup",
+    ]
 
 
 def test_table_fits_any_width_and_keeps_essential_columns() -> None:

@@ -3,46 +3,17 @@
 from __future__ import annotations
 
 import io
-import json
-from pathlib import Path
-from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 from rich.console import Console
 
 from browser import samples
 from browser.samples import BERLIN, OSAKA, VPS
 from browser.terminal import nodes_rows, watch_link_rows, watch_node_rows
-from vagus_controller.ctl.client import decode
+from unit.controller.ctl.old_controller import from_release_0_3
 from vagus_controller.ctl.ratings import member_severity, pair_severity, quorum_severity
 from vagus_controller.ctl.tables import print_links
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import FleetView
-
-RECORDED_0_3 = Path(__file__).parents[3] / "contract" / "surface" / "0.3.json"
-
-
-def from_release_0_3(fleet: FleetView) -> FleetView:
-    """Return the fleet as vagusctl would decode it from a 0.3 controller, whose views have fewer fields."""
-    schemas = json.loads(RECORDED_0_3.read_text())["schemas"]
-
-    def strip(views: list[dict[str, Any]], schema: str) -> list[dict[str, Any]]:
-        known = {name.rstrip("?") for name in schemas[schema]["fields"]}
-        for view in views:
-            for name in view.keys() - known:
-                del view[name]
-        return views
-
-    document = json.loads(msgspec.json.encode(samples.rated(fleet)))
-    strip([document], "FleetView")
-    strip([document["quorum"]], "QuorumView")
-    strip(document["quorum"]["members"], "MemberView")
-    strip(document["nodes"], "NodeView")
-    for pair in strip(document["pairs"], "PairView"):
-        for path in strip(pair["paths"], "PathView"):
-            strip(path["ends"], "LinkEnd")
-    return decode(json.dumps(document).encode(), FleetView)
 
 
 def test_watch_and_links_show_the_severity_that_the_controller_sent() -> None:
@@ -69,7 +40,7 @@ def test_pair_on_backup_is_not_critical_when_controller_sends_no_severity() -> N
 
 def test_dead_node_is_shown_as_down_even_if_the_controller_sends_no_severity() -> None:
     fleet = from_release_0_3(samples.silent_node())
-    assert "✗ node down" in watch_node_rows(fleet)[VPS]
+    assert "✗ unreachable" in watch_node_rows(fleet)[VPS]
     assert "✗ down" in watch_link_rows(fleet)[f"{BERLIN}--{VPS}"]
     for rows in (nodes_rows(fleet), watch_node_rows(fleet)):
         assert "%" in rows[BERLIN]

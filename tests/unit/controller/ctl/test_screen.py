@@ -95,8 +95,7 @@ def test_fleet_with_many_problems_is_shown_completely_at_every_screen_size(width
     assert "load spike: 6.3 tasks per core" in screen
     # Even the smallest screen has room for the five newest events and decisions.
     assert "traffic is on the backup at both ends, 0.2" in screen
-    decision = "= brain-1: failover pi-osaka--vps-fra (both ends applied generation 12)"
-    assert (decision in screen) == (height > 24)
+    assert "pi-osaka--vps-fra: failover by brain-1 (both ends applied" in screen
 
 
 def test_link_row_shows_the_path_in_use_and_whether_the_backup_works() -> None:
@@ -234,7 +233,7 @@ def test_screen_states_how_many_rows_of_a_large_fleet_do_not_fit(width: int, hei
     assert listed >= 4
     assert f"and {4950 - listed} more, {lost - listed} of them unhealthy" in screen
     [nodes_rest] = [line for line in screen.splitlines() if line.endswith("all healthy")]
-    nodes = sum("✓ fresh" in line for line in screen.splitlines())
+    nodes = sum("✓ online" in line for line in screen.splitlines())
     assert nodes_rest == f"and {100 - nodes} more, all healthy"
 
 

@@ -34,7 +34,7 @@ def test_incident_and_its_first_notification_sum_both_ends() -> None:
     assert f"Failover: 1 pair moved to the backup. {rescued_packets(46).capitalize()}." in harness.notifications[0].text
     output = StringIO()
     print_incident(Console(file=output), harness.outbox.incident_views[1])
-    assert "copies carried 46 packets that would have been lost" in output.getvalue()
+    assert "Copies carried 46 packets that would have been lost" in output.getvalue()
 
 
 def test_incident_without_rescued_packets_does_not_mention_copies() -> None:

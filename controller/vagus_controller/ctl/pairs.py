@@ -1,0 +1,108 @@
+"""Renders `vagusctl links`, and the sentences about pairs that other commands share."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from rich.console import Console
+
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, say, some_names, verb
+from vagus_controller.ctl.ratings import pair_severity, pair_summary
+from vagus_controller.ctl.tables import NO_PAIRS, print_copies, print_links, print_verdicts
+from vagus_controller.models.phrases import count, join_and, path_name
+from vagus_controller.models.records import Severity, rank
+from vagus_controller.models.views import PairView
+
+# The most kinds of problem that are described in sentences. The table below them lists every pair.
+_MAX_PROBLEMS: Final = 5
+
+
+def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = False) -> None:
+    if not pairs:
+        say(console, NO_PAIRS)
+        return
+    if len(pairs) == 1:
+        print_pair(console, pairs[0])
+    elif troubled(pairs):
+        say(console, _describe_paths(pairs))
+        console.print()
+        print_problems(console, pairs)
+    else:
+        explain(console, _describe_paths(pairs), Severity.OK, NO_ACTION)
+    console.print()
+    print_links(console, worst_first(pairs))
+    if any(pair.copies for pair in pairs):
+        console.print()
+        print_copies(console, pairs)
+    if verbose:
+        print_link_evidence(console, pairs)
+
+
+def troubled(pairs: Sequence[PairView]) -> list[PairView]:
+    return [pair for pair in worst_first(pairs) if pair_summary(pair).state != "ok"]
+
+
+def worst_first(pairs: Sequence[PairView]) -> list[PairView]:
+    return sorted(pairs, key=lambda pair: (-rank(pair_severity(pair)), pair_summary(pair).state == "ok"))
+
+
+def print_pair(console: Console, pair: PairView, *extra: str) -> None:
+    summary = pair_summary(pair)
+    # An older controller gives no advice, which does not mean that none is needed.
+    no_advice = NO_ACTION if pair.summary is not None or summary.state == "ok" else ""
+    explain(console, summary.text, pair_severity(pair), summary.advice or no_advice, summary.next, *extra)
+
+
+def print_problems(console: Console, pairs: Sequence[PairView]) -> None:
+    """Describe the pairs that have a problem. Pairs with the same problem share one description."""
+    groups: dict[tuple[str, str], list[PairView]] = {}
+    for pair in troubled(pairs):
+        summary = pair_summary(pair)
+        groups.setdefault((summary.state, summary.brief), []).append(pair)
+    problems = list(groups.values())
+    for index, (first, *others) in enumerate(problems[:_MAX_PROBLEMS]):
+        if index:
+            console.print()
+        names = some_names(pair.name for pair in others)
+        print_pair(console, first, names and f"The same applies to {names}.")
+    if hidden := sum(map(len, problems[_MAX_PROBLEMS:])):
+        console.print()
+        say(console, f"{count(hidden, 'more pair')} {verb(hidden, 'has', 'have')} other problems.")
+
+
+def print_link_evidence(console: Console, pairs: Sequence[PairView]) -> None:
+    """Print why each link is not healthy or not proven, and why each pair last moved or is waiting."""
+    paths = [path for pair in pairs for path in pair.paths]
+    if verdicts := [path.verdict for path in paths if path.verdict.severity is not Severity.OK]:
+        heading(console, "Findings")
+        print_verdicts(console, verdicts)
+    lines = [
+        f"{path.verdict.subject} is not proven: {path.unproven}"
+        for path in paths
+        if path.unproven and path.verdict.severity is Severity.OK
+    ]
+    for pair in pairs:
+        if pair.reason and pair.status in ("waiting", "recommended"):
+            lines.append(f"{pair.name} is waiting to move: {pair.reason}")
+        elif pair.reason and pair.origin != "default":
+            lines.append(f"Reason for the last move of {pair.name}: {pair.reason}")
+    if lines:
+        console.print()
+    for line in lines:
+        say(console, line, rest="  ")
+
+
+def _describe_paths(pairs: Sequence[PairView]) -> str:
+    """Say how many pairs use each path, and how many of them have a proven standby."""
+    total, used = len(pairs), Counter(pair.assigned for pair in pairs if pair.assigned and not pair.cut_off)
+    ready = sum(any(path.proven and path.path != pair.assigned for path in pair.paths) for pair in pairs)
+    parts = [f"{number} {verb(number, 'is', 'are')} on {path_name(path)}" for path, number in used.most_common()]
+    if cut_off := total - used.total():
+        parts.append(f"{cut_off} {verb(cut_off, 'is', 'are')} cut off")
+    where = f"Of {total} pairs, {join_and(parts)}."
+    if len(used) == 1 and not cut_off:
+        where = f"All {total} pairs are on {path_name(next(iter(used)))}."
+    protected = {0: "No pair has", 1: "One has", total: "Each has"}.get(ready, f"{ready} have")
+    return f"{where} {protected} a proven standby."

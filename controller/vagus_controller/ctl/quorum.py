@@ -1,0 +1,81 @@
+"""Renders `vagusctl quorum`."""
+
+from __future__ import annotations
+
+from rich.console import Console
+
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint
+from vagus_controller.ctl.ratings import is_stale, member_severity, quorum_severity
+from vagus_controller.ctl.status import print_faults
+from vagus_controller.ctl.tables import ABSENT, duration, print_verdicts, table
+from vagus_controller.models.phrases import count, sentence
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import FaultView, FleetView, MemberView, QuorumView
+
+
+def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
+    quorum = fleet.quorum
+    if faults := _faults(fleet):
+        print_faults(console, faults)
+    elif quorum.verdict.state == "healthy":
+        advice = (
+            NO_ACTION if quorum_severity(quorum) is Severity.OK else "etcd needs three members to survive a failure."
+        )
+        explain(console, _describe_healthy(quorum), quorum_severity(quorum), advice)
+    else:
+        reason = sentence(quorum.verdict.reason, {node.name for node in fleet.nodes})
+        explain(console, reason, quorum_severity(quorum))
+    if not quorum.members:
+        return
+    console.print()
+    columns = (
+        *(TableColumn("member"), TableColumn("answers"), TableColumn("read time"), TableColumn("term", 2)),
+        *(TableColumn("applied", 3), TableColumn("last seen", 1), TableColumn("note", wraps=True)),
+    )
+    silent = {node.name for node in fleet.nodes if is_stale(node)}
+    table(console, columns, [_row(member, quorum, is_silent=member.node in silent) for member in quorum.members], "")
+    if changes := quorum.leader_changes_1h:
+        hint(console, f"The leader changed {'once' if changes == 1 else f'{changes} times'} in the last hour.")
+    if verbose:
+        heading(console, "Findings")
+        print_verdicts(console, [quorum.verdict])
+
+
+def _faults(fleet: FleetView) -> list[FaultView]:
+    """Return the faults of etcd itself, or else the faults that have taken a member's node away."""
+    failing = {member.node for member in fleet.quorum.members if member_severity(member) is not Severity.OK}
+    return [fault for fault in fleet.faults if fault.kind == "quorum"] or [
+        fault for fault in fleet.faults if fault.kind in ("liveness", "link") and not failing.isdisjoint(fault.nodes)
+    ]
+
+
+def _describe_healthy(quorum: QuorumView) -> str:
+    answering = f"etcd has quorum with {quorum.answering} of {count(quorum.voters, 'member')}"
+    if quorum.margin is None:
+        return f"{answering}."
+    if quorum.margin == 0:
+        return f"{answering}, but would lose it if one failed."
+    return f"{answering}, and would keep it if {quorum.margin} failed."
+
+
+def _row(member: MemberView, quorum: QuorumView, *, is_silent: bool) -> tuple[str, ...]:
+    etcd = member.etcd
+    if etcd is None or is_silent:
+        note = "its node is not reporting" if is_silent else "no report yet"
+        return (member.node, "unknown", ABSENT, ABSENT, ABSENT, duration(member.age_s), note)
+    notes = (
+        "leader" if member.node == quorum.leader else "",
+        "learner" if etcd.learner else "",
+        etcd.reason,
+        etcd.read_error and f"reads fail with '{etcd.read_error}'",
+        *(f"alarm {alarm}" for alarm in etcd.alarms),
+    )
+    return (
+        member.node,
+        "yes" if etcd.answering else "unknown" if etcd.absence == "unasked" else "no",
+        duration(etcd.read_s),
+        *(ABSENT if value is None else str(value) for value in (etcd.term, etcd.applied_index)),
+        duration(member.age_s),
+        ", ".join(filter(None, notes)),
+    )

@@ -1,0 +1,106 @@
+"""Renders `vagusctl status`, and the descriptions of faults that other commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+from rich.console import Console
+
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, say, with_stop
+from vagus_controller.ctl.ratings import is_stale, path_severity
+from vagus_controller.ctl.tables import duration, print_links, print_verdicts
+from vagus_controller.models.guide import GuideView
+from vagus_controller.models.hours import with_zone
+from vagus_controller.models.phrases import count
+from vagus_controller.models.records import PauseView, Severity
+from vagus_controller.models.views import FaultView, FleetView, VerdictView, WindowView
+
+_URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
+
+
+def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
+    print_overview(console, fleet)
+    # Controllers before release 0.3 send no faults, so their findings are the only explanation.
+    if verbose or (not fleet.faults and fleet.severity in _URGENT):
+        _print_evidence(console, fleet)
+    about = f"The controller '{fleet.controller}' of fleet '{fleet.fleet}' runs vagus {fleet.version}."
+    if verbose:
+        about += f" It has run for {duration(fleet.uptime_s)} in mode {fleet.mode}, and is in epoch {fleet.epoch}. " + (
+            f"Its broker is {fleet.broker}." if fleet.broker else "It has no broker."
+        )
+    elif fleet.mode == "recommend":
+        about += " Moves need your approval."
+    hint(console, about)
+
+
+def print_overview(console: Console, fleet: FleetView) -> None:
+    """Print each fault with its advice, and whatever keeps this controller from moving traffic."""
+    faults = [fault for fault in fleet.faults if fault.kind != "pause"]
+    if faults:
+        print_faults(console, faults)
+    elif fleet.faults:
+        say(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
+    else:
+        explain(console, with_stop(fleet.summary), fleet.severity, NO_ACTION * (fleet.severity is Severity.OK))
+    if not fleet.leads:
+        console.print()
+        explain(console, with_stop(f"This controller is on standby, because {fleet.standing}"), Severity.INFO)
+    for pause in fleet.pauses:
+        console.print()
+        print_pause(console, pause)
+    for window in fleet.windows:
+        console.print()
+        headline = f"Automatic moves are off for {_scope(window)} during the maintenance window {with_zone(window.at)}."
+        explain(console, headline, Severity.WARNING, window.reason and f"Reason: {window.reason}")
+
+
+def print_faults(console: Console, faults: Iterable[FaultView]) -> None:
+    for index, fault in enumerate(faults):
+        if index:
+            console.print()
+        notes = [] if fault.since_s is None else [f"It began {duration(max(fault.since_s, 1.0))} ago."]
+        if fault.incident is not None:
+            notes.append(f"For details, run `vagusctl incident {fault.incident}`.")
+        explain(console, with_stop(fault.text), fault.severity, fault.advice or NO_ACTION, " ".join(notes))
+
+
+def print_pause(console: Console, pause: PauseView) -> None:
+    explain(
+        console,
+        f"Automatic moves are paused for {_scope(pause)}, and resume in {duration(pause.expires_s)}.",
+        Severity.WARNING,
+        f"Paused by {pause.who}: {pause.reason}" if pause.reason else f"Paused by {pause.who}.",
+        f"To end the pause now, run `vagusctl resume {pause.id}`.",
+    )
+
+
+def print_guide(console: Console, guide: GuideView) -> None:
+    """Print the next step of setting up a new fleet, if there is one."""
+    if guide.next is None:
+        return
+    done = sum(step.done for step in guide.steps)
+    heading(console, f"Next step ({done} of {count(len(guide.steps), 'step')} done)")
+    say(console, guide.next.text)
+    say(console, guide.next.command, first="  ", rest="  ")
+    say(console, "To stop showing these steps, run `vagusctl status --hide-guide`.")
+
+
+def _scope(view: PauseView | WindowView) -> str:
+    return "the whole fleet" if view.scope == "fleet" else f"{view.scope} {view.target}"
+
+
+def _print_evidence(console: Console, fleet: FleetView) -> None:
+    verdicts: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
+    for node in fleet.nodes:
+        verdicts += (node.liveness,) if is_stale(node) else node.verdicts
+    verdicts += [
+        replace(path.verdict, severity=path_severity(pair, path)) for pair in fleet.pairs for path in pair.paths
+    ]
+    if urgent := [verdict for verdict in verdicts if verdict.severity in _URGENT]:
+        heading(console, "Findings")
+        print_verdicts(console, urgent, evidence=False)
+    if moved := [pair for pair in fleet.pairs if pair.origin != "default" or pair.status != "settled"]:
+        heading(console, "Pairs that have moved or are waiting to move")
+        print_links(console, moved)

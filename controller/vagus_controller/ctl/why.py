@@ -1,0 +1,122 @@
+"""Renders `vagusctl why`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final
+
+from rich.console import Console
+
+from vagus_controller.ctl import pairs as pair_text
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, say, with_stop
+from vagus_controller.ctl.quorum import print_quorum
+from vagus_controller.ctl.ratings import is_stale, node_severity
+from vagus_controller.ctl.status import print_faults, print_overview
+from vagus_controller.ctl.tables import duration, print_copies, print_links, print_verdicts, table
+from vagus_controller.ctl.timeline import as_entry, print_timeline
+from vagus_controller.models.phrases import path_name, rescued_packets, sentence
+from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.views import CheckView, EventEntry, FleetView, NodeView, PairView, TimelineEntry, WhyView
+
+_RECENT_ENTRIES: Final = 5
+
+
+def print_why(console: Console, view: WhyView, fleet: FleetView, *, verbose: bool = False) -> None:
+    kinds = {verdict.kind for verdict in view.verdicts}
+    if node := next((node for node in fleet.nodes if node.name == view.subject and kinds != {"quorum"}), None):
+        _print_node(console, node, fleet, verbose=verbose)
+    elif view.pairs:
+        _print_pair(console, view.pairs[0], view.at or fleet.at)
+    elif kinds == {"quorum"}:
+        print_quorum(console, fleet)
+    elif kinds:
+        print_overview(console, fleet)
+    else:
+        advice = f"Run `sudo vagus-agent doctor` on {view.subject}."
+        explain(console, f"{view.subject} was added, but has not reported yet.", Severity.UNKNOWN, advice)
+    for incident in view.incidents:
+        if verbose or "--" in view.subject:
+            _print_incident(console, incident, verbose=verbose)
+    if verbose:
+        _print_evidence(console, view)
+    if entries := _timeline(view):
+        heading(console, "Recent history")
+        print_timeline(console, entries if verbose else entries[:_RECENT_ENTRIES], verbose=verbose)
+    if not verbose:
+        hint(console, "Add --verbose to see the evidence.")
+
+
+def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: bool) -> None:
+    pairs = [pair for pair in fleet.pairs if node.name in pair.nodes]
+    faults = [fault for fault in fleet.faults if node.name in fault.nodes or fault.kind == "controller"]
+    troubled = pair_text.troubled(pairs)
+    if faults:
+        print_faults(console, faults)
+    elif node_severity(node) is not Severity.OK:
+        verdicts = (node.liveness,) if is_stale(node) else node.verdicts
+        reasons = (sentence(each.reason, {node.name}) for each in verdicts if each.severity is not Severity.OK)
+        explain(console, f"{node.name} needs attention.", node_severity(node), *reasons)
+    elif troubled:
+        say(console, f"{node.name} is healthy, but not all of its links are.")
+    else:
+        explain(console, f"{node.name} and its links are healthy.", Severity.OK, NO_ACTION)
+    if troubled and not any(fault.kind in ("controller", "link", "liveness", "move") for fault in faults):
+        console.print()
+        pair_text.print_problems(console, pairs)
+    if verbose and pairs:
+        console.print()
+        print_links(console, pair_text.worst_first(pairs))
+        print_copies(console, pairs)
+
+
+def _print_pair(console: Console, pair: PairView, at: float) -> None:
+    """`at` is the current Unix time on the controller, whose clock may differ from this machine's."""
+    pair_text.print_pair(console, pair)
+    console.print()
+    print_links(console, [pair])
+    console.print()
+    for path in pair.paths:
+        problem = path.unproven if path.verdict.severity is Severity.OK else path.verdict.reason
+        if problem:
+            say(console, with_stop(f"On {path_name(path.path)}, {problem}"))
+    print_copies(console, [pair])
+    if pair.drill is None:
+        say(console, "This pair has not had a drill yet.")
+        return
+    when = f", {duration(max(at - pair.drill.at, 0))} ago," if pair.drill.at else ""
+    result = f"The last drill{when} {'passed' if pair.drill.ok else 'failed'}."
+    say(console, f"{result} {sentence(pair.drill.words, pair.nodes)}", None if pair.drill.ok else Severity.WARNING)
+
+
+def _print_incident(console: Console, incident: IncidentView, *, verbose: bool) -> None:
+    console.print()
+    headline = with_stop(f"Incident {incident.id} is open: {incident.title}")
+    if not verbose:
+        say(console, f"{headline} For details, run `vagusctl incident {incident.id}`.")
+        return
+    cause = incident.why and with_stop(f"Cause: {incident.why}")
+    rescued = sentence(rescued_packets(incident.rescued)) if incident.rescued else ""
+    explain(console, headline, incident.severity, cause, rescued)
+    bullets(console, "Not known", incident.doubts)
+
+
+def _print_evidence(console: Console, view: WhyView) -> None:
+    if view.verdicts:
+        heading(console, "Findings")
+        print_verdicts(console, view.verdicts)
+    if view.checks:
+        heading(console, "Checks before a move")
+        _print_checks(console, view.checks)
+
+
+def _print_checks(console: Console, checks: Sequence[CheckView]) -> None:
+    columns = (TableColumn("check"), TableColumn("result"), TableColumn("details", wraps=True))
+    rows = [(check.what, "" if check.result == "info" else check.result, check.text) for check in checks]
+    table(console, columns, rows, "")
+
+
+def _timeline(view: WhyView) -> Sequence[TimelineEntry]:
+    rows: list[EventEntry | LedgerEntry] = [*view.ledger, *view.events]
+    return view.timeline or sorted(map(as_entry, rows), key=attrgetter("at"), reverse=True)
