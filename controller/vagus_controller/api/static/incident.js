@@ -67,18 +67,19 @@ function standingBody(fleet) {
   const open = incident.state === 'open';
   const [first, ...rest] = standing(incident, heard);
   const reopened = incident.reopened ? ` It came back ${incident.reopened === 1 ? 'once' : `${incident.reopened} times`}.` : '';
+  const did = incident.did ? closed(sentence(incident.did)) : 'vagus took no automatic action.';
   const faults = fleet.faults.filter((fault) => fault.incident === id);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
     incident.why && h('p', {}, withCode(closed(sentence(incident.why, incident.subject)))),
-    h('p', { 'data-key': 'did' }, incident.did ? closed(sentence(incident.did)) : 'vagus took no automatic action.', incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
+    h('p', { 'data-key': 'did' }, !incident.why?.includes(did) && did, incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
     whatToDo(open ? advice(faults) : ''),
     open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), closed(doubt))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
-    h('p.muted', { 'data-key': 'times' }, 'The incident began at ', when(incident.at), incident.ended_at ? [' and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
+    h('p.muted', { 'data-key': 'times' }, 'The first symptom appeared at ', when(incident.at), incident.ended_at ? [', and the incident ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
   ].filter(Boolean);
 }
 

@@ -5,7 +5,7 @@ import { since } from './ages.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
-import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, summaryOf } from './pairs.js';
+import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
 import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
@@ -153,7 +153,7 @@ function standingCell(pair) {
     'td.standing',
     { role: 'cell', 'data-label': 'Traffic' },
     h('span.status-line', {}, icon(shape, severity, 14), h('span', {}, words)),
-    h('span.muted.below', {}, pair.origin === 'auto' ? 'automatic, ' : pair.origin === 'reflex' ? 'by the agents, ' : pair.origin === 'operator' ? 'by an operator, ' : '', 'for ', since(pair.since_s, pair.heard)),
+    h('span.muted.below', {}, pair.origin === 'auto' ? 'automatic, ' : pair.origin === 'reflex' ? 'by the agents, ' : pair.origin === 'operator' ? 'by an operator, ' : '', 'for ', since(standingAge(pair), pair.heard)),
     waits && summaryOf(pair).brief && h('span.below.text-warning', {}, closed(sentence(summaryOf(pair).brief))),
   );
 }

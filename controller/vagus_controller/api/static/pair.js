@@ -8,7 +8,7 @@ import { ABSENT, closed, duration, pathName, plural, sentence, share, text } fro
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, summaryOf } from './pairs.js';
+import { figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, standingAge, stateAge, summaryOf } from './pairs.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
@@ -97,7 +97,7 @@ function standingBody(fleet, pair) {
   const summary = summaryOf(pair);
   const fault = needsAttention(pair) && fleet.faults.find((one) => covers(one, pair, sitesOf(fleet, pair)));
   return [
-    h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(pair.since_s, pair.heard))),
+    h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(standingAge(pair), pair.heard))),
     h('p', {}, summary.text, fault && faultLink(fault)),
     // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
     whatToDo(summary.advice || fault?.advice),
@@ -144,7 +144,7 @@ function pathCard(pair, path) {
       h('h2', {}, path.path),
       carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'carries traffic' : `carries traffic from ${carriers[0]}`),
     ),
-    h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(path.verdict.since_s, pair.heard))),
+    h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(stateAge(path), pair.heard))),
     pathFacts(path),
     // A path that is down needs no second explanation of why it is not proven.
     !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withCode(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Both nodes have proven this path with real packets.' : withCode(closed(sentence(path.verdict.reason)))),

@@ -54,6 +54,18 @@ export function standing(pair) {
   return [severity, severity, STANDINGS[pair.status] ?? pair.status];
 }
 
+// Seconds that a path has been in its state. "direct-but-dead" is shown as "Down", but begins after the path went down.
+export function stateAge({ verdict, ends }) {
+  const down = verdict.state === 'direct-but-dead' ? ends.filter(({ link }) => link?.state === 'down') : [];
+  return Math.max(verdict.since_s, ...down.map(({ link }) => link.since_s ?? 0));
+}
+
+// Seconds since the pair was cut off, or otherwise since its last move.
+export function standingAge(pair) {
+  const path = pair.cut_off && pair.paths.find((one) => one.path === pair.assigned && dead(one));
+  return path ? stateAge(path) : pair.since_s;
+}
+
 const STANDINGS = {
   __proto__: null,
   moving: 'Moving',

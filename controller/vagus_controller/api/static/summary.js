@@ -26,13 +26,18 @@ export function faultLink(fault) {
 }
 
 /**
- * Return a paragraph for each of the worst faults, followed by their advice.
+ * Return paragraphs for the worst faults, each with its own advice.
  * @param {Api.FaultView[]} faults the most urgent first
  */
 export function faultLines(faults) {
   const shown = faults.slice(0, MAX_FAULTS);
-  const advice = [...new Set(shown.map((fault) => fault.advice).filter(Boolean))];
-  return [...shown.map((fault) => h('p', {}, closed(fault.text), faultLink(fault))), whatToDo(advice.join(' '))];
+  const main = shown.find((fault) => fault.advice) ?? shown[0];
+  const others = shown.filter((fault) => fault !== main);
+  return [
+    main && h('p', {}, closed(main.text), faultLink(main)),
+    whatToDo(main?.advice ?? ''),
+    ...others.map((fault) => h('p', {}, h('strong', {}, closed(fault.text)), ' ', fault.advice !== main.advice && withCode(fault.advice), faultLink(fault))),
+  ];
 }
 
 /**
