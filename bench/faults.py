@@ -426,7 +426,7 @@ CASES = (
         "etcd members parted: each from each",
         lambda lab: _partition(lab, ("pi1",), ("pi2",), ("pi3",)),
         _restore_paths,
-        r"^etcd has lost quorum, and every path among pi1, pi2, pi3 is down",
+        r"^etcd has lost quorum, (and )?every path among pi1, pi2, pi3 is down",
         etcd=True,
     ),
     Case("etcd election by hand", _force_election, lambda lab: None, "", etcd=True),
@@ -466,7 +466,10 @@ def _thaw_two_members(lab: Lab) -> None:
         lab[name].thaw()
 
 
-_QUORUM_LOST = (_freeze_two_members, (r"^etcd has lost quorum, and pi[12] is unreachable", r"^pi[12] is unreachable"))
+_QUORUM_LOST = (
+    _freeze_two_members,
+    (r"^etcd has lost quorum, (and )?pi[12] is unreachable", r"^pi[12] is unreachable"),
+)
 SCENARIOS = (
     Scenario("a node loses power, twice", (_PI3_DOWN, _PI3_BACK, _PI3_DOWN, _PI3_BACK)),
     Scenario(

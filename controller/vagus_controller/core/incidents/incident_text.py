@@ -30,6 +30,7 @@ from vagus_protocol.messages import Relay
 
 _ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "quorum", "load", "stuck")
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
+_PROBLEMS: Final = {"link": "the network problem", "load": "the load spike", "quorum": "etcd's problem"}
 _MAX_NAMED: Final = 3
 _RTT_JUMP_FACTOR: Final = 1.5
 # If two problems begin within this many seconds, the nodes' reports are too infrequent to show which came first.
@@ -93,31 +94,32 @@ def title(
     else:
         text = recovered(cause)
     quorum = next((trouble for trouble in active if trouble.key[0] == "quorum"), None)
+    clauses = [text]
     if quorum is not None and cause.kind != "quorum":
-        text = _with_quorum(text, cause, quorum)
+        clauses = _with_quorum(text, cause, quorum)
     elif quorum is not None:
-        text += _refused_writes(quorum.facts)
+        clauses[0] += _refused_writes(quorum.facts)
     elif not whole and not active_causes:
         worst = max(active, key=lambda trouble: SEVERITY_ORDER.index(trouble.severity))
         more = f" (and {count(len(active) - 1, 'more problem')})" if len(active) > 1 else ""
-        text += f", but {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
+        clauses[0] += f", but {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
     stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in active)
     # Do not add "cannot fail over" where that is obvious: a node is dead, or every path of the pair is down.
     if stuck and cause.kind not in ("stuck", "liveness") and (cause.scope, cause.path) != ("pair", ""):
-        text += f", and {count(stuck, 'pair')} cannot fail over"
+        clauses.append(f"{count(stuck, 'pair')} cannot fail over")
     cut_off = [trouble.key[1] for trouble in active if trouble.state == "cut off"]
     if cut_off and cause.kind != "liveness":
-        text += f", and {join_limited(cut_off)} {_be(cut_off)} not reporting"
-    return text
+        clauses.append(f"{join_limited(cut_off)} {_be(cut_off)} not reporting")
+    return ", and ".join(filter(None, (", ".join(clauses[:-1]), clauses[-1])))
 
 
-def _with_quorum(text: str, cause: IncidentCause, quorum: Trouble) -> str:
-    """Combine the title `text` with etcd's problem, putting the more serious of the two first."""
+def _with_quorum(text: str, cause: IncidentCause, quorum: Trouble) -> list[str]:
+    """Return clauses for the title `text` and for etcd's problem, with the more serious of the two first."""
     etcd_text = quorum_name(quorum.state, quorum.facts) + _refused_writes(quorum.facts)
     finding_leads = isinstance(quorum.facts, QuorumFacts) and quorum.facts.finding_leads
     if cause.kind == "machine" and not finding_leads:
-        return f"{etcd_text} ({text})"
-    return f"{etcd_text}, and {text}" if quorum.severity is Severity.CRITICAL else f"{text}, and {etcd_text}"
+        return [f"{etcd_text} ({text})"]
+    return [etcd_text, text] if quorum.severity is Severity.CRITICAL else [text, etcd_text]
 
 
 def _be(subjects: Sized) -> str:
@@ -435,8 +437,8 @@ def doubts(
     for item in others.values():
         if cause.kind in ("load", "link") and abs(item.started_at - first.started_at) < _SAME_MOMENT_S:
             questions.append(
-                f"whether {item.key[0]} or {cause.kind} came first, because both began within {_SAME_MOMENT_S:.0f} s. "
-                "Compare the machines' logs"
+                f"whether {_PROBLEMS[item.key[0]]} or {_PROBLEMS[cause.kind]} came first, because both began within "
+                f"{_SAME_MOMENT_S:.0f} s. Compare the machines' logs"
             )
     return tuple(item for item in questions if item)
 

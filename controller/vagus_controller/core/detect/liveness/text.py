@@ -88,7 +88,7 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
             reason = f"{len(observer.silent)} of {observer.total} nodes stopped reporting at once: {cause}"
         case Contact.CONNECTED:
             reason = "connected to the broker and receiving reports"
-    return reason, limit_lines([f"silent: {name}" for name in observer.silent])
+    return reason, limit_lines([f"{name} is not reporting" for name in observer.silent])
 
 
 def observer_brief(observer: ControllerContact) -> str:
