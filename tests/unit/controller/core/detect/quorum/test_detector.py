@@ -716,7 +716,10 @@ def test_host_counts_as_reachable_over_a_metered_path_that_is_rarely_probed() ->
 
 @pytest.mark.parametrize(
     ("reason", "expected_text"),
-    [("127.0.0.1:2379 refused the connection", "etcd is not running on db-3"), ("no answer in 2 s", "etcd on db-3 is frozen")],
+    [
+        ("127.0.0.1:2379 refused the connection", "etcd is not running on db-3"),
+        ("no answer in 2 s", "etcd on db-3 is frozen"),
+    ],
 )
 def test_frozen_and_stopped_etcd_members_get_different_reasons(reason: str, expected_text: str) -> None:
     harness = cluster(3)
