@@ -99,6 +99,9 @@ class NewUser(JoinedFleet):
     def wait_until_proven(self) -> None:
         self.until(lambda: [path["proven"] for pair in self.ctl_json("links") for path in pair["paths"]] == [True] * 6)
 
+    def wait_for_notification(self, pattern: str) -> None:
+        until(lambda: re.search(pattern, self.notifications.read_text()), self.notifications.read_text)
+
     def devices_between_homes(self) -> set[str]:
         """Return the interfaces through which tokyo and berlin route traffic to each other."""
         tokyo, berlin = (self.hosts[name] for name in HOMES)
@@ -218,7 +221,7 @@ def test_traffic_moves_and_the_user_is_notified_when_tailscale_fails(user: NewUs
     user.until(lambda: user.devices_between_homes() == {"wg-vagus"})
     tokyo, berlin = (user.hosts[name] for name in HOMES)
     assert tokyo.ping(berlin.service, source=tokyo.service).answered == 3
-    until(lambda: re.search("overlay.* is down", user.notifications.read_text()), user.notifications.read_text)
+    user.wait_for_notification("warning: the overlay is down")
     assert f"{user.link}/incidents/" in user.notifications.read_text()
 
 
@@ -234,7 +237,7 @@ def test_traffic_moves_back_and_the_incident_ends_when_tailscale_returns(user: N
     user.hosts.restore_links()
     user.wait_until_proven()
     user.until(lambda: user.devices_between_homes() == {"tailscale0"})
-    until(lambda: "resolved after" in user.notifications.read_text(), user.notifications.read_text)
+    user.wait_for_notification("resolved after [^:]+: the overlay is down")
 
 
 def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) -> None:

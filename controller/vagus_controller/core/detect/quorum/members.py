@@ -258,7 +258,12 @@ def find_pinned_addresses(
     """
     if len(listed) < 2:
         return []
-    announced = {name for name, state in fleet.nodes.items() if state.presence is not None}
+    # An agent that stopped before the controller started has left only an offline message, which lists no addresses.
+    announced = {
+        name
+        for name, state in fleet.nodes.items()
+        if state.presence is not None and (state.presence.online or state.presence.paths)
+    }
     listed = [member for member in listed if node_of.get(member.id) in announced]
     movable = {
         address for state in fleet.nodes.values() if state.presence is not None for address in state.presence.addresses

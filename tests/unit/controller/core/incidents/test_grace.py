@@ -153,6 +153,17 @@ def test_rolling_upgrade_is_quiet() -> None:
     fleet.assert_quiet()
 
 
+def test_controller_that_starts_while_an_agent_is_being_upgraded_is_quiet() -> None:
+    fleet = Installation(reply_age_s=1.0)
+    fleet.run(30)
+    fleet.stop("a")
+    fleet.restart()
+    fleet.run(5)
+    fleet.arrive("a")
+    fleet.run(60)
+    fleet.assert_quiet()
+
+
 def test_agent_that_does_not_return_from_an_upgrade_is_reported_with_its_consequences() -> None:
     fleet = Installation(reply_age_s=1.0)
     fleet.stop("c")
