@@ -86,6 +86,16 @@ class JoiningUser:
             )
         return output
 
+    def sign_in(self, page: Page) -> None:
+        """Sign in through the SSH tunnel, with the password of the controller's first start."""
+        output = self.hosts["austin"].ssh("journalctl -u vagus-controller | grep password").stdout
+        match = re.search(r"operator with the password (\S+),", output)
+        assert match is not None, output
+        page.goto("http://127.0.0.1:8118")
+        page.get_by_label("User").fill("operator")
+        page.get_by_label("Password").fill(match[1])
+        page.get_by_role("button", name="Sign in").click()
+
     def add_node(self, name: str, *options: str) -> str:
         """Add a node with `vagusctl nodes add` and return its join line."""
         return self.hosts["austin"].ssh(["vagusctl", "nodes", "add", name, *options]).stdout.strip()
@@ -149,9 +159,6 @@ def user(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoiningUser]:
 def page(user: JoiningUser) -> Iterator[Page]:
     """Yield the controller's web page, signed in from the user's computer through the manual's SSH tunnel."""
     hosts = user.hosts
-    output = hosts["austin"].ssh("journalctl -u vagus-controller | grep password").stdout
-    match = re.search(r"operator with the password (\S+),", output)
-    assert match is not None, output
     tunnel = ["ssh", *hosts.ssh_options, "-f", "-N", "-L", "8118:127.0.0.1:8118", f"root@{hosts['austin'].address}"]
     quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     assert hosts.internet.popen(tunnel, **quiet).wait(60) == 0
@@ -160,10 +167,7 @@ def page(user: JoiningUser) -> Iterator[Page]:
         page = browser.new_page(reduced_motion="reduce")
         page.set_default_timeout(DEFAULT_TIMEOUT_S * 1000)
         expect.set_options(timeout=DEFAULT_TIMEOUT_S * 1000)
-        page.goto("http://127.0.0.1:8118")
-        page.get_by_label("User").fill("operator")
-        page.get_by_label("Password").fill(match[1])
-        page.get_by_role("button", name="Sign in").click()
+        user.sign_in(page)
         yield page
 
 
@@ -218,7 +222,7 @@ def test_three_machines_join_with_commands_from_the_web_page(user: JoiningUser, 
     assert transports(pairs)["berlin--tokyo"] == "relayed"
 
 
-def test_joining_restarting_an_agent_and_restoring_raise_no_alarm(user: JoiningUser) -> None:
+def test_joining_restarting_an_agent_and_restoring_raise_no_alarm(user: JoiningUser, page: Page) -> None:
     """An upgrade stops and starts each agent. This one stays away until its peers have noticed."""
     austin, tokyo = user.hosts["austin"], user.hosts["tokyo"]
     tokyo.ssh("systemctl stop vagus-agent")
@@ -229,6 +233,8 @@ def test_joining_restarting_an_agent_and_restoring_raise_no_alarm(user: JoiningU
     austin.ssh("vagus-controller backup backup.tar.gz && vagus-controller restore backup.tar.gz", timeout_s=300)
     user.until(lambda: list(user.pairs().values()) == [True] * 3)
     assert (warnings_in_logs(user.hosts), past_incidents(austin)) == ([], [])
+    # A restore ends all sessions.
+    user.sign_in(page)
 
 
 def test_sandboxed_agent_loads_k3s_credentials_and_also_starts_without_them(user: JoiningUser) -> None:
