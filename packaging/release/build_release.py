@@ -198,6 +198,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             sys.stdout.write(format_contents(wheelhouse, wanted) + "\n")
         else:
             release = build(wheelhouse, options.source, options.out, wanted, may_compile=options.compile_armv7l)
+            if options.prune_cache:
+                wheelhouse.prune()
             _echo(f"{', '.join(map(str, wanted))}; digest for install-release --digest:")
             _echo(sha256_of(release / "SHA256SUMS"))
             sys.stdout.write(f"{release}\n")
@@ -223,6 +225,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--cache", type=Path, default=default_cache(), metavar="DIR", help=str(default_cache()))
     parser.add_argument(
         "--compile-armv7l", action="store_true", help="compile packages without armv7l wheels under qemu"
+    )
+    parser.add_argument(
+        "--prune-cache", action="store_true", help="delete the cached files that this build did not use"
     )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--list", action="store_true", help="only list what the release would contain")

@@ -7,10 +7,15 @@
     ROOT/previous           Link to the previously active release, which --rollback returns to.
     ROOT/install-release    A copy of this program, for later use.
     ROOT/parts              The active release's parts, saved while it is being rebuilt and has no RECORD.
+    ROOT/offered            On a controller, the release that nodes download. The last one is in offered.previous.
+    ROOT/cache              The build cache of scripts/set-up-controller.
     /usr/local/bin          Links to the programs, if ROOT is the default.
 
-Each environment uses the system's python3. It also has a site-packages directory for each newer Python, holding the
-packages that differ and a .pth file for the rest. It therefore keeps working after an OS upgrade.
+Each environment uses the system's python3. It also has a site-packages directory for the next system's Python, holding
+the packages that differ and a .pth file for the rest. It therefore keeps working after an OS upgrade.
+
+Identical files are stored once, as hard links, so a further release takes only the space of what it changes. Never
+write into an installed file: replace it.
 
 Settings and units are not part of a release. When another release is activated, the current ones are saved in the old
 release's directory, and they are restored as needed when that release is activated again.
@@ -29,7 +34,7 @@ installed, copies itself to ROOT, and is imported on its own by the join script.
     6. The release offered to nodes     Keeps a controller's copy of the release up to date.
     7. Actions                          Combines the above to install, activate, roll back and remove.
     8. Command line                     Parses the options and prints the result.
-    9. Processes and files              Runs commands and writes files atomically.
+    9. Processes and files              Runs commands, writes files atomically and links identical ones.
 
 Other releases depend on the options and the JSON output. Their join scripts (vagus_install/line.py) also use
 `this_node`, `Release` (`version`, `check_node`, `missing`), `Tree.parts`, `DEFAULT_ROOT` and `Refused`, so do not
@@ -41,6 +46,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import fcntl
+import filecmp
 import hashlib
 import json
 import os
@@ -51,6 +57,7 @@ import subprocess
 import sys
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib.util import cache_from_source
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -66,6 +73,8 @@ PARTS = {
     "controller": "vagus_controller.daemon, vagus_controller.ctl",
     "oidc": "authlib, httpx2",
 }
+# The Python of the next Debian release, where that is known. Preparing for any other costs about 30 MB per version.
+_NEXT_PYTHON = {"3.11": "3.13"}
 SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
 PROGRAMS = {"vagus-agent": "agent", "vagus-controller": "controller", "vagusctl": "controller"}
 # The lock files also list pip. pip is only used to install the other packages, and is not installed itself.
@@ -204,9 +213,11 @@ class Release:
         return files
 
     def newer_pythons(self, node: NodePlatform) -> dict[str, str]:
-        """Map each newer Python version that this release supports on `node` to its target name."""
+        """Map each Python version that an OS upgrade may bring to `node`, and that this release has, to its target."""
         candidates = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
-        return {candidate.python: candidate.target for candidate in candidates if candidate.target in self.targets}
+        newer = {candidate.python: candidate.target for candidate in candidates if candidate.target in self.targets}
+        following = _NEXT_PYTHON.get(node.python, "")
+        return {following: newer[following]} if following in newer else newer
 
     def has(self, name: str) -> bool:
         return (self.folder / name).is_file()
@@ -365,6 +376,21 @@ class Tree:
                 wanted.update((self.root / "parts").read_text(errors="replace").split())
         return [part for part in PARTS if part in wanted]
 
+    def share_packages(self, version: str, settled: set[Path]) -> None:
+        """Link the package files of `version` to identical ones, in this release or another.
+
+        The files in `settled` and those of other releases stay as they are. They may be in use, and the bytecode of
+        releases up to 0.3 is valid only as long as its source keeps its timestamp.
+        """
+        others = _files_in(self.path(other) / "lib" for other in self.present() if other != version)
+        own = _files_in([self.path(version) / "lib"])
+        link_identical([file for file in own if file not in settled], [*others, *settled])
+
+    def share_wheels(self) -> None:
+        """Link the identical wheels of the offered releases and the build cache."""
+        files = _files_in(self.root / name for name in ("offered", "offered.previous", "cache/files"))
+        link_identical([file for file in files if file.suffix == ".whl"], [])
+
     def shipped(self, version: str) -> dict[str, bytes]:
         """Return the units and other example files that came with `version`, by name."""
         files = self.path(version).glob(f"{_EXAMPLES}/*")
@@ -519,7 +545,10 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
             "--require-hashes",
             "--no-deps",
         ]
-        result = _run([*pip, *install, "--compile", "-r", str(temporary / "lock.txt")], folder, TMPDIR=str(temporary))
+        install += ["--no-compile", "-r", str(temporary / "lock.txt")]
+        result = _run([*pip, *install], folder, TMPDIR=str(temporary))
+        if result.returncode == 0:
+            _compile_missing(folder, temporary / "sources.txt")
     except subprocess.TimeoutExpired:
         raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
     finally:
@@ -530,6 +559,21 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
     problem = startup_error(folder, version, parts)
     if problem:
         raise Refused(f"release {version} does not start on this node: {problem}")
+
+
+def _compile_missing(venv: Path, listing: Path) -> None:
+    """Write bytecode for the modules that have none for this Python. `listing` is a temporary file.
+
+    The bytecode contains neither a timestamp nor the release's path, so that releases can share it.
+    """
+    files = _files_in(_site_packages(venv, _dotted(sys.version_info[:2])))
+    sources = [file for file in files if file.suffix == ".py" and not os.path.exists(cache_from_source(file))]
+    if not sources:
+        # Given an empty list, compileall would compile everything on sys.path.
+        return
+    listing.write_text("".join(f"{source}\n" for source in sources), encoding="utf-8")
+    options = ["-qq", "--invalidation-mode=checked-hash", "-s", str(venv), "-i", str(listing)]
+    _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-m", "compileall", *options], venv)
 
 
 def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[Path]) -> None:
@@ -869,7 +913,7 @@ class Installer:
         if starts and version == self.active and differing:
             raise Refused(
                 f"{version} is active and was installed from different files ({', '.join(differing)}): give the "
-                "changed release a new version"
+                "changed release a new version, or build it in a git clone"
             )
         reusable = starts and before["python"] == node.python and not differing
         complete = wanted.items() <= before["wheels"].items() and prepared.items() <= was_prepared.items()
@@ -880,17 +924,16 @@ class Installer:
             return
         self.echo(f"Installing vagus {version} ({', '.join(parts)}) for Python {node.python}")
         folder = tree.path(version)
+        settled = set(_files_in(_site_packages(folder, node.python))) if reusable else set()
         if reusable:
             install_wheels(tree, version, wheels, parts)
         else:
             create_venv(tree, version, wheels, parts)
-        if python_upgraded:
-            sources = map(str, _site_packages(folder, node.python))
-            _run([str(folder / "bin/python"), "-I", "-m", "compileall", "-qq", *sources], folder)
         for python, newer_wheels in newer.items():
             prepare_newer_python(
                 folder, node.python, python, [path for path in newer_wheels.values() if path not in wheels.values()]
             )
+        tree.share_packages(version, settled)
         tree.write_record(version, node, parts, wanted, prepared)
         self._verified.add(version)
 
@@ -1064,6 +1107,8 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
             installer.changed = True
         if options.keep:
             installer.prune(options.keep)
+        if not options.check and not options.list:
+            tree.share_wheels()
         response = {
             "changed": installer.changed,
             "version": version,
@@ -1199,6 +1244,46 @@ def _replace(file: Path, content: bytes, like: os.stat_result) -> None:
         os.fsync(stream.fileno())
     staging.replace(file)
     _sync_folder(file.parent)
+
+
+def _files_in(folders: Iterable[Path]) -> list[Path]:
+    """Return the regular files below `folders`."""
+    paths = (path for folder in folders for path in sorted(folder.rglob("*")))
+    return [path for path in paths if path.is_file() and not path.is_symlink()]
+
+
+def link_identical(files: Iterable[Path], originals: Iterable[Path]) -> None:
+    """Replace each of `files` by a hard link to one of `originals` or to an earlier file, if the two are identical.
+
+    Identical means the same name, content, owner and mode. A file that cannot be linked stays a copy.
+    """
+    candidates: dict[tuple[object, ...], list[Path]] = {}
+
+    def similar_to(file: Path) -> list[Path]:
+        stat = file.stat()
+        return candidates.setdefault((file.name, stat.st_dev, stat.st_size, stat.st_mode, stat.st_uid, stat.st_gid), [])
+
+    for original in originals:
+        similar_to(original).append(original)
+    for file in files:
+        similar = similar_to(file)
+        twin = next((other for other in similar if _has_same_content(file, other)), None)
+        if twin is None:
+            similar.append(file)
+        elif not twin.samefile(file):
+            staging = file.with_name(f".{file.name}.link")
+            with contextlib.suppress(OSError):
+                staging.unlink(missing_ok=True)
+                os.link(twin, staging)
+                staging.replace(file)
+
+
+def _has_same_content(file: Path, other: Path) -> bool:
+    try:
+        return file.samefile(other) or filecmp.cmp(file, other, shallow=False)
+    except OSError:
+        # An unreadable file of an old release must not stop the installation that replaces it.
+        return False
 
 
 def _sync_folder(folder: Path) -> None:

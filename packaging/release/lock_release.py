@@ -25,6 +25,9 @@ from wheelhouse import LOCKS, PYTHONS, BuildTarget, Wheelhouse, run
 BUILD_TOOLS: Final = ("pip", "hatchling>=1.27", "setuptools", "wheel")
 # Extra requirements that a build backend requests only during the build, if the machine lacks those tools.
 _DYNAMIC_BUILD_REQUIRES: Final = {"scikit_build_core.build": ("cmake", "ninja")}
+# Packages whose pure Python wheel is used on all targets. SQLAlchemy's compiled wheels would add 80 MB to a
+# controller's disk, because there is one for each platform and Python version.
+PURE_WHEELS: Final = frozenset({"sqlalchemy"})
 _HEADER: Final = (
     "# Written by scripts/build-release --lock: requirement, hash, parts: file (how a wheel is made of a source)."
 )
@@ -176,7 +179,7 @@ def _select_files(wheelhouse: Wheelhouse, target: BuildTarget, pins: dict[Pin, t
     sources: list[Pin] = []
     with wheelhouse.scratch() as folder:
         while True:
-            lines = [pin.line for pin in pins if pin not in sources]
+            lines = [pin.line for pin in pins if pin not in sources and pin.name not in PURE_WHEELS]
             try:
                 wheelhouse.download(
                     lines, folder, "--only-binary=:all:", *target.pip_options(), description=f"resolving for {target}"
@@ -188,6 +191,8 @@ def _select_files(wheelhouse: Wheelhouse, target: BuildTarget, pins: dict[Pin, t
                 if not absent:
                     raise
                 sources += absent
+        pure = [pin.line for pin in pins if pin.name in PURE_WHEELS]
+        wheelhouse.download(pure, folder, "--only-binary=:all:", "--platform=any", description="fetching pure wheels")
         for pin in sources:
             wheelhouse.download_source(pin.line, pin.name, folder)
         by_hash = {wheelhouse.store(path): path.name for path in folder.glob("*.*")}

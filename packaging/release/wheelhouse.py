@@ -112,6 +112,7 @@ class Wheelhouse:
         self.cache = cache
         self.echo = echo
         self._tools: Path | None = None
+        self._used: set[str] = set()
 
     @property
     def tools(self) -> Path:
@@ -119,25 +120,28 @@ class Wheelhouse:
         if self._tools is None:
             lock = LOCKS / "build.txt"
             version = ".".join(map(str, sys.version_info[:3]))
-            folder = self.cache / f"tools-{version}-{sha256_of(lock)[:16]}"
+            folder = self.cache / f"tools-python{version}-{sha256_of(lock)[:16]}"
             python = folder / "bin/python"
             if not (folder / "ready").exists():
                 self.echo("preparing pip and the wheel build tools")
                 shutil.rmtree(folder, ignore_errors=True)
-                venv.EnvBuilder(with_pip=True).create(folder)
-                run([python, "-m", "pip", "install", "-q", "--require-hashes", "-r", lock], "preparing the build tools")
+                venv.EnvBuilder(symlinks=True, with_pip=True).create(folder)
+                install = ("install", "-q", "--no-cache-dir", "--no-compile", "--require-hashes", "-r", lock)
+                run([python, "-m", "pip", *install], "preparing the build tools")
                 (folder / "ready").touch()
             self._tools = python
         return self._tools
 
     def pip(self, *arguments: object, description: str, **environment: str) -> str:
-        quiet = ("--disable-pip-version-check", "--no-input")
-        return run([self.tools, "-m", "pip", *arguments, *quiet], description, **environment)
+        # pip's own cache would hold a second copy of every file.
+        options = ("--disable-pip-version-check", "--no-input", "--no-cache-dir")
+        return run([self.tools, "-m", "pip", *arguments, *options], description, **environment)
 
     def path(self, sha256: str) -> Path | None:
         """Return the cached file with this hash, or None if it is missing or corrupt."""
         for path in (self.cache / "files" / sha256).glob("*"):
             if sha256_of(path) == sha256:
+                self._used.add(sha256)
                 return path
         return None
 
@@ -198,7 +202,7 @@ class Wheelhouse:
         """Build a reproducible wheel from a source package or directory, using the locked tools."""
         with self.scratch() as folder:
             self.pip(
-                *("wheel", "-q", "--no-deps", "--no-index", "--no-build-isolation", "--no-cache-dir"),
+                *("wheel", "-q", "--no-deps", "--no-index", "--no-build-isolation"),
                 *("--wheel-dir", folder, source),
                 description=f"building {source.name}",
                 SOURCE_DATE_EPOCH=str(epoch),
@@ -229,6 +233,19 @@ class Wheelhouse:
     def record_build(self, name: str, wheel: Path) -> None:
         (self.cache / "built").mkdir(parents=True, exist_ok=True)
         (self.cache / "built" / name).write_text(self.store(wheel))
+
+    def prune(self) -> None:
+        """Delete the cached files that this run did not use. Dependencies built here stay, because that takes long."""
+        needed = self._used | {marker.read_text() for marker in self.cache.glob("built/*")}
+        unused = [
+            *(folder for folder in self.cache.glob("files/*") if folder.name not in needed),
+            *(folder for folder in self.cache.glob("tools-*") if folder / "bin/python" != self._tools),
+            *self.cache.glob("scratch-*"),
+        ]
+        for folder in unused:
+            shutil.rmtree(folder)
+        for file in self.cache.glob("userland-*.tar"):
+            file.unlink()
 
     def scratch(self) -> _Scratch:
         self.cache.mkdir(parents=True, exist_ok=True)

@@ -11,10 +11,12 @@ from pathlib import Path
 
 from base_root import base_root, run_checked
 from hosts import HostPlacement, Hosts, booted
+from other_version import copy_source
 from playbook_fleet import REPOSITORY
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.polling import until
-from wheelhouse import LOCKS, default_cache, read_lock_file
+from vagus_protocol import __version__
+from wheelhouse import LOCKS, Wheelhouse, default_cache, read_lock_file
 
 # Use these service addresses, because the fake Tailscale tunnel accepts no others.
 PLACEMENTS = {
@@ -68,9 +70,27 @@ class JoinedFleet:
         locks = [lock for platform in platforms for lock in LOCKS.glob(f"{platform}-*")]
         hashes = {item.sha256 for lock in locks for item in read_lock_file(lock)}
         hashes |= {note.read_text() for note in cache.glob("built/*")}
-        files = [cache / "built", *cache.glob("tools-*"), *(cache / "files" / item for item in hashes)]
+        files = [
+            cache / "built",
+            Wheelhouse(cache, print).tools.parents[1],
+            *(cache / "files" / item for item in hashes),
+        ]
         self.send(cache.parent, *(str(item.relative_to(cache.parent)) for item in files))
-        self.run_on("austin", "mkdir -p .cache && mv vagus-release .cache")
+        self.run_on("austin", "mkdir -p /opt/vagus && mv vagus-release /opt/vagus/cache")
+
+    def send_clone(self, folder: Path) -> None:
+        """Give austin git, a repository `origin` with this source tree, and its clone `vagus`."""
+        copy_source(folder / "origin", __version__)
+        self.send(Path("/"), "usr/bin/git", "usr/lib/git-core")
+        self.send(folder, "origin")
+        self.run_on("austin", "cp -a usr/bin/git /usr/bin && cp -a usr/lib/git-core /usr/lib && git init -q origin")
+        self.publish_commit()
+        self.run_on("austin", "git clone -q origin vagus")
+
+    def publish_commit(self) -> str:
+        """Commit everything in `origin`, and return the abbreviated commit ID."""
+        commit = "git add -A && git -c user.name=test -c user.email=test@example.org commit -qm Change"
+        return self.run_on("austin", f"cd origin && {commit} && git rev-parse --short=7 HEAD").strip()
 
     def join(self, name: str, *options: str) -> str:
         return self.run_on(name, self.run_on(self.controller, f"vagusctl nodes add {name} {' '.join(options)}").strip())

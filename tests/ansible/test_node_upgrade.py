@@ -43,11 +43,11 @@ def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
 
 
 def test_node_can_be_upgraded_and_rolled_back_with_one_command_each(fleet, tmp_path):
-    fleet.hosts["austin"].ssh(f"tar -C clone/dist -cf /root/r.tar vagus-{NOW}")
+    fleet.hosts["austin"].ssh("tar -C /opt/vagus -cf /root/r.tar offered")
     fleet.hosts.run(
         ["scp", "-3q", *fleet.hosts.ssh_options, *(f"root@{h.address}:r.tar" for h in fleet.hosts.values())]
     )
-    fleet.run_on("tokyo", "tar -xf r.tar && cd vagus-* && ./install-release --release . --parts etcd")
+    fleet.run_on("tokyo", "tar -xf r.tar && cd offered && ./install-release --release . --parts etcd")
     unit = ("agent/vagus_agent/examples/vagus-agent.service", "TasksMax=64", "TasksMax=65")
     offer_release(fleet, tmp_path, GOOD, unit)
     assert "tokyo" in fleet.run_on("austin", "vagusctl upgrade", fails=True)

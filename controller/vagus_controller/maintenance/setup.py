@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import filecmp
 import os
 import shutil
 from collections.abc import Sequence
@@ -198,8 +199,17 @@ def _offer_release(release: Path, target: Path) -> None:
     """Copy the release to `target` through a temporary directory, so that nodes never download a partial copy."""
     partial = target.with_name(f".{target.name}.new")
     shutil.rmtree(partial, ignore_errors=True)
-    shutil.copytree(release, partial)
+
+    def copy_or_link(source: str, destination: str) -> None:
+        # The installer links the offered wheels with their other copies. Keep those links.
+        offered = target / Path(destination).relative_to(partial)
+        if offered.is_file() and filecmp.cmp(source, offered, shallow=False):
+            os.link(offered, destination)
+        else:
+            shutil.copy2(source, destination)
+
+    shutil.copytree(release, partial, copy_function=copy_or_link)
     for path in (partial, *partial.rglob("*")):
-        path.chmod(0o755 if path.is_dir() else 0o644)
+        path.chmod(0o755 if path.is_dir() or path.name == "install-release" else 0o644)
     shutil.rmtree(target, ignore_errors=True)
     partial.replace(target)

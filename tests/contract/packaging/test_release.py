@@ -17,6 +17,7 @@ import pytest
 
 import install_release
 from build_release import build
+from git_commands import git
 from sources import REPOSITORY
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.models.records import Severity
@@ -165,6 +166,27 @@ def test_installed_files_are_world_readable_and_byte_compiled(root: Path) -> Non
     package = venv / f"lib/python{NODE.python}/site-packages/vagus_agent"
     sources = {path.stem for path in package.rglob("*.py")}
     assert sources == {path.name.split(".")[0] for path in package.rglob("*.pyc")}
+
+
+@pytest.mark.usefixtures("installed")
+def test_releases_share_identical_files_but_not_damaged_ones(releases: dict[str, Path], root: Path) -> None:
+    old, new = (root / f"releases/{version}/lib/python{NODE.python}/site-packages" for version in ("1.0", "2.0"))
+    damaged = old / "paho/mqtt/client.py"
+    damaged.write_bytes(bytes(damaged.stat().st_size))
+    install(root, releases["2.0"], *AGENT, "--activate")
+
+    files = [file for file in new.rglob("*") if file.is_file()]
+    own = [file for file in files if file.stat().st_nlink == 1]
+    assert sum(file.stat().st_size for file in own) < sum(file.stat().st_size for file in files) / 10
+    assert new / "paho/mqtt/client.py" in own
+
+    install(root, None, "--remove", "1.0")
+    # Python must accept all bytecode, although the sources now have the timestamps of the other release.
+    command = [root / "current/bin/python", "-I", "-v", "-c", "import vagus_agent.daemon"]
+    log = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stderr
+    loaded = [line for line in log.splitlines() if line.startswith("# code object from") and "site-packages" in line]
+    assert loaded
+    assert [line for line in loaded if not line.endswith(".pyc'")] == []
 
 
 @pytest.mark.usefixtures("installed")
@@ -340,9 +362,14 @@ def test_installation_includes_packages_for_newer_python_versions(root: Path, tm
     assert not list(fetched.glob("wheels/*/grpcio*"))
     assert install(root, fetched, *AGENT, "--activate") == FIRST_INSTALL
     assert install(root, fetched, *AGENT)["changed"] is False
-    for target in wanted[1:]:
-        packages = root / f"releases/1.0/lib/python{target.python}/site-packages"
-        assert list(packages.glob(f"msgspec/_core.cpython-{target.python.replace('.', '')}-*.so"))
+    # Debian 12 can only be upgraded to Debian 13.
+    newer = ["3.13"] if NODE.python == "3.11" else [target.python for target in wanted[1:]]
+    assert sorted(path.name for path in root.glob("releases/1.0/lib/*")) == [
+        f"python{v}" for v in (NODE.python, *newer)
+    ]
+    for python in newer:
+        packages = root / f"releases/1.0/lib/python{python}/site-packages"
+        assert list(packages.glob(f"msgspec/_core.cpython-{python.replace('.', '')}-*.so"))
         assert not (packages / "vagus_agent").exists()
         assert Path((packages / "vagus.pth").read_text().splitlines()[0], "vagus_agent").is_dir()
 
@@ -358,6 +385,22 @@ def test_release_build_is_byte_for_byte_reproducible(releases: dict[str, Path], 
     assert (rebuilt / "SHA256SUMS").read_bytes() == (releases["1.0"] / "SHA256SUMS").read_bytes()
     modes = {path.name: oct(path.stat().st_mode) for path in rebuilt.iterdir()}
     assert modes == {path.name: oct(path.stat().st_mode) for path in releases["1.0"].iterdir()}
+
+
+@pytest.mark.usefixtures("installed")
+def test_each_commit_of_a_clone_can_be_installed_over_another_and_rolled_back(root: Path, tmp_path: Path) -> None:
+    clone, versions = copy_source_tree(tmp_path / "clone", "1.0"), []
+    git(clone, "init")
+    git(clone, "add", ".")
+    for message in ("First", "Second"):
+        git(clone, "commit", "--allow-empty", "-m", message)
+        versions.append(f"1.0+g{git(clone, 'rev-parse', 'HEAD')[:7]}")
+        release = build(make_wheelhouse(), clone, tmp_path / "dist", [TARGET], may_compile=False)
+        install(root, release, *AGENT, "--activate")
+        assert active_version(root) == versions[-1]
+    assert [folder.name for folder in (tmp_path / "dist").iterdir()] == ["vagus-1.0"]
+    install(root, None, "--rollback")
+    assert active_version(root) == versions[0]
 
 
 def test_release_contains_systemd_units_and_example_settings(releases: dict[str, Path]) -> None:

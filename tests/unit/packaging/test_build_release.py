@@ -14,7 +14,7 @@ from packaging.utils import canonicalize_name
 
 from build_release import compiled_wheel, main
 from install_release import PARTS, TOOL, Refused, Requirement, read_lock
-from lock_release import Pin, build_requires, environment, format_line, read_pins
+from lock_release import PURE_WHEELS, Pin, build_requires, environment, format_line, read_pins
 from sources import REPOSITORY
 from userland import SUITES
 from wheelhouse import LOCKS, PLATFORMS, PYTHONS, BuildTarget, Wheelhouse, needed_glibc, read_lock_file, targets
@@ -75,6 +75,27 @@ def test_each_lock_file_includes_pip_and_wheels_for_its_platform(target: BuildTa
             assert locked.build == "pure" or target.platform == "armv7l"
         else:
             assert locked.file.endswith(("-any.whl", f"_{target.platform}.whl")), locked.file
+
+
+@pytest.mark.parametrize("target", ALL_TARGETS, ids=str)
+def test_large_packages_use_their_pure_wheel_on_every_target(target: BuildTarget) -> None:
+    assert {locked.name for locked in read_lock_file(target.lock) if locked.file.endswith("-any.whl")} >= PURE_WHEELS
+
+
+def test_pruning_keeps_only_the_files_in_use_and_the_dependencies_built_here(tmp_path: Path) -> None:
+    hashes, earlier = {}, Wheelhouse(tmp_path / "cache", print)
+    for name in ("used", "unused", "compiled"):
+        (tmp_path / name).write_text(name)
+        hashes[name] = earlier.store(tmp_path / name)
+    earlier.record_build("inputs", tmp_path / "compiled")
+    (tmp_path / "cache/tools-3.9.2-0123").mkdir()
+
+    wheelhouse = Wheelhouse(tmp_path / "cache", print)
+    wheelhouse.path(hashes["used"])
+    wheelhouse.prune()
+
+    assert {file.name for file in tmp_path.glob("cache/files/*/*")} == {"used", "compiled"}
+    assert not list(tmp_path.glob("cache/tools-*"))
 
 
 def test_etcd3_is_locked_at_0_12_and_built_from_source() -> None:

@@ -121,6 +121,24 @@ def test_pruning_keeps_the_newest_releases_and_the_active_and_previous_ones(
     assert set(versions_to_keep({"1": 1, "2": 2, "3": 3, "4": 4}, needed, keep)) == expected
 
 
+def test_only_files_with_the_same_name_content_and_mode_are_linked(tmp_path: Path) -> None:
+    def create(name: str, text: str = "same", mode: int = 0o644) -> Path:
+        (tmp_path / name).parent.mkdir()
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(mode)
+        return tmp_path / name
+
+    originals = [create("a/file"), create("b/file")]
+    inodes = [file.stat().st_ino for file in originals]
+    files = [create("c/file"), create("d/file", "else"), create("e/file", mode=0o755), create("f/file", "else")]
+
+    install_release.link_identical(files, originals)
+
+    assert [file.stat().st_ino for file in originals] == inodes
+    assert [file.stat().st_nlink for file in files] == [2, 2, 1, 2]
+    assert [file.read_text() for file in files] == ["same", "else", "same", "else"]
+
+
 # --- Release directories ---------------------------------------------------------------------------------------------
 
 

@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import msgspec
 import pytest
 from packaging.version import Version
 
+from git_commands import git
 from install_release import Refused
 from source_version import declared_version, release_version, stamped_source
 from vagus_protocol.upgrades import Token, is_older
 
 VERSION_FILE = "protocol/vagus_protocol/__init__.py"
-
-
-def git(clone: Path, *arguments: str) -> str:
-    identity = ("-c", "user.name=Test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")
-    return subprocess.run(
-        ["git", "-C", clone, *identity, *arguments], check=True, capture_output=True, text=True
-    ).stdout
 
 
 def write(clone: Path, name: str, text: str) -> None:
