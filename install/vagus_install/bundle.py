@@ -22,6 +22,7 @@ MODULES: Final = (
                 "consent",
                 "node",
                 "remove",
+                "leftovers",
                 "line",
                 "playbook",
             ),

@@ -8,9 +8,9 @@ from __future__ import annotations
 import tomllib
 from collections.abc import Callable, Collection
 
-from vagus_install import consent, node, record, remove
+from vagus_install import consent, leftovers, node, record, remove
 from vagus_install.apply import InstallRun
-from vagus_install.machine import AGENT, CURRENT, ETC, InstallError
+from vagus_install.machine import AGENT, CONTROLLER_TOML, CURRENT, ETC, InstallError
 from vagus_install.system import LocalSystem
 
 Printer = Callable[[str], object]
@@ -40,7 +40,7 @@ def set_up_node(echo: Printer, *, check: bool, yes: bool) -> None:
     for note in notes:
         echo(f"To do: {note}")
     if not check:
-        echo("The agent is running. `vagus-agent doctor` shows anything that would block a failover.")
+        echo("The agent is running. `sudo vagus-agent doctor` shows anything that would block a failover.")
     elif not run.changes:
         echo("  nothing to change")
 
@@ -54,23 +54,31 @@ def uninstall(roles: Collection[remove.Role], echo: Printer, *, check: bool, yes
     system = LocalSystem()
     system.require_root_and_systemd()
     remove_shared = set(remove.installed_roles(system)) <= set(roles)
+    controller = "controller" in roles and system.path(CONTROLLER_TOML).exists()
+    left = leftovers.find(system, controller=controller, everything=remove_shared)
+    if keep_addresses:
+        left.append("the service addresses, and the vagus-address@ units that set them")
     if check or not yes:
         echo("This would:")
         remove.remove(
             InstallRun(system, check=True, echo=echo), roles, remove_shared=remove_shared, keep_addresses=keep_addresses
         )
+        _list(echo, "It would leave:", left)
     if check:
         return
-    warning = "The fleet key and all history are deleted too. " if "controller" in roles else ""
+    warning = "The controller's fleet key and history are deleted too. " if controller else ""
     if not consent.make_confirm(yes=yes)(f"{warning}Remove vagus from this machine?"):
         raise InstallError("nothing was changed: confirm at a terminal, or with --yes")
-    packages = (system.read(f"{ETC}/packages") or "").split()
     run = InstallRun(system, echo=echo)
     for note in remove.remove(run, roles, remove_shared=remove_shared, keep_addresses=keep_addresses):
         echo(f"To do: {note}")
-    if not remove_shared:
-        echo("The node is removed. The controller or broker on this machine stays: `vagus-controller uninstall`.")
-        return
-    if packages:
-        echo(f"Packages that came with vagus stay: apt-get purge {' '.join(packages)}")
-    echo("vagus is removed.")
+    _list(echo, "Left on this machine:", left)
+    if remove_shared:
+        echo("vagus is removed.")
+    else:
+        echo("The node is removed. The controller or broker stays, with its keys: `vagus-controller uninstall`.")
+
+
+def _list(echo: Printer, title: str, items: Collection[str]) -> None:
+    if items:
+        echo("\n  ".join((title, *items)))

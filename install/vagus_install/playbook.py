@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from vagus_install import node, plans, remove, survey
+from vagus_install import leftovers, node, plans, remove, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     CONTROLLER,
@@ -37,9 +37,10 @@ def run_task(run: InstallRun, task: Mapping[str, Any]) -> list[str]:
     role = task["role"]
     if task["state"] == "absent":
         # Leave Tailscale's routes alone here. The Ansible roles change them, with the user's consent.
-        return remove.remove(
+        notes = remove.remove(
             run, remove.ROLES if role == "all" else [role], remove_shared=role == "all", withdraw=False
         )
+        return notes + [f"left on this machine: {item}" for item in leftovers.backups(run.system) if role == "all"]
     description, shipped = task["description"], task["shipped"]
     if role == "node":
         spec = NodeSpec(**description)
