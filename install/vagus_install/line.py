@@ -90,6 +90,10 @@ def main(parameters: Mapping[str, Any]) -> int:
     echo(f"This machine is node {name} of fleet {fleet}, with {kind} address {' and '.join(addresses)}.")
     if state["others"]:
         echo(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
+    for problem in state["problems"]:
+        echo(f"  {problem}")
+    if missing := max(state["others"] - state["peers"], 0):
+        echo(f"  {missing} of the other nodes have not connected yet: see `vagusctl nodes` on the controller.")
     echo(f"Its settings are in {AGENT_TOML}. `sudo vagus-agent doctor` shows anything that would block a failover.")
     if PARAMETERS["keep"]:
         echo("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
@@ -262,15 +266,21 @@ def port_notes(spec: NodeSpec) -> list[str]:
     ]
 
 
-def wait_until_proven() -> dict[str, int]:
-    """Wait up to two minutes for all paths to the other nodes to pass their tests.
+def wait_until_proven() -> dict[str, Any]:
+    """Wait up to two minutes for the paths to the other nodes to pass their tests, except those that cannot.
 
     Return the controller's latest answer, which has the numbers of peers, paths and working paths.
     """
-    deadline, state = time.monotonic() + WAIT_TIMEOUT_S, {"heard": 0}
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
+    state: dict[str, Any] = {"heard": False}
     while time.monotonic() < deadline:
-        state = json.loads(request("state"))
-        if state["heard"] and state["peers"] >= state["others"] and state["proven"] == state["paths"]:
+        # The controller may have been rolled back meanwhile, to a release that lacks these fields.
+        state = {"impossible": 0, "problems": [], **json.loads(request("state"))}
+        if (
+            state["heard"]
+            and state["peers"] >= state["others"]
+            and state["proven"] + state["impossible"] == state["paths"]
+        ):
             break
         time.sleep(2)
     if not state["heard"]:

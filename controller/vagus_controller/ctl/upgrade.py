@@ -10,11 +10,12 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, EXIT_UNREACHABLE, ApiClient, CtlError, decode
-from vagus_controller.ctl.output import parse_duration
+from vagus_controller.ctl.output import new_console, parse_duration
+from vagus_controller.ctl.prose import say
 from vagus_controller.models.upgrades import UpgradesView
-from vagus_controller.upgrade import health_gate
+from vagus_controller.models.views import JoiningView
+from vagus_controller.upgrade import advice, health_gate
 from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
 
 _POLL_INTERVAL_S: Final = 2.0
@@ -36,8 +37,12 @@ def upgrade(
     force: Annotated[
         str, typer.Option("--force", metavar="REASON", help="Start although the fleet is not healthy.")
     ] = "",
-    steady: Annotated[str, typer.Option("--steady", help="How long each node must stay healthy.")] = "30s",
-    timeout: Annotated[str, typer.Option("--timeout", help="By when it must be healthy.")] = "3m",
+    steady: Annotated[
+        str, typer.Option("--steady", metavar="DURATION", help="How long each node must stay healthy.")
+    ] = "30s",
+    timeout: Annotated[
+        str, typer.Option("--timeout", metavar="DURATION", help="How long to wait for a node to become healthy.")
+    ] = "3m",
 ) -> None:
     """Upgrade nodes to the controller's release, one by one.
 
@@ -54,7 +59,8 @@ def upgrade(
 
 
 def _echo(text: str) -> None:
-    typer.echo(tables.text(text).plain)
+    indent = " " * (len(text) - len(text.lstrip()))
+    say(new_console(), text.lstrip(), first=indent, rest=indent)
 
 
 class RolloutRunner:
@@ -104,13 +110,21 @@ class RolloutRunner:
             else:
                 self._upgrade(name, version, queue[number - 1 :])
         if skipped:
-            command = "rollback" if rollback else "upgrade"
-            reason = "runs a controller, or does not ask for orders" if rollback else "does not ask for orders"
-            raise CtlError(
-                f"left out, because it {reason}: {', '.join(skipped)}. Run `vagus-agent {command}` there; "
-                "`vagus-agent upgrade --allow-remote` allows orders"
-            )
+            raise CtlError(self._explain_skipped(skipped, snapshot, rollback=rollback))
         self._echo("Dry run: nothing was changed." if dry_run else "Done." if queue else "Nothing to do.")
+
+    def _explain_skipped(self, names: list[str], snapshot: health_gate.ApiSnapshot, *, rollback: bool) -> str:
+        versions = {node["name"]: node["version"] for node in snapshot["fleet"]["nodes"]}
+        if rollback:
+            reason = "they run a controller or do not allow remote upgrades"
+            remedies = [advice.how_to_roll_back(name, versions[name]) for name in names]
+        else:
+            reason = "they do not allow remote upgrades"
+            joined = {node.name for node in decode(self._client.request("GET", "/joining"), JoiningView).nodes}
+            remedies = [advice.how_to_upgrade(name, versions[name], joined_by_line=name in joined) for name in names]
+        for remedy in remedies:
+            self._echo(remedy)
+        return f"these nodes were left out, because {reason}: {', '.join(names)}."
 
     def _plan_upgrade(
         self, names: list[str], states: dict[str, State], snapshot: health_gate.ApiSnapshot, version: str

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Config, JoinConfig
 from vagus_controller.history.database import START_TIMEOUT_S
 from vagus_controller.joining import endpoints, registry, registry_file, replica
+from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
 from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, RegistryEntry
 from vagus_controller.joining.settings import agent_toml, tunnel_port
@@ -62,27 +63,12 @@ class Claim(Struct, frozen=True, kw_only=True):
     udp_ports: tuple[int, ...] = ()
 
 
-class JoinProgress(NamedTuple):
-    """The progress of a joining node.
-
-    `heard` is true once the node sends reports and is a member of the fleet. `others` is the number of other members.
-    `peers` is the number of members that already share a path with the node. `paths` is the number of paths to these
-    peers. `proven` is the number of paths that are known to carry traffic.
-    """
-
-    heard: bool = False
-    others: int = 0
-    peers: int = 0
-    paths: int = 0
-    proven: int = 0
-
-
 class FleetHooks(NamedTuple):
     """Callbacks that return all node names, the addresses in use, and a joining node's progress."""
 
     names: Callable[[], Collection[str]]
     addresses: Callable[[], Collection[str]]
-    progress: Callable[[str], JoinProgress]
+    progress: Callable[[str, Collection[str]], JoinProgress]
 
 
 class Joiner:
@@ -285,7 +271,8 @@ class Joiner:
         return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings)
 
     def progress(self, secret: str) -> JoinProgress:
-        return self._hooks.progress(registry.find_by_secret(self._registry, secret, self._clock()).name)
+        name = registry.find_by_secret(self._registry, secret, self._clock()).name
+        return self._hooks.progress(name, {node.name for node in self.joining().nodes})
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from time import monotonic
 
 from vagus_controller.core.engine import Engine
-from vagus_controller.joining.joiner import FleetHooks, Joiner, JoinProgress
+from vagus_controller.joining.joiner import FleetHooks, Joiner
+from vagus_controller.joining.progress import JoinProgress, measure
 from vagus_controller.joining.replica import RegistryReplica, has_standby
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import JoiningView, LineView
@@ -72,7 +73,7 @@ def fleet_hooks(engine: Callable[[], Engine], snapshot: Callable[[], EngineSnaps
     return FleetHooks(
         lambda: known_names(engine()),
         lambda: _used_addresses(engine()),
-        lambda node: _join_progress(engine(), snapshot, node),
+        lambda node, joined_by_line: _join_progress(engine(), snapshot, node, joined_by_line),
     )
 
 
@@ -89,14 +90,14 @@ def _used_addresses(engine: Engine) -> set[str]:
     return addresses
 
 
-def _join_progress(engine: Engine, take_snapshot: Callable[[], EngineSnapshot], node: str) -> JoinProgress:
+def _join_progress(
+    engine: Engine, take_snapshot: Callable[[], EngineSnapshot], node: str, joined_by_line: Collection[str]
+) -> JoinProgress:
     state = engine.fleet.nodes.get(node)
-    members = {member.name for member in engine.rosters.members}
+    members = {member.name: member for member in engine.rosters.members}
     if state is None or state.report_at is None or node not in members:
         return JoinProgress()
     snapshot = take_snapshot()
     pairs = [snapshot.pair(pair) for pair in engine.fleet.pairs_of(node)]
-    paths = [path for pair in pairs for path in pair.paths]
-    # Count only pairs that have paths. A pair has none until both nodes list each other as peers.
-    peers = sum(bool(pair.paths) for pair in pairs)
-    return JoinProgress(True, len(members) - 1, peers, len(paths), sum(path.proven for path in paths))
+    versions = {name: other.presence.version for name, other in engine.fleet.nodes.items() if other.presence}
+    return measure(node, pairs, members, versions, joined_by_line)

@@ -32,7 +32,8 @@ from contract.idle_clients import idle_clients, is_closed
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, HttpConfig, JoinConfig, MqttConfig
 from vagus_controller.joining import provision
-from vagus_controller.joining.joiner import FleetHooks, Joiner, JoinProgress
+from vagus_controller.joining.joiner import FleetHooks, Joiner
+from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import LINE_LIFETIME_S
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
@@ -80,7 +81,7 @@ class JoinServer:
         )
         (directory / "state").mkdir()
         provision.provision(self.config, directory, (), lambda _text: None)
-        surroundings = FleetHooks(lambda: {"brain"}, set, lambda _name: JoinProgress(heard=True, others=2))
+        surroundings = FleetHooks(lambda: {"brain"}, set, lambda *_: JoinProgress(heard=True, others=2))
         self.joiner = Joiner(
             self.config, b"k" * 32, surroundings, lambda: self.now, lambda *entry: self.ledger.append(entry)
         )

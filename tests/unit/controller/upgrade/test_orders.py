@@ -104,6 +104,9 @@ class UpgradeHarness:
                 raise CtlError(str(refused)) from None
         elif path == "/upgrades":
             return msgspec.json.encode(self.controller.view(OFFER, self.fleet.now))
+        elif path == "/joining":
+            added = {"name": "b", "site": "", "addresses": [], "joined_at": 1, "line_ends_in_s": None, "who": "ann"}
+            return msgspec.json.encode({"possible": True, "nodes": [added]})
         elif method == "POST":
             self.notes.append(body["text"])
         else:
@@ -159,6 +162,21 @@ def test_rollout_skips_a_node_that_disallows_remote_upgrades_and_names_it_in_the
     assert harness.versions == [NEW, OLD, NEW]
     with pytest.raises(Refused, match="--allow-remote"):
         harness.controller.order("b", Order(id="1", action="upgrade"), "ann", harness.fleet.now)
+
+
+def test_nodes_from_before_the_upgrade_command_get_commands_that_their_release_has(harness):
+    harness.fleet.upgrade("a", version="0.3.0")
+    harness.followers.clear()
+    harness.restart_controller()
+    with pytest.raises(CtlError, match="left out"):
+        harness.run()
+    recent, joined, by_hand = harness.output[-3:]
+    assert "On a, run `sudo vagus-agent upgrade`" in recent
+    assert "`vagusctl nodes add b --again`" in joined
+    assert "./install-release --release . --upgrade" in by_hand
+    with pytest.raises(CtlError, match="left out"):
+        harness.run(rollback=True)
+    assert ["vagus-agent rollback" in line for line in harness.output[-3:]] == [True, False, False]
 
 
 def test_upgrade_during_open_incident_needs_a_recorded_reason(harness):

@@ -1,0 +1,56 @@
+"""Tells a joining machine how many of its paths work, and why the others do not."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from vagus_controller.models.phrases import path_name
+from vagus_controller.models.views import PairView
+from vagus_controller.upgrade import advice
+from vagus_protocol.messages import Member
+
+
+class JoinProgress(NamedTuple):
+    """The progress of a joining node.
+
+    `heard` is true once the node sends reports and is a member of the fleet. `others` is the number of other members.
+    `peers` is the number of members that already share a path with the node. `paths` is the number of paths to these
+    peers. `proven` is the number of paths that are known to carry traffic, and `impossible` the number that cannot work
+    until the peer is upgraded. `problems` explains each path that is not proven.
+    """
+
+    heard: bool = False
+    others: int = 0
+    peers: int = 0
+    paths: int = 0
+    proven: int = 0
+    impossible: int = 0
+    problems: tuple[str, ...] = ()
+
+
+def measure(
+    node: str,
+    pairs: Sequence[PairView],
+    members: Mapping[str, Member],
+    versions: Mapping[str, str],
+    joined_by_line: Collection[str],
+) -> JoinProgress:
+    """Return the progress of `node`, which is reporting and is one of `members`."""
+    impossible, problems = 0, []
+    for pair in pairs:
+        peer = next(name for name in pair.nodes if name != node)
+        version = versions.get(peer, "")
+        for path in (path for path in pair.paths if not path.proven):
+            subject = f"{path_name(path.path).capitalize()} to {peer}"
+            ends = [members[name].tunnels.get(path.path) for name in pair.nodes if name in members]
+            if advice.lacks_upgrade_command(version) and all(end is not None and not end.endpoint for end in ends):
+                impossible += 1
+                remedy = advice.how_to_upgrade(peer, version, joined_by_line=peer in joined_by_line)
+                problems.append(f"{subject} needs release 0.3 or newer, because both nodes are behind NAT. {remedy}")
+            else:
+                problems.append(f"{subject} is not proven: {path.unproven}.")
+    paths = sum(len(pair.paths) for pair in pairs)
+    # Count only pairs that have paths. A pair has none until both nodes list each other as peers.
+    peers = sum(bool(pair.paths) for pair in pairs)
+    return JoinProgress(True, len(members) - 1, peers, paths, paths - len(problems), impossible, tuple(problems))
