@@ -73,7 +73,7 @@ def test_fleet_can_be_set_up_with_the_join_commands_of_release_0_2(fleet):
 def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited(fleet):
     fleet.run_on("tokyo", "printf '# mine\\n[report]\\ninterval_s = 3.0\\n' >> /etc/vagus/agent.toml")
     keys = [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")]
-    follow_docs(fleet, "austin", "Upgrade without Ansible")
+    follow_docs(fleet, "austin", "Upgrade from a release")
     fleet.run_on("austin", "vagus-controller setup")
     fleet.join("austin", "--again")
     assert "autosave_interval 60" in fleet.run_on("austin", "cat /etc/vagus/broker/mosquitto.conf")
@@ -148,6 +148,8 @@ def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
     for name in ("tokyo", "berlin"):
         fleet.run_on(name, f"wg set tailscale0 peer {dallas.key['overlay'].public} allowed-ips {routes}")
     fleet.controller = "dallas"
+    [install] = doc_commands.steps("install.md", "Install the controller's software", ("on austin",))
+    fleet.run_on("dallas", install.commands.replace("apt-get update\n", ""))
     assert "all 3 nodes report" in follow_docs(fleet, "dallas", "Restore on a new machine")
     wait_until_proven(fleet, 3)
     restored = fleet.ctl_json("events -n 1000")

@@ -47,6 +47,10 @@ class Admin:
     def follow(self, title: str, page: str = "maintenance.md") -> str:
         return "".join(map(self.run_step, doc_commands.steps(page, title, LOCATIONS)))
 
+    def install_software(self, name: str) -> None:
+        [step] = doc_commands.steps("install.md", "Install the controller's software", LOCATIONS)
+        self.run_step(step._replace(where=f"on {name}"))
+
     def copy_file(self, file: str, source: str, target: str) -> None:
         self.hosts[target].ssh(f"base64 -d > {file}", input=self.hosts[source].ssh(f"base64 {file}").stdout)
 
@@ -82,7 +86,7 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     hosts["dallas"].copy(hosts.dir / "id", "/root/.ssh/id_ed25519")
     hosts["dallas"].write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n", "0600")
     admin.run_on("tokyo", "apt-get install -y -q --no-install-recommends curl")
-    admin.follow("Install the controller's software", "install.md")
+    admin.install_software("austin")
     admin.follow("Set up the controller from a release", "install.md")
     admin.join("austin")
     admin.join("tokyo")
@@ -115,6 +119,7 @@ def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> No
     admin.copy_file("/root/vagus-backup.tar.gz", "austin", "dallas")
     admin.hosts["austin"].power_cut()
     admin.controller = "dallas"
+    admin.install_software("dallas")
     assert "all 2 nodes report" in admin.follow("Restore on a new machine")
     admin.wait_until_proven("austin--tokyo")
     after = admin.ctl_json("events -n 1000")
@@ -131,6 +136,7 @@ def test_newly_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
     first_step, second_step = doc_commands.steps("maintenance.md", "Add a standby controller", LOCATIONS)
     admin.run_step(first_step)
     admin.copy_file("/root/standby.tar.gz", "dallas", "paris")
+    admin.install_software("paris")
     assert "all 2 nodes report" in admin.run_step(second_step)
 
 

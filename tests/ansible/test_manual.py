@@ -53,7 +53,8 @@ SECTIONS_NOT_RUN = {
             "Collect a bug report",
         )
     },
-    ("maintenance.md", "Upgrade"): "it needs Ansible: test_rollout.py runs these playbooks",
+    ("maintenance.md", "Upgrade"): "it needs a clone: test_footprint.py and test_readme.py run these commands",
+    ("maintenance.md", "Upgrade with Ansible"): "it needs Ansible: test_rollout.py runs these playbooks",
     ("maintenance.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
     ("maintenance.md", "History in PostgreSQL"): "it needs a PostgreSQL server",
 }
@@ -262,7 +263,7 @@ def test_all_paths_work_after_the_documented_steps_to_change_keys_and_add_a_node
 
 
 def test_all_paths_work_after_the_documented_upgrade_without_ansible(user: ManualUser) -> None:
-    user.follow("maintenance.md", "Upgrade without Ansible")
+    user.follow("maintenance.md", "Upgrade from a release")
     user.until(user.all_proven)
 
 
