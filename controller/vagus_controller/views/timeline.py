@@ -78,11 +78,12 @@ def _is_about_traffic(row: Row) -> bool:
     return bool(_pair(row)) and kind in (*_MOVES, *_WAITS, *_SYMPTOMS)
 
 
-def _episodes(rows: Iterable[Row]) -> list[list[Row]]:
+def _episodes(rows: Sequence[Row]) -> list[list[Row]]:
     """Split rows into episodes, in the order of their first rows. An episode has at most one move."""
     episodes: list[list[Row]] = []
     current: dict[str, list[Row]] = {}
     last_moved: list[Row] = []
+    repeats = _repeated_outages(rows)
     for row in rows:
         if _is_plan_done(row) and last_moved and row.at - last_moved[0].at <= MAX_EPISODE_S:
             last_moved.append(row)
@@ -91,7 +92,7 @@ def _episodes(rows: Iterable[Row]) -> list[list[Row]]:
             episodes.append([row])
             continue
         episode = current.get(_pair(row))
-        if episode is None or not _continues(episode, row):
+        if episode is None or not _continues(episode, row, repeats):
             episode = current[_pair(row)] = []
             episodes.append(episode)
         episode.append(row)
@@ -100,12 +101,24 @@ def _episodes(rows: Iterable[Row]) -> list[list[Row]]:
     return episodes
 
 
+def _repeated_outages(rows: Iterable[Row]) -> set[int]:
+    """Return the IDs of the verdicts that only diagnose a link differently while it stays down."""
+    repeats: set[int] = set()
+    is_down: dict[str, bool] = {}
+    for row in rows:
+        if isinstance(row, EventEntry) and _is_link_verdict(row):
+            if row.severity is Severity.CRITICAL and is_down.get(row.subject):
+                repeats.add(row.id)
+            is_down[row.subject] = row.severity is Severity.CRITICAL
+    return repeats
+
+
 def _is_plan_done(row: Row) -> bool:
     """Return whether the row only records that all the moves of a plan have succeeded."""
     return isinstance(row, EventEntry) and _is_result(row) and not _pair(row) and row.severity is Severity.INFO
 
 
-def _continues(episode: list[Row], row: Row) -> bool:
+def _continues(episode: list[Row], row: Row, repeats: Container[int]) -> bool:
     if row.at - episode[0].at > MAX_EPISODE_S:
         return False
     if _is_result(row):
@@ -113,7 +126,7 @@ def _continues(episode: list[Row], row: Row) -> bool:
     is_close = row.at - episode[-1].at <= GAP_S
     if isinstance(row, LedgerEntry):
         return is_close and not any(map(_is_move, episode))
-    events = (each for each in reversed(episode) if isinstance(each, EventEntry))
+    events = (each for each in reversed(episode) if isinstance(each, EventEntry) and each.id not in repeats)
     earlier = next((each for each in events if _is_same_link_report(each, row)), None)
     if earlier is None:
         return is_close
@@ -126,16 +139,22 @@ def _continues(episode: list[Row], row: Row) -> bool:
 
 def _is_same_link_report(earlier: EventEntry, row: EventEntry) -> bool:
     """Return whether both events are the controller's verdicts on the same link."""
-    return earlier.subject == row.subject and all(
-        (each.source, each.kind) == ("controller", "link") for each in (earlier, row)
-    )
+    return earlier.subject == row.subject and _is_link_verdict(earlier) and _is_link_verdict(row)
+
+
+def _is_link_verdict(row: Row) -> bool:
+    return isinstance(row, EventEntry) and (row.source, row.kind) == ("controller", "link")
 
 
 def _lead(episode: Sequence[Row]) -> Row:
     """Return the row that says most: a move's result, a decision, the controller's verdict, or an agent's move."""
+    last_verdicts = {row.subject: row for row in episode if _is_link_verdict(row)}
+    recovered = {
+        row.subject for row in last_verdicts.values() if isinstance(row, EventEntry) and row.severity is Severity.OK
+    }
 
     def importance(row: Row) -> int:
-        if not _pair(row):
+        if not _pair(row) or (row.subject in recovered and row is not last_verdicts[row.subject]):
             return -2
         if isinstance(row, LedgerEntry):
             return 4

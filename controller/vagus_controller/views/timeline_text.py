@@ -32,7 +32,7 @@ def event(row: EventEntry, nodes: Container[str]) -> str:
         return _agent_event(row)
     if row.kind == "leadership":
         leads = row.text.startswith(engine_text.LEADS)
-        return f"{row.subject} is {'now the leading controller' if leads else 'on standby'}"
+        return f"{row.subject} is {'now the leader' if leads else 'on standby'}"
     # A verdict is stored as "STATE: REASON", where STATE is a code.
     state, _, reason = row.text.partition(": ")
     if row.kind == "controller" or (row.kind == "quorum" and state in _QUORUM_STATES):

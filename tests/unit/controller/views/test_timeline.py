@@ -108,6 +108,14 @@ def test_a_later_diagnosis_of_the_same_outage_is_part_of_the_failover() -> None:
     assert [entry.kind for entry in history.timeline()] == ["failover"]
 
 
+def test_a_recovery_that_one_end_sees_first_is_not_shown_as_a_new_outage() -> None:
+    history = History()
+    history.failover(100, "a--b")
+    history.event(200, "controller", "link", "a--b/overlay", "one-way: a gets no replies", "critical")
+    history.event(201, "controller", "link", "a--b/overlay", "up: both ends see it up", "ok")
+    assert [entry.text for entry in history.timeline()[:-1]] == ["The overlay is up. Both ends see it up."]
+
+
 @pytest.mark.parametrize(
     ("row", "title", "text"),
     [
@@ -136,7 +144,7 @@ def test_a_later_diagnosis_of_the_same_outage_is_part_of_the_failover() -> None:
         (
             ("controller", "leadership", "vps", "is the leader in epoch 1: there is no other leader"),
             "vps",
-            "vps is now the leading controller.",
+            "vps is now the leader.",
         ),
     ],
 )
