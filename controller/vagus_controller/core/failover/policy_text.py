@@ -112,7 +112,7 @@ def stranded(node: str, chosen: Candidate) -> Hold:
 
 
 def found(node: str, path: str, *, alone: bool) -> str:
-    return _on_its_own(node, path) if alone else f"{node} was already using {path_name(path)}"
+    return f"{node} had already failed over on its own" if alone else f"{node} was already using {path_name(path)}"
 
 
 def rolled_back(path: str, reason: str) -> str:

@@ -89,9 +89,9 @@ def no_way_back(step: Decision, cancelled: str = "") -> str:
 def moved(step: Decision, who: str) -> str:
     """Describe a confirmed move. The text names no node, so that the timeline can group pairs by it."""
     target = f"{'back ' if step.kind in ('failback', 'revert') else ''}to {path_name(step.path)}"
-    if step.automatic:
+    if step.automatic or step.kind == "adopt":
         return f"traffic moved {target} because {step.reason}"
-    return f"{who} moved the traffic {target}" + ("" if step.reason == DEFAULT_REASON else f". Reason: {step.reason}")
+    return f"{who} moved the traffic {target}: {step.reason}"
 
 
 def not_moved(step: Decision, reason: str) -> str:

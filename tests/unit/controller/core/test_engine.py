@@ -340,7 +340,8 @@ def test_controller_verifies_and_adopts_a_move_that_an_agent_made_itself() -> No
     harness.run(TICK_S)
     assert (harness.assignment("b", "a").path, harness.assignment("b", "a").trial) == ("backup", False)
     (entry,) = harness.entries("adopt")
-    assert wording.ADOPTED in entry.evidence[0]
+    assert wording.ADOPTED in entry.reason
+    assert f"failover a--b: traffic moved to the backup because {entry.reason}" in harness.outbox.events
     assert entry.outcome.startswith(wording.MOVE_DONE)
 
 
