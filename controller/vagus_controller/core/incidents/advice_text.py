@@ -18,7 +18,10 @@ KEEP_MEMBERS: Final = "Leave the working etcd members running."
 QUORUM: Final = "On the controller, `vagusctl why quorum` shows the state of each member."
 _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why the agent is not reporting."
 _LIVENESS: Final[dict[str, str]] = {
-    LivenessState.DOWN: "Check the power and network of {place}.",
+    # A machine whose agent has crashed answers no probes either, so it looks the same as one without power.
+    LivenessState.DOWN: (
+        "Check the power and network of {place}. If {node} is up, run `systemctl status vagus-agent` there."
+    ),
     LivenessState.OFFLINE: "On {node}, run `sudo systemctl start vagus-agent`, unless you stopped it on purpose.",
     LivenessState.CUT_OFF: _AGENT_LOG,
     LivenessState.UNKNOWN: f"Check the power and network of {{place}}. {_AGENT_LOG}",

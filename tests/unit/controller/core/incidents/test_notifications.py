@@ -36,7 +36,7 @@ def test_dead_node_and_its_recovery_are_each_notified_once() -> None:
     lines = notification.text.splitlines()
     assert lines[:2] == [
         "Impact: tokyo-1 cannot be reached on any path.",
-        "To do: Check the power and network of tokyo-1.",
+        "To do: Check the power and network of tokyo-1. If tokyo-1 is up, run `systemctl status vagus-agent` there.",
     ]
     assert lines[2].startswith("Details: tokyo-1 is unreachable. This began at ")
     assert lines[-1] == f"https://v.example/incidents/{notification.incident}"
