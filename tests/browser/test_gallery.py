@@ -39,6 +39,12 @@ def test_each_kind_of_flaw_is_found(text: str) -> None:
     assert len(flaws(text)) == 1
 
 
+def test_move_off_a_lossy_link_is_one_fault() -> None:
+    with capture.play(SITUATIONS["lossy"]._replace(sites=THREE)) as site:
+        [fault] = site.operator.fleet().faults
+    assert fault.text == "The overlay between berlin-1 and tokyo-1 is degraded; 1 pair moved to the backup"
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_output_is_readable(name: str) -> None:
     situation = SITUATIONS[name]._replace(sites=THREE)

@@ -476,6 +476,9 @@ def _with_incidents(
         if not same:
             pairs = [pair for pair in engine.fleet.pairs() if "--".join(pair) in targets or {*pair} & {*nodes}]
             wording = text.incident(brief, pairs, engine.fleet.nodes)
+            if cause.kind == "link" and brief.did:
+                # The incident's text already says that the traffic moved.
+                drafts = [each for each in drafts if (each.kind, each.targets) != ("move", targets)]
             drafts.append(
                 _FaultDraft(
                     "incident", brief.severity, wording, scope, targets, nodes, now - brief.age_s, incident=brief.id
