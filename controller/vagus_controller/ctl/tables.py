@@ -13,7 +13,7 @@ from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import say
 from vagus_controller.ctl.ratings import path_severity, state_label
-from vagus_controller.ctl.styles import text as text
+from vagus_controller.ctl.styles import text
 from vagus_controller.models import durations
 from vagus_controller.models.phrases import join_limited, limit_lines, rescued_packets
 from vagus_controller.models.records import (
