@@ -88,6 +88,9 @@ def _episodes(rows: Sequence[Row]) -> list[list[Row]]:
         if _is_plan_done(row) and last_moved and row.at - last_moved[0].at <= MAX_EPISODE_S:
             last_moved.append(row)
             continue
+        if episodes and _is_same_session_change(episodes[-1][0], row):
+            episodes[-1].append(row)
+            continue
         if not _is_about_traffic(row):
             episodes.append([row])
             continue
@@ -111,6 +114,17 @@ def _repeated_outages(rows: Iterable[Row]) -> set[int]:
                 repeats.add(row.id)
             is_down[row.subject] = row.severity is Severity.CRITICAL
     return repeats
+
+
+def _is_same_session_change(first: Row, second: Row) -> bool:
+    """Return whether the rows are the two events that one change of the broker session leaves."""
+    return (
+        isinstance(first, EventEntry)
+        and isinstance(second, EventEntry)
+        and first.kind == second.kind == "session"
+        and (first.subject, first.severity) == (second.subject, second.severity)
+        and second.at - first.at < 1
+    )
 
 
 def _is_plan_done(row: Row) -> bool:
@@ -148,6 +162,8 @@ def _is_link_verdict(row: Row) -> bool:
 
 def _lead(episode: Sequence[Row]) -> Row:
     """Return the row that says most: a move's result, a decision, the controller's verdict, or an agent's move."""
+    if not _pair(episode[0]):
+        return episode[0]
     last_verdicts = {row.subject: row for row in episode if _is_link_verdict(row)}
     recovered = {
         row.subject for row in last_verdicts.values() if isinstance(row, EventEntry) and row.severity is Severity.OK

@@ -156,6 +156,13 @@ def test_entries_show_neither_state_codes_nor_probe_internals(
     assert [(entry.title, entry.text) for entry in history.timeline()] == [(title, text)]
 
 
+def test_a_new_broker_session_is_one_entry() -> None:
+    history = History()
+    history.event(100, "controller", "session", "vps", "connected to the broker: session with mqtt")
+    history.event(100, "controller", "session", "vps", "connected: session with mqtt")
+    assert [entry.text for entry in history.timeline()] == ["Connected to the broker: session with mqtt."]
+
+
 def test_node_names_keep_their_case() -> None:
     history = History()
     history.event(100, "controller", "quorum", "fleet", "berlin's member is slow")
