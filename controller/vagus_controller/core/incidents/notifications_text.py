@@ -91,8 +91,8 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
 
 def _sentences(view: IncidentReport, *clauses: str) -> str:
     """Turn the clauses that are not empty into sentences, in which the incident's node names keep their case."""
-    subjects = (*view.faults.values(), *view.troubles)
-    names = {name for each in subjects for name in each.subject.partition("/")[0].split("--")}
+    subjects = [fault.subject for fault in view.faults.values()] + [trouble.subject for trouble in view.troubles]
+    names = {name for subject in subjects for name in subject.partition("/")[0].split("--")}
     return " ".join(sentence(clause, names) for clause in clauses if clause)
 
 
