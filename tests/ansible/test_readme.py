@@ -12,14 +12,12 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
 import doc_commands
 import etcd_cluster
-import other_version
 from alarms import past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
@@ -91,11 +89,6 @@ class NewUser(JoinedFleet):
         page.get_by_label("Password").fill(self.read(r"(?<=with the password )\S+"))
         page.get_by_role("button", name="Sign in").click()
 
-    def publish_commit(self) -> str:
-        """Commit everything in the repository that the user has cloned, and return the abbreviated commit ID."""
-        commit = "git add -A && git -c user.name=test -c user.email=test@example.org commit -qm Change"
-        return self.run_on("austin", f"cd origin && {commit} && git rev-parse --short=7 HEAD").strip()
-
     def wait_until_proven(self) -> None:
         self.until(lambda: [path["proven"] for pair in self.ctl_json("links") for path in pair["paths"]] == [True] * 6)
 
@@ -112,7 +105,6 @@ class NewUser(JoinedFleet):
 @pytest.fixture(scope="module")
 def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewUser]:
     folder = tmp_path_factory.mktemp("source")
-    other_version.copy_source(folder / "origin", __version__)
     placements = {name: HostPlacement("", "", home=name) for name in HOMES}
     user = NewUser(booted(*NODES, "laptop", placements=placements, homes=HOMES, real_tailscale=True))
     for name in NODES:
@@ -121,11 +113,7 @@ def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
         packages = "curl mosquitto openssl" if name == "austin" else "curl"
         host.ssh(f"DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends {packages}")
     user.send_build_cache(folder / "dist", "x86_64", "aarch64")
-    user.send(Path("/"), "usr/bin/git", "usr/lib/git-core")
-    user.send(folder, "origin")
-    user.run_on("austin", "cp -a usr/bin/git /usr/bin && cp -a usr/lib/git-core /usr/lib && git init -q origin")
-    user.publish_commit()
-    user.run_on("austin", "git clone -q origin vagus")
+    user.send_clone(folder)
     user.hosts.internet.spawn([sys.executable, "-c", WEBHOOK_SCRIPT, str(user.notifications)], name="webhook")
     with etcd_cluster.running_cluster(*(user.hosts[name] for name in NODES), options=ETCD_OPTIONS):
         yield user
