@@ -10,12 +10,12 @@ DER encoding (RFC 5280, section 4.1).
 from __future__ import annotations
 
 import asyncio
-import calendar
 import re
 import ssl
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
@@ -215,4 +215,5 @@ def _der_elements(der: bytes) -> list[tuple[int, bytes]]:
 def _parse_time(tag: int, digits: bytes) -> float:
     if tag == _UTC_TIME_TAG:
         digits = (b"20" if digits < b"50" else b"19") + digits
-    return calendar.timegm((int(digits[:4]), *(int(digits[offset : offset + 2]) for offset in range(4, 14, 2))))
+    month, day, hour, minute, second = (int(digits[offset : offset + 2]) for offset in range(4, 14, 2))
+    return datetime(int(digits[:4]), month, day, hour, minute, second, tzinfo=UTC).timestamp()
