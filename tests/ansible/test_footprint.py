@@ -18,6 +18,7 @@ from vagus_protocol import __version__
 LIMIT_MB = 400
 # Everything that setup writes apart from Debian's packages, and the clone. `du` counts hard links once.
 FOLDERS = "/opt/vagus /etc/vagus /var/lib/vagus-* /root/.cache /root/vagus"
+FLEET = "home austin.example.org"
 UPGRADE, _ = doc_commands.steps("maintenance.md", "Upgrade", ("on the controller", "on every other node"))
 
 
@@ -45,7 +46,7 @@ def versions(vps: JoinedFleet) -> set[str]:
 
 
 def test_new_controller_is_within_the_limit(vps: JoinedFleet) -> None:
-    vps.run_on("austin", "cd vagus && scripts/set-up-controller home austin.example.org")
+    vps.run_on("austin", f"cd vagus && scripts/set-up-controller {FLEET}")
     assert disk_usage_mb(vps, "after installation") <= LIMIT_MB
 
 
@@ -54,7 +55,7 @@ def test_controller_is_within_the_limit_after_three_upgrades_and_can_roll_back(v
     for number in range(1, 4):
         vps.run_on("austin", "echo '# A change.' >> origin/agent/vagus_agent/daemon.py")
         installed.append(f"{__version__}+g{vps.publish_commit()}")
-        vps.run_on("austin", f"cd vagus\n{UPGRADE.commands}")
+        vps.run_on("austin", f"cd vagus\n{UPGRADE.commands.strip()} {FLEET}")
         assert versions(vps) == {installed[-1]}
         assert disk_usage_mb(vps, f"after upgrade {number}") <= LIMIT_MB
 
