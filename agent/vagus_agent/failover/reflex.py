@@ -121,10 +121,14 @@ def remaining_moves(
     for peer, path in held.items():
         by_path = {link.path: link for link in links.get(peer, ())}
         assigned = accepted.get(peer)
-        assigned_is_worse = assigned in by_path and path in by_path and by_path[path].can_replace(by_path[assigned])
-        if assigned is None or assigned_is_worse:
+        if assigned is None or (assigned in by_path and path in by_path and _stays(by_path[path], by_path[assigned])):
             remaining[peer] = path
     return remaining
+
+
+def _stays(held: LinkMonitor, assigned: LinkMonitor) -> bool:
+    # A single late reply makes a link suspect. That is no reason to return to a link that is known to be down.
+    return held.can_replace(assigned) or (held.state is LinkState.SUSPECT and assigned.state is LinkState.DOWN)
 
 
 def _answered_since(link: LinkMonitor, dead: LinkMonitor) -> bool:

@@ -170,3 +170,8 @@ def test_controller_can_undo_an_agents_own_move_but_not_onto_a_dead_path() -> No
     assert remaining_moves({"b": "backup"}, {"b": "backup"}, dead) == {}
     assert remaining_moves({"b": "overlay"}, {"b": "backup"}, dead) == {"b": "backup"}
     assert remaining_moves({}, {"b": "backup"}, alive) == {"b": "backup"}
+
+
+def test_late_reply_on_the_backup_does_not_let_an_old_assignment_return_traffic_to_a_dead_path() -> None:
+    links = {"b": (link("overlay", DOWN), link("backup", LinkState.SUSPECT))}
+    assert remaining_moves({"b": "overlay"}, {"b": "backup"}, links) == {"b": "backup"}
