@@ -314,7 +314,8 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble]) -> tuple[str, str
         case "load":
             return _load(roots), ""
         case "quorum":
-            return _quorum(first), ""
+            facts = first.facts
+            return _quorum(first), facts.unmoved if isinstance(facts, QuorumFacts) and not facts.finding_leads else ""
     return describe_cause(cause, first.state, len(roots), first), "" if cause == CERTIFICATES else first.brief
 
 

@@ -1017,7 +1017,7 @@ def test_members_on_addresses_that_cannot_fail_over_raise_a_warning(
         assert lost.state == "lost"
         assert warning in harness.verdict().reason
         chain = cause_chain(own_cause(lost.key), [lost], lambda _: True, lambda _: "now")
-        assert "its members use Tailscale addresses, which cannot fail over since now" in chain
+        assert "Its members use Tailscale addresses, which cannot fail over." in chain
 
 
 def test_member_address_that_only_one_path_carries_raises_a_warning() -> None:
@@ -1037,7 +1037,7 @@ def test_member_address_that_only_one_path_carries_raises_a_warning() -> None:
     warning = "members use addresses that only backup carries, which cannot fail over"
     assert f"{warning} (192.168.7.2)" in verdict.reason
     assert isinstance(verdict.facts, QuorumFacts)
-    assert verdict.facts.unmoved == warning
+    assert verdict.facts.unmoved == f"its {warning}"
     for name in DB[:2]:
         harness.report_silent_etcd(name)
     assert harness.facts().unmoved == warning
