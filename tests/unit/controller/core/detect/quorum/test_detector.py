@@ -1040,7 +1040,7 @@ def test_member_address_that_only_one_path_carries_raises_a_warning() -> None:
     assert verdict.facts.unmoved == f"its {warning}"
     for name in DB[:2]:
         harness.report_silent_etcd(name)
-    assert harness.facts().unmoved == warning
+    assert harness.facts().unmoved == f"its {warning}"
     assert warning in harness.verdict().reason
 
 
