@@ -195,7 +195,7 @@ def test_page_warns_while_disconnected_and_updates_itself_after_reconnecting(lab
 
 def test_page_shows_how_long_ago_the_controller_lost_its_broker(lab: Lab, page: Page) -> None:
     banner = alert(page)
-    lost = re.compile(r"Controller lost its MQTT broker (\d+) s ago\. Automatic failover is off\.")
+    lost = re.compile(r"Controller lost its MQTT broker (\d+) s ago\. It cannot move traffic\.")
 
     def age() -> int:
         match = lost.search(banner.inner_text())

@@ -83,8 +83,8 @@ const assignments = new Table(place('assignments'), {
       },
     },
     { title: 'Assigned path', value: (pair) => pair.assigned, cell: (pair) => text(pair.assigned) },
-    { title: 'Actual path', cell: (pair) => [...new Set(pair.observed)].map((path) => path || 'no vagus route').join(' / ') },
-    { title: 'By', value: (pair) => pair.origin, cell: (pair) => ORIGINS[pair.origin] ?? pair.origin },
+    { title: 'Actual path', cell: (pair) => [...new Set(pair.observed.map((path, end) => path || noRoute(pair.nodes[end])))].join(' / ') },
+    { title: 'Assigned by', value: (pair) => pair.origin, cell: (pair) => ORIGINS[pair.origin] ?? pair.origin },
     { title: 'Since', value: (pair) => pair.since_s, cell: (pair) => since(pair.since_s, pair.heard, 'ago') },
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
@@ -92,7 +92,9 @@ const assignments = new Table(place('assignments'), {
   below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, `${summaryOf(pair).text} ${summaryOf(pair).next}`)),
 });
 
-const ORIGINS = { __proto__: null, default: 'configuration', auto: 'vagus', operator: 'operator', reflex: 'agents' };
+const ORIGINS = { __proto__: null, default: 'default', auto: 'vagus', operator: 'operator', reflex: 'agents' };
+
+const noRoute = (node) => (named(store.fleet.nodes, node) ? `no vagus route on ${node}` : `no report from ${node}`);
 
 const restless = (pair) => moved(pair) || pair.status !== 'settled';
 

@@ -48,7 +48,7 @@ function row(node, pair, agent) {
 
 function pathLine(pair, path, end) {
   const { link, severity } = path.ends[end];
-  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'no report';
+  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), link.loss_10s != null && `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'no report';
   return h(
     'li',
     { 'data-key': path.path },

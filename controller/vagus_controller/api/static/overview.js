@@ -50,7 +50,7 @@ export function drawVitals(target, fleet, ledger) {
 }
 
 // A controller that hears no node knows only what was.
-const remembered = ([key, title, , word]) => [key, title, 'unknown', 'Unknown', `Last known: ${word}.`];
+const remembered = ([key, title, , word]) => [key, title, 'unknown', 'Unknown', word === 'Unknown' ? 'No current data.' : `Last known: ${word}.`];
 
 function vital(key, title, severity, strong, ...words) {
   return h('li', { 'data-key': key }, icon(severity, severity, 16), h('div', {}, h('p', {}, h('span.muted', {}, `${title} `), h('strong', {}, strong)), h('p.muted.vital-why', {}, words)));
@@ -59,7 +59,9 @@ function vital(key, title, severity, strong, ...words) {
 function observer(fleet) {
   const { observer: seen } = fleet;
   const heard = fleet.nodes.filter((node) => node.liveness.state === 'fresh').length;
-  const word = seen.state === 'blind' ? (fleet.broker ? 'Too few nodes reporting' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `${heard} of ${plural(fleet.nodes.length, 'node')} reporting`;
+  // A pair can name a node that has never reported.
+  const expected = new Set([...fleet.nodes.map(({ name }) => name), ...fleet.pairs.flatMap((pair) => pair.nodes)]).size;
+  const word = seen.state === 'blind' ? (fleet.broker ? 'Too few nodes reporting' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `${heard} of ${plural(expected, 'node')} reporting`;
   return ['observer', 'Controller', known(seen.severity), word, seen.state === 'connected' ? 'Connected to its MQTT broker.' : closed(sentence(seen.reason))];
 }
 
@@ -81,8 +83,8 @@ function network({ nodes, pairs: all }) {
   if (ill) parts.push(`${ill} ${ill === 1 ? 'needs' : 'need'} attention`);
   if (bare) parts.push(`${bare} without a proven standby`);
   if (single) parts.push(`${single} without a backup path`);
-  if (pairs.length < all.length) parts.push(`${all.length - pairs.length} more with a node down`);
-  const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? 'Their traffic is on a path that is down.' : 'All on primary, standbys proven.';
+  if (pairs.length < all.length) parts.push(`${all.length - pairs.length} not counted because ${plural(gone.size, 'node is', 'nodes are')} not reporting`);
+  const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : 'All on primary, standbys proven.';
   const severity = worst(pairs.map((pair) => pair.network_severity));
   return ['network', 'Network', severity, lost ? `${plural(lost, 'pair')} cut off` : `${plural(pairs.length, 'pair')} connected`, words];
 }
@@ -105,6 +107,7 @@ function deeds(fleet, ledger, moving, blocked) {
   if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
   if (!fleet.leads) return ['deeds', 'Failover', severity, 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
   if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even if a path goes down.'];
+  if (fleet.observer.state === 'blind') return ['deeds', 'Failover', 'unknown', 'Agents only', 'The controller cannot move traffic.'];
   if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'Show them'), '.', paused];
   const word = fleet.mode === 'auto' ? 'Automatic' : 'Needs approval';
   const last = ledger.find(({ action }) => action in DID);

@@ -69,7 +69,7 @@ function memberLine(member, fleet) {
     ? [shape === 'down' ? 'its node is down' : 'its agent is stopped']
     : etcd?.answering
     ? [
-        etcd.read_error ? `read failed: ${etcd.read_error}` : `read ${duration(etcd.read_s)}`,
+        etcd.read_error ? `read failed: ${etcd.read_error}` : `reads take ${duration(etcd.read_s)}`,
         etcd.learner ? 'learner' : null,
         ...(etcd.alarms ?? []).map((alarm) => `alarm ${alarm}`),
       ].filter(Boolean)

@@ -118,8 +118,8 @@ function drawBanners() {
   } else if (fleet?.observer.state === 'blind') {
     const { observer } = fleet;
     const lost = fleet.broker
-      ? 'Too few nodes reach the controller. Automatic failover is off.'
-      : ['Controller lost its MQTT broker', aside(since(observer.since_s, fleet.heard, 'ago')), '. Automatic failover is off.'];
+      ? 'Too few nodes reach the controller, so it cannot move traffic.'
+      : ['Controller lost its MQTT broker', aside(since(observer.since_s, fleet.heard, 'ago')), '. It cannot move traffic.'];
     const words = `${closed(sentence(observer.reason))} The data below is out of date. Agents still move their own traffic if a path goes down.`;
     banners.push(banner('blind', 'critical', lost, words));
   } else if (fleet && !fleet.leads) {

@@ -13,6 +13,7 @@ const REFRESH_MS = 2000;
 /** @type {Record<string, [string, string]>} */
 const STATES = { running: ['unknown', 'The rollout is running'], done: ['ok', 'The last rollout is done'], failed: ['warning', 'The last rollout stopped'] };
 const NAMES_SHOWN = 12;
+const BEFORE_UPGRADE_COMMAND = /^0\.[0-2]\b/;
 
 /** @type {Api.UpgradesView | null} */
 let shown = null;
@@ -38,10 +39,12 @@ export function drawUpgrades(fleet) {
   const running = rollout?.state === 'running';
   const behind = fleet.nodes.filter((node) => node.version !== version).map((node) => node.name);
   const closedOff = behind.filter((name) => !nodes.some((node) => node.name === name));
+  const tooOld = fleet.nodes.some((node) => closedOff.includes(node.name) && BEFORE_UPGRADE_COMMAND.test(node.version));
+  const hint = tooOld ? [' Releases before 0.3 lack that command. To see how to upgrade those nodes, run ', h('code', {}, 'vagusctl upgrade --dry-run'), '.'] : [];
   replaceChildren(
     place('upgrades'),
     behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),
-    closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, h('code', {}, 'vagus-agent upgrade --allow-remote'), ' there. That gives this controller root on the node.'),
+    closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, h('code', {}, 'vagus-agent upgrade --allow-remote'), ' there. That gives this controller root on the node.', ...hint),
     rollout && status(...STATES[rollout.state]),
   );
   const output = place('rollout');

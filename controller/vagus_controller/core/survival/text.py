@@ -10,11 +10,14 @@ from vagus_controller.core.incidents import advice_text
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
 from vagus_controller.models.phrases import count, join_limited, path_name
 
-VERDICT: Final = {"yes": "Survives", "partly": "Partly", "no": "Fails", "unknown": "Unknown"}
+VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
 BLIND: Final = "Unknown: the controller has lost contact with the fleet."
 RECOMMEND: Final = "each move needs approval"
-NO_PODS: Final = "Pods are not counted: no two agents have found flannel's vxlan or WireGuard, or --vpn-auth."
+NO_PODS: Final = (
+    "Pods are not counted, because vagus has found no pod network that it can check. It supports flannel with vxlan or "
+    "WireGuard, and k3s with --vpn-auth."
+)
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
 BROKER_OUTSIDE: Final = "The broker and the controller are assumed to survive wherever they run outside the fleet."
@@ -60,7 +63,7 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
     )
     return {
         "yes": "Yes. The rest of the fleet would keep working after any one of these failures.",
-        "partly": f"Partly. Some traffic would stop with the loss of {names}.",
+        "partly": f"Some traffic would stop with the loss of {names}.",
         "no": f"No. The fleet would not survive the loss of {names}.",
         "unknown": f"Unknown. vagus cannot tell what would remain after the loss of {names}.",
     }[answer]

@@ -343,5 +343,5 @@ def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
     survival_tables.print_kubernetes(console, harness.kubernetes())
     lines = output.getvalue().splitlines()
     assert max(map(len, lines)) <= 80
-    assert "Tailscale fails Partly 9 of 10 4 of 10 kept, 3 of 3" in [" ".join(line.split()) for line in lines]
+    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, 3 of 3" in [" ".join(line.split()) for line in lines]
     assert "Node [bold]\ufffd[2J{node} has no agent" in output.getvalue()
