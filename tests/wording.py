@@ -6,7 +6,7 @@ that file. Rewording a message therefore means changing a single file: this one 
 
 # Messages about moves, and entries in the log of decisions and commands.
 MOVE_DONE = "done at both ends"
-WENT_DOWN = "the overlay went down"
+WENT_DOWN = "went down"
 NOT_PROVEN = "is not proven"
 RECOVERED = "recovered"
 PREFERRED_TO = "and is preferred to"

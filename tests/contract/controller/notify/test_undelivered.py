@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import wording
 from contract.controller_process import ControllerProcess
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from vagus_lab.mosquitto import Mosquitto
@@ -28,6 +29,4 @@ def test_undelivered_notification_survives_controller_crashes(webhook: WebhookRe
         finally:
             controller.stop(crash=True)
         assert not any(SECRET.encode() in file.read_bytes() for file in tmp_path.glob("vagus.db*"))
-    assert [payload["title"] for payload in webhook.received] == [
-        "[lab] critical: the controller lost contact with the fleet"
-    ]
+    assert [payload["title"] for payload in webhook.received] == [f"[lab] critical: {wording.SELF_DOUBT}"]

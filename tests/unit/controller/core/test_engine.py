@@ -54,7 +54,7 @@ def test_failover_starts_immediately_and_is_confirmed_by_both_ends() -> None:
     assert harness.pair("a--b").status == "settled"
     (entry,) = harness.entries("failover")
     assert entry.outcome == f"{wording.MOVE_DONE} after 100 ms"
-    assert entry.reason == wording.WENT_DOWN
+    assert entry.reason == f"the overlay {wording.WENT_DOWN}"
 
 
 def test_failback_moves_one_pair_before_the_others() -> None:

@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+import wording
 from browser import samples
 from vagus_controller.joining.progress import JoinProgress, measure
 from vagus_install import line
@@ -38,7 +39,7 @@ def test_backup_to_a_node_of_0_2_behind_nat_is_impossible_and_names_the_upgrade(
 def test_any_other_unproven_path_is_awaited_and_has_its_reason(version: str, endpoint: str) -> None:
     result = progress(version, endpoint)
     assert (result.proven, result.impossible) == (1, 0)
-    assert result.problems == (f"The backup to berlin is not proven: {REASON}.",)
+    assert result.problems == (f"The backup to berlin {wording.NOT_PROVEN}: {REASON}.",)
 
 
 def test_line_waits_only_for_paths_that_can_work(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -157,7 +157,7 @@ def test_health_check_reports_failover_during_the_upgrade(fleet: RolloutHarness)
     fleet.event("c", "b")
     fleet.run(3)
     assert any(
-        problem.startswith(f"b--c was moved from overlay to backup: {wording.WENT_DOWN}")
+        problem.startswith(f"b--c was moved from overlay to backup: the overlay {wording.WENT_DOWN}")
         for problem in troubles(fleet, before, "a")
     )
 
@@ -309,10 +309,10 @@ def test_failover_blocks_the_rollout_until_failback(fleet: RolloutHarness) -> No
     fleet.event("a", "b")
     fleet.event("b", "a")
     problems = rollout.blockers(fleet.api_snapshot, ["c"])
-    assert any(problem.startswith(f"a--b is moving: {wording.WENT_DOWN}") for problem in problems), problems
+    assert any(problem.startswith(f"a--b is moving: the overlay {wording.WENT_DOWN}") for problem in problems), problems
     fleet.run(3)
     (problems,) = rollout.blockers(fleet.api_snapshot, ["c"])
-    assert problems.startswith(f"a--b is failed over to backup: {wording.WENT_DOWN}")
+    assert problems.startswith(f"a--b is failed over to backup: the overlay {wording.WENT_DOWN}")
     fleet.restore_links()
     fleet.run(30)
     assert rollout.blockers(fleet.api_snapshot, ["c"]) == []

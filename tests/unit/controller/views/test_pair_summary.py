@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import wording
 from unit.controller.core.engine_harness import HOLD_S, ControllerHarness
 from vagus_controller.models.records import DrillRequest
 from vagus_controller.models.views import SummaryView
@@ -25,12 +26,14 @@ def test_summary_follows_a_failover_and_forgets_the_fault_after_recovery() -> No
         state="failed-over",
         text="Traffic between a and b is on the backup, because the overlay is down.",
         advice="On a, run `sudo vagus-agent doctor`.",
-        next=f"Traffic moves back once the overlay has worked for {HOLD_S:.1f} s.",
+        next=f"Traffic moves back once the overlay {wording.GOOD_FOR} {HOLD_S:.1f} s.",
         brief="the overlay is down",
     )
     harness.restore_links()
     harness.run(2)
-    assert summary(harness).text == "Traffic between a and b is on the backup, and the overlay has recovered."
+    assert (
+        summary(harness).text == f"Traffic between a and b is on the backup, and the overlay has {wording.RECOVERED}."
+    )
     assert summary(harness).next.startswith("Traffic moves back in ")
     harness.run(HOLD_S)
     assert summary(harness) == healthy

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import wording
 from vagus_controller.history.timeline import read_timeline
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, HistoryQuery, TimelineEntry
@@ -67,7 +68,7 @@ def test_one_failover_is_one_entry_with_all_its_rows() -> None:
     history.failover(100, "berlin--tokyo")
     (entry,) = history.timeline()
     assert (entry.title, entry.subject, entry.kind) == ("berlin ↔ tokyo", "berlin--tokyo", "failover")
-    assert entry.text == "Traffic moved to the backup because the overlay went down."
+    assert entry.text == f"Traffic moved to the backup because the overlay {wording.WENT_DOWN}."
     assert (len(entry.events), len(entry.ledger)) == (8, 1)
 
 

@@ -10,7 +10,9 @@ from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.failover.guards import DegradedShare, Guard, GuardFacts, GuardName, MoveCount, OptOut
 from vagus_controller.core.failover.pauses import Pause
 
-PROPOSAL = Decision(kind="failover", pair=("a", "b"), path="backup", origin="auto", reason=wording.WENT_DOWN)
+PROPOSAL = Decision(
+    kind="failover", pair=("a", "b"), path="backup", origin="auto", reason=f"the overlay {wording.WENT_DOWN}"
+)
 
 
 @pytest.mark.parametrize(
@@ -31,4 +33,4 @@ def test_text_of_a_blocked_move_names_the_obstacle_and_the_reason_for_the_move(
     name: GuardName, facts: GuardFacts, expected: str
 ) -> None:
     reason, _ = policy_text.blocked(PROPOSAL, Guard(name, blocks=True, facts=facts))
-    assert reason == f"{wording.WENT_DOWN}, but the move to the backup is blocked, because {expected}"
+    assert reason == f"the overlay {wording.WENT_DOWN}, but the move to the backup is blocked, because {expected}"

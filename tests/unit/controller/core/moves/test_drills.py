@@ -192,7 +192,7 @@ def test_pair_stays_on_backup_if_overlay_dies_during_a_drill(harness: DrillHarne
     assert (assignment.path, assignment.trial) == ("backup", False)
     [pair] = harness.latest_drill().pairs
     assert pair.state == "aborted"
-    assert pair.reason == "the overlay went down, so traffic stays on the backup"
+    assert pair.reason == f"the overlay {wording.WENT_DOWN}, so traffic stays on the backup"
     harness.run(20)
     assert harness.path() == "backup"
 
