@@ -97,12 +97,14 @@ def print_link_evidence(console: Console, pairs: Sequence[PairView]) -> None:
 def _describe_paths(pairs: Sequence[PairView]) -> str:
     """Say how many pairs use each path, and how many of them have a proven standby."""
     total, used = len(pairs), Counter(pair.assigned for pair in pairs if pair.assigned and not pair.cut_off)
-    ready = sum(any(path.proven and path.path != pair.assigned for path in pair.paths) for pair in pairs)
+    ready = [pair.name for pair in pairs if any(path.proven and path.path != pair.assigned for path in pair.paths)]
     parts = [f"{number} {verb(number, 'is', 'are')} on {path_name(path)}" for path, number in used.most_common()]
     if cut_off := total - used.total():
         parts.append(f"{cut_off} {verb(cut_off, 'is', 'are')} cut off")
     where = f"Of {total} pairs, {join_and(parts)}."
     if len(used) == 1 and not cut_off:
         where = f"All {total} pairs are on {path_name(next(iter(used)))}."
-    protected = {0: "No pair has", 1: "One has", total: "Each has"}.get(ready, f"{ready} have")
+    if len(ready) == 1:
+        return f"{where} Only {ready[0]} has a proven standby."
+    protected = {0: "No pair has", total: "Each has"}.get(len(ready), f"{len(ready)} have")
     return f"{where} {protected} a proven standby."

@@ -25,14 +25,15 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
     # Controllers before release 0.3 send no faults, so their findings are the only explanation.
     if verbose or (not fleet.faults and fleet.severity in _URGENT):
         _print_evidence(console, fleet)
-    about = f"The controller '{fleet.controller}' of fleet '{fleet.fleet}' runs vagus {fleet.version}."
     if verbose:
-        about += f" It has run for {duration(fleet.uptime_s)} in mode {fleet.mode}, and is in epoch {fleet.epoch}. " + (
-            f"Its broker is {fleet.broker}." if fleet.broker else "It has no broker."
+        broker = f"Its broker is {fleet.broker}." if fleet.broker else "It has no broker."
+        hint(
+            console,
+            f"The controller '{fleet.controller}' of fleet '{fleet.fleet}' runs vagus {fleet.version}. It has run for "
+            f"{duration(fleet.uptime_s)} in mode {fleet.mode}, and is in epoch {fleet.epoch}. {broker}",
         )
     elif fleet.mode == "recommend":
-        about += " Moves need your approval."
-    hint(console, about)
+        hint(console, "Moves need your approval.")
 
 
 def print_overview(console: Console, fleet: FleetView) -> None:

@@ -156,7 +156,9 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 def _role(pair: PairView, path: PathView) -> Text:
     if senders := pair.observed.count(path.path):
         return text("in use" if senders == 2 else "used by one end")
-    return text("proven standby") if path.proven else text("not proven", Severity.WARNING)
+    if path.proven:
+        return text("proven standby")
+    return text("not usable" if state_label(path.verdict.state) == "down" else "not proven", Severity.WARNING)
 
 
 def worst_measurement(path: PathView, field: str) -> float | None:

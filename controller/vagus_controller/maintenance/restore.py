@@ -295,5 +295,5 @@ def _await_nodes(plan: RestorePlan, echo: Printer) -> bool:
         echo(f'  sudo sed -i \'s/"{plan.former_address}"/"{plan.address}"/\' /etc/vagus/agent.toml')
         echo("  sudo systemctl restart vagus-agent")
     else:
-        echo("`vagus-agent doctor` on a node shows why. If this machine has a new name or address, add --address.")
+        echo("`sudo vagus-agent doctor` on a node shows why. If this machine has a new name or address, add --address.")
     return False

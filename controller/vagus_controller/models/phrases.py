@@ -33,8 +33,10 @@ def limit_lines(lines: list[str], limit: int = 8) -> tuple[str, ...]:
 
 
 def join_limited(names: Iterable[str], limit: int = 3) -> str:
-    """Join at most `limit` names with commas, followed by "and N more" if any were left out."""
+    """Join `limit` names with commas, followed by "and N more" for the rest. A single extra name is not hidden."""
     items = list(names)
+    if len(items) == limit + 1:
+        return join_and(items)
     return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
 
 

@@ -32,7 +32,7 @@ def describe(end: CopyEnd, other: CopyEnd, error: str) -> str:
     """Explain why `end` does not copy its packets. `error` is the message from its kernel, or ""."""
     if end.state in _UNKNOWN_REASONS:
         reason = _UNKNOWN_REASONS[end.state].format(node=end.node)
-        return f"It is not known whether copies protect this pair, because {reason}."
+        return f"It is not known whether copies protect the traffic, because {reason}."
     reason = _REASONS[end.state].format(node=end.node, peer=other.node, error=f" ({error})" if error else "")
     if end.state in _ONE_WAY and other.state == CopyState.READY:
         return f"Copies protect only the packets that {other.node} sends, because {reason}."

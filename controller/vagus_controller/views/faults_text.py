@@ -83,7 +83,7 @@ _LIVENESS: Final[dict[str, tuple[str, str, str]]] = {
 
 
 def join_names(items: Sequence[str], conjunction: str = "and") -> str:
-    if len(items) > _MAX_NAMES:
+    if len(items) > _MAX_NAMES + 1:
         return f"{', '.join(items[:_MAX_NAMES])} and {len(items) - _MAX_NAMES} more"
     return f" {conjunction} ".join(filter(None, (", ".join(items[:-1]), *items[-1:])))
 

@@ -145,7 +145,7 @@ def healthy(current: LinkStatus, standby: LinkStatus) -> SummaryView:
 def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -> SummaryView:
     return SummaryView(
         state="unprotected",
-        text=f"{_is_on(current)}. It could not fail over, because {_no_standby(others)}.",
+        text=f"{_is_on(current)}. It would not be able to fail over, because {_no_standby(others)}.",
         advice=advice if others else "Set up a backup network for both nodes.",
         brief=_why_not(others[0]) if others else "no backup path",
     )

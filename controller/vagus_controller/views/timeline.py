@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Container, Hashable, Iterable, Sequence
 from typing import Final
 
-from vagus_controller.models.phrases import count, pair_name, sentence
+from vagus_controller.models.phrases import pair_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, TimelineEntry
 from vagus_controller.views import timeline_text
@@ -209,7 +209,7 @@ def _entry(group: Sequence[Sequence[Row]], nodes: Container[str]) -> TimelineEnt
     is_name = first_word in nodes or first_word in (who, *_pair(lead).split("--"), lead.subject)
     shown = sentence(text, (first_word,) if is_name else ())
     if any(_text(each, nodes) != text for each in leads):
-        shown += f" {count(len(leads) - 1, 'other pair')} changed at the same time."
+        shown += " This is one example, and the details differ between the pairs."
     if isinstance(lead, LedgerEntry):
         kind, severity = lead.action, Severity.WARNING if lead.action in _WARNING_ACTIONS else Severity.INFO
     else:

@@ -32,7 +32,8 @@ def event(row: EventEntry, nodes: Container[str]) -> str:
         return _agent_event(row)
     if row.kind == "leadership":
         leads = row.text.startswith(engine_text.LEADS)
-        return f"{row.subject} is {'now the leader' if leads else 'on standby'}"
+        name = "the controller" if row.subject == "controller" else row.subject
+        return f"{name} is {'now the leader' if leads else 'on standby'}"
     # A verdict is stored as "STATE: REASON", where STATE is a code.
     state, _, reason = row.text.partition(": ")
     if row.kind == "controller" or (row.kind == "quorum" and state in _QUORUM_STATES):
@@ -65,7 +66,7 @@ def decision(row: LedgerEntry) -> str:
     if row.action in ("hold", "recommend", "refuse"):
         return row.reason
     if row.action == "pause":
-        return f"{row.who} paused automatic moves: {row.reason}"
+        return f"{row.who} paused automatic moves for {row.subject} ({row.reason})"
     if row.action == "resume":
         return "automatic moves resumed" if row.who == "vagus" else f"{row.who} resumed automatic moves"
     text = f"{_ACTIONS.get(row.action, row.action)}: {row.reason}"

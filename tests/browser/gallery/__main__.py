@@ -73,6 +73,7 @@ def main() -> None:
             with _log_to(folder / "log.txt"), capture.play(situation) as site:
                 sent = site.fleet.controller.notifications
                 (folder / "notifications.txt").write_text("\n".join(f"{item.title}\n{item.text}\n" for item in sent))
+                site.transcript.clear()
                 for command in options.run or capture.commands(site, situation):
                     site.type(command)
                 (folder / "vagusctl.txt").write_text(_transcript(site.transcript))

@@ -416,20 +416,27 @@ def doubts(
         questions.append(_link_question(fleet, cause))
     elif cause.kind == "link" and cause.scope in ("sites", "apart"):
         questions.append(
-            "what is failing between them, because no node lost all of its links. Capture the tunnel traffic there"
+            "what is failing between them, because no node lost all of its links. To find out, capture the tunnel "
+            "traffic there"
         )
     elif cause.kind == "liveness" and first.state == "node down":
         subject = "they have" if cause.scope == "site" else "it has"
         questions.append(
-            f"whether {subject} no power, no network, or a frozen system. Check the console, or the boot ID after "
-            "recovery"
+            f"whether {subject} no power, no network, or a frozen system. To find out, check the console, or the boot "
+            "ID after recovery"
         )
     elif cause.kind == "controller":
-        questions.append("whether the nodes or this controller lost the network. Compare with another controller")
+        questions.append(
+            "whether the nodes or this controller lost the network. To find out, compare with another controller"
+        )
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
-        questions.append(f"which process is responsible. Add the likely ones to `report.processes` on {first.key[1]}")
+        questions.append(
+            f"which process is responsible. To find out, add the likely ones to `report.processes` on {first.key[1]}"
+        )
     elif isinstance(first.facts, QuorumFacts) and first.facts.unexplained:
-        questions.append("why the leader keeps changing, although links, disks and load are fine. Check etcd's log")
+        questions.append(
+            "why the leader keeps changing, although links, disks and load are fine. To find out, check etcd's log"
+        )
     elif isinstance(first.facts, QuorumFacts):
         questions += _member_questions(first.facts)
     others = {
@@ -438,8 +445,8 @@ def doubts(
     for item in others.values():
         if cause.kind in ("load", "link") and abs(item.started_at - first.started_at) < _SAME_MOMENT_S:
             questions.append(
-                f"whether {_PROBLEMS[item.key[0]]} or {_PROBLEMS[cause.kind]} came first, because both began within "
-                f"{_SAME_MOMENT_S:.0f} s. Compare the machines' logs"
+                f"which came first, {_PROBLEMS[item.key[0]]} or {_PROBLEMS[cause.kind]}, because they began less than "
+                f"{_SAME_MOMENT_S:.0f} s apart. To find out, compare the machines' logs"
             )
     return tuple(item for item in questions if item)
 
@@ -454,28 +461,32 @@ def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
     with_peers = [node for node in pair if reaches_others[node] is not None]
     if len(with_peers) == 2 and all(reaches_others[node] for node in pair):
         return (
-            f"what is failing between them, because both reach other nodes over {path_name(path)}. Capture the tunnel "
-            "traffic at both ends"
+            f"what is failing between them, because both reach other nodes over {path_name(path)}. To find out, "
+            "capture the tunnel traffic at both ends"
         )
     if not with_peers:
-        return f"which end is failing, because neither has another peer on {path_name(path)}. Capture packets at both"
+        # The cause has no path if every path of the pair is down.
+        because = f", because neither has another peer on {path_name(path)}" if path else ""
+        return f"which end is failing{because}. To find out, capture packets at both ends"
     return ""
 
 
 def _member_questions(facts: QuorumFacts) -> list[str]:
     """Return the open questions about etcd members that are missing although their nodes look healthy."""
     questions = [
-        f"why etcd on {member} stopped. Check its log there"
+        f"why etcd on {member} stopped. To find out, check its log there"
         for member in facts.stopped
         if member not in facts.oom_killed
     ]
     questions += [
-        f"whether etcd on {member} is frozen, waiting for its disk or short of CPU. Check that node"
+        f"whether etcd on {member} is frozen, waiting for its disk or short of CPU. To find out, check that node"
         for member in facts.stuck
     ]
     if facts.unheard:
         members = ", ".join(facts.unheard)
-        questions.append(f"the state of etcd on {members}, because no agent reports it. Check that etcd runs there")
+        questions.append(
+            f"the state of etcd on {members}, because no agent reports it. To find out, check whether etcd runs there"
+        )
     return questions
 
 

@@ -247,7 +247,7 @@ class LivenessDetector:
             status, detail = LivenessState.OFFLINE, None
         else:
             status, detail = _classify_overdue(fleet, state, contact, now)
-        reason, evidence = text.describe(status, detail, contact)
+        reason, evidence = text.describe(status, detail)
         # Name an expired certificate as the likely cause, even if the node shut down cleanly. An agent that restarts
         # with an expired certificate cannot reconnect, so the node still appears to be shut down.
         expired = self.expired.get(name)

@@ -14,13 +14,12 @@ from vagus_controller.core.detect.liveness.facts import (
     PathObservation,
     Rebooted,
 )
-from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import limit_lines
 
 
-def describe(state: LivenessState, detail: LivenessDetail, observer: Verdict) -> tuple[str, tuple[str, ...]]:
+def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[str, ...]]:
     """Return the reason and evidence for a node's liveness verdict."""
     match detail:
         case Duplicate(node, two_machines):
@@ -36,11 +35,11 @@ def describe(state: LivenessState, detail: LivenessDetail, observer: Verdict) ->
             ), ()
         case Overdue():
             views = [f"{peer.name}: {'; '.join(map(_sighting, peer.paths))}" for peer in detail.witnesses]
-            return _overdue(state, detail, observer), limit_lines(views)
+            return _overdue(state, detail), limit_lines(views)
     return "its agent was stopped" if state is LivenessState.OFFLINE else "reports on time", ()
 
 
-def _overdue(state: LivenessState, overdue: Overdue, observer: Verdict) -> str:
+def _overdue(state: LivenessState, overdue: Overdue) -> str:
     last = "it has not reported yet"
     if overdue.silent_s is not None:
         last = f"its last report came {seconds(overdue.silent_s)} ago"
@@ -51,7 +50,7 @@ def _overdue(state: LivenessState, overdue: Overdue, observer: Verdict) -> str:
         case _, "session":
             return "it has not reported since the controller connected to the broker"
         case _, "controller":
-            return f"{last}, but the controller itself is out of contact: {observer.reason}"
+            return f"{last}, but the controller itself has lost contact with the fleet"
         case LivenessState.CUT_OFF, _:
             return f"its peers still reach it, but {last}{lost}"
         case LivenessState.DOWN, _:
@@ -94,4 +93,4 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
 def observer_brief(observer: ControllerContact) -> str:
     if observer.expired is not None:
         return certificates.brief(observer.expired)
-    return f"the connection to the broker ended: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""
+    return f"the reason given was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""

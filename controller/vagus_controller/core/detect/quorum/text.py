@@ -78,6 +78,14 @@ _MEMBER_PROBLEMS: Final[dict[VoterStatus | Absence, str]] = {
     VoterStatus.AGENT_SILENT: "the agent on {} is not reporting",
     VoterStatus.AWAITED: "the agent on {} has not reported yet",
 }
+# The plural of each template above that needs one.
+_PLURALS: Final = {
+    _MEMBER_PROBLEMS[VoterStatus.NO_AGENT]: "no agent reports on the members {}",
+    _MEMBER_PROBLEMS[VoterStatus.AGENT_STOPPED]: "the agents on {} are stopped",
+    _MEMBER_PROBLEMS[VoterStatus.AGENT_STARTING]: "the agents on {} do not report etcd yet",
+    _MEMBER_PROBLEMS[VoterStatus.AGENT_SILENT]: "the agents on {} are not reporting",
+    _MEMBER_PROBLEMS[VoterStatus.AWAITED]: "the agents on {} have not reported yet",
+}
 # The name of each bad state of the quorum, for titles and the headline.
 STATES: Final = {
     "lost": "etcd has lost quorum",
@@ -305,7 +313,10 @@ def _member_problems(voters: Sequence[Voter]) -> list[str]:
             key = _MEMBER_PROBLEMS.get(voter.absence or voter.status, ""), ""
         if key[0]:
             groups.setdefault(key, []).append(voter.name)
-    return [template.format(join_and(names)) + detail for (template, detail), names in groups.items()]
+    return [
+        (_PLURALS.get(template, template) if len(names) > 1 else template).format(join_and(names)) + detail
+        for (template, detail), names in groups.items()
+    ]
 
 
 def _status(voter: Voter) -> str:
