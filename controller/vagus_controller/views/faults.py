@@ -280,7 +280,9 @@ class _LinkFaults:
         moved = [pair for pair, intent in engine.failover.intents.items() if intent.origin != "default"]
         for group in groups([pair for pair in moved if self._is_unexplained(pair) and self._is_moved(pair)]):
             primary = engine.fleet.paths_of(group.pairs[0])[0]
-            wording = text.on_backup(group.scope, group.targets, primary, self._traffic(group.pairs, primary))
+            is_up = all(self._is_up(pair, primary) for pair in group.pairs)
+            traffic = self._traffic(group.pairs, primary)
+            wording = text.on_backup(group.scope, group.targets, primary, traffic, primary_is_up=is_up)
             started_at = min(engine.failover.intents[pair].since for pair in group.pairs)
             yield self._fault("move", Severity.INFO, wording, group)._replace(started_at=started_at, path=primary)
         for group in groups(list(filter(self._is_unexplained, engine.failover.recommended()))):
@@ -324,6 +326,10 @@ class _LinkFaults:
 
     def _is_unexplained(self, pair: Pair) -> bool:
         return pair not in self._explained and self._gone.isdisjoint(pair) and self._engine.fleet.has(pair)
+
+    def _is_up(self, pair: Pair, path: str) -> bool:
+        verdict = self._engine.links.verdicts.get((pair, path))
+        return verdict is not None and verdict.state == Condition.UP and verdict.severity not in _BAD
 
     def _is_moved(self, pair: Pair) -> bool:
         paths = self._engine.fleet.paths_of(pair)
@@ -377,6 +383,7 @@ class _LinkFaults:
             stuck=stuck,
             blocker=advice_text.blocked(holds[0]) if holds else "",
             failback=failback,
+            needs_approval=0 < stuck == sum(hold.kind == "recommend" for hold in holds),
         )
 
     def _is_paused(self, nodes: set[str]) -> bool:
@@ -417,8 +424,11 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
             or (first.cut_pairs and not _election_would_show(engine, first.started_at, now))
         ):
             return drafts
-        outcome = text.etcd_outcome(etcd._replace(leader=_leader_since(engine, first.started_at, now)))
-        return [each._replace(etcd=outcome) if each is first else each for each in drafts]
+        leader = _leader_since(engine, first.started_at, now)
+        outcome = text.etcd_outcome(etcd._replace(leader=leader))
+        is_contrast = leader != "elected" and (first.kind == "liveness" or bool(first.cut_pairs))
+        wording = first.wording._replace(conjunction="but" if is_contrast else "and")
+        return [each._replace(wording=wording, etcd=outcome) if each is first else each for each in drafts]
 
     def explains(fault: _FaultDraft) -> bool:
         if isinstance(verdict.facts, QuorumFacts) and verdict.facts.finding_leads:

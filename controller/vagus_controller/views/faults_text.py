@@ -20,13 +20,16 @@ class FaultText(NamedTuple):
     """The text that describes one fault.
 
     `cause` (what is wrong) and `outcome` (what happened as a result) are joined into one sentence. `label` describes
-    the state of an affected node in one or two words.
+    the state of an affected node in one or two words. `conjunction` joins `outcome` to etcd's state. `detail` is a
+    second sentence.
     """
 
     cause: str
     advice: str
     outcome: str = ""
     label: str = ""
+    conjunction: Literal["and", "but"] = "and"
+    detail: str = ""
 
 
 class TrafficSummary(NamedTuple):
@@ -35,7 +38,7 @@ class TrafficSummary(NamedTuple):
     `moved` maps each path to the number of pairs that have moved to that path. `stuck` is the number of pairs that
     cannot leave the failing path. `blocker` says why the first stuck pair cannot move. `failback` is how the
     moved pairs will return to the primary path: automatically ("auto"), by an operator's command ("operator"), or when
-    a pause ends ("resume").
+    a pause ends ("resume"). `needs_approval` is true if all stuck pairs only wait for an operator's approval.
     """
 
     moved: Mapping[str, int]
@@ -43,6 +46,7 @@ class TrafficSummary(NamedTuple):
     stuck: int
     blocker: str
     failback: Literal["auto", "operator", "resume"]
+    needs_approval: bool
 
 
 class EtcdSummary(NamedTuple):
@@ -115,9 +119,10 @@ def all_healthy(nodes: int, pairs: int, quorum: str) -> str:
 
 
 def sentence(fault: FaultText, etcd: str) -> str:
-    """Join a fault's cause, vagus's response and etcd's state into one sentence."""
-    results = ", and ".join(filter(None, (fault.outcome, etcd)))
-    return f"{fault.cause}; {results}" if results else fault.cause
+    """Join a fault's cause, vagus's response and etcd's state into one sentence, followed by any detail."""
+    results = f", {fault.conjunction} ".join(filter(None, (fault.outcome, etcd)))
+    first = f"{fault.cause}; {results}" if results else fault.cause
+    return f"{first}. {fault.detail}" if fault.detail else first
 
 
 def summary(sentences: Sequence[str]) -> str:
@@ -132,7 +137,7 @@ def controller(observer: Verdict, certificates: Verdict) -> FaultText:
         advice = certificate(certificates).advice
     connected = not isinstance(observer.facts, ControllerFacts) or observer.facts.has_session
     cause = f"The controller lost {'contact with the fleet' if connected else 'its MQTT broker'}"
-    return FaultText(cause, advice, observer.reason)
+    return FaultText(cause, advice, detail=_capitalize(observer.reason))
 
 
 def certificate(verdict: Verdict) -> FaultText:
@@ -153,7 +158,9 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
-    outcome = f"{count(unprotected, 'pair')} lost a relayed path" if unprotected else ""
+    outcome = (
+        f"{count(unprotected, 'pair')} lost {_inflect(unprotected, 'its', 'their')} standby" if unprotected else ""
+    )
     return FaultText(cause, advice, outcome, label)
 
 
@@ -181,7 +188,11 @@ def link(
         for new_path, number in traffic.moved.items()
     ]
     if traffic.stuck:
-        stuck = f"{'traffic' if pairs == 1 else count(traffic.stuck, 'pair')} cannot fail over"
+        subject = "traffic" if pairs == 1 else count(traffic.stuck, "pair")
+        stuck = f"{subject} cannot fail over"
+        if traffic.needs_approval:
+            effect = f"{_inflect(traffic.stuck, 'is', 'are')} cut off" if state == Condition.DOWN else "cannot move"
+            stuck = f"{subject} {effect} until you approve the failover"
         advice = f"{traffic.blocker} {check}".lstrip()
         return FaultText(cause, advice, ", ".join((*moved, stuck)), "Partly cut off" if moved else "Cut off")
     if traffic.moving:
@@ -214,11 +225,14 @@ def _failback(traffic: TrafficSummary, path: str) -> str:
     return f"Traffic moves back once {phrases.path_name(path)} is stable."
 
 
-def on_backup(scope: FaultScope, targets: Sequence[str], primary: str, traffic: TrafficSummary) -> FaultText:
+def on_backup(
+    scope: FaultScope, targets: Sequence[str], primary: str, traffic: TrafficSummary, *, primary_is_up: bool
+) -> FaultText:
     path = next(iter(traffic.moved))
     return FaultText(
         f"The traffic of {_place(scope, targets)} is on {phrases.path_name(path)}",
         f"{advice_text.NO_ACTION if traffic.failback == 'auto' else ''} {_failback(traffic, primary)}".lstrip(),
+        f"{phrases.path_name(primary)} is working now" if primary_is_up and traffic.failback != "operator" else "",
         label=f"On {path}",
     )
 

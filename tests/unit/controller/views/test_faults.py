@@ -69,6 +69,7 @@ def test_unrelated_faults_are_listed_separately() -> None:
         ("link", ("berlin-2--berlin-3",), 1),
         ("load", ("berlin-4",), 0),
     ]
+    assert faults[0].text == "vps is unreachable; 48 pairs lost their standby, but etcd kept its leader"
     assert faults[1].text.endswith("12 pairs moved to the backup, 4 pairs cannot fail over")
 
 
@@ -88,6 +89,7 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.restore_everywhere("overlay")
     fleet.run(10)
     assert [(fault.kind, fault.severity) for fault in fleet.view().faults] == [("move", Severity.INFO)]
+    assert fleet.view().summary.endswith("is on the backup; the overlay is working now")
     fleet.run(120)
     assert fleet.view().severity is Severity.OK
     assert availability_total(fleet).overlay_down_s == pytest.approx(38, abs=2)
@@ -108,7 +110,7 @@ def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader
     [
         (("backup",), "auto", Severity.WARNING, "On austin-1, run `sudo vagus-agent doctor`.", False),
         (("overlay", "backup"), "auto", Severity.CRITICAL, "On austin-1, run `sudo vagus-agent doctor`.", True),
-        (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page.", True),
+        (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page, or run", True),
     ],
 )
 def test_severity_and_advice_for_an_outage_of_one_pair_depend_on_whether_it_can_fail_over(
@@ -121,6 +123,7 @@ def test_severity_and_advice_for_an_outage_of_one_pair_depend_on_whether_it_can_
     [fault] = fleet.view().faults
     assert (fault.severity, fault.targets) == (severity, ("austin-1--lima-1",))
     assert fault.advice.startswith(advice)
+    assert ("traffic is cut off until you approve the failover" in fault.text) is (mode == "recommend")
     assert availability_total(fleet).traffic_down_s == pytest.approx(15 * lost, abs=1)
 
 
@@ -132,6 +135,7 @@ def test_availability_totals_do_not_change_while_the_broker_is_down() -> None:
     fleet.cut_everywhere("overlay")
     fleet.run(20)
     assert [fault.kind for fault in fleet.view().faults] == ["controller"]
+    assert fleet.view().summary.startswith("The controller lost its MQTT broker. Not connected")
     assert availability_total(fleet) == before
 
 
