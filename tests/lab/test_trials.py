@@ -233,7 +233,7 @@ def test_agent_publishes_an_event_when_it_rolls_a_move_back(shared: Lab, leader:
             lambda: [
                 message
                 for message in client.received
-                if b"rolls back from backup to overlay: not confirmed" in message.payload
+                if b"moves back to the overlay: the move was not confirmed" in message.payload
             ],
             lambda: f"the rollback is reported: {client.received}",
         )
