@@ -68,8 +68,8 @@ class GallerySite:
         notifications = NotificationService(
             fleet.config.notify, controller.engine.incidents, controller.event_log, lambda _timeout_s: None
         )
-        broker = SimpleNamespace(broker="127.0.0.1:8883")
-        self.operator = LiveOperator(controller.engine, notifications, broker, lambda: fleet.at)
+        self.session = SimpleNamespace(broker="127.0.0.1:8883")
+        self.operator = LiveOperator(controller.engine, notifications, self.session, lambda: fleet.at)
 
     def type(self, command: str) -> None:
         """Run `vagusctl COMMAND`."""

@@ -114,6 +114,7 @@ def spike(site: GallerySite) -> None:
 def broker_down(site: GallerySite) -> None:
     """The MQTT broker stops."""
     site.fleet.broker_stops()
+    site.session.broker = ""
     site.fleet.run(70)
 
 
