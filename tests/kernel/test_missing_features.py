@@ -109,9 +109,11 @@ def test_copies_are_unavailable_without_nft_dup_and_only_the_first_attempt_reque
     machine: VirtualMachine, missing: str
 ) -> None:
     machine.run("modprobe --remove --all nft_dup_ipv4 nft_dup_ipv6")
-    # The kernel may ask several times during one transaction, so compare with a single attempt.
-    first_attempt = module_requests(machine, COPIES, missing, "nft-expr-dup", polls=1)[missing]
-    assert module_requests(machine, COPIES, missing, "nft-expr-dup")[missing] == first_attempt > 0
+    # The kernel repeats a transaction after each other module that it loads, and asks for the missing one each time.
+    # The first run loads those modules, so that the counts of the next two runs can be compared.
+    module_requests(machine, COPIES, missing, "nft-expr-dup", polls=1)
+    one_attempt = module_requests(machine, COPIES, missing, "nft-expr-dup", polls=1)[missing]
+    assert module_requests(machine, COPIES, missing, "nft-expr-dup")[missing] == one_attempt > 0
     assert machine.run("nft list tables") == ""
 
 
