@@ -54,7 +54,7 @@ def _verdict_heading(row: EventEntry, state: str) -> str:
 
 def _agent_event(row: EventEntry) -> str:
     pair, _, path = row.subject.partition("/")
-    if row.kind == "link" and path:
+    if row.kind == "link" and path and row.text.startswith(f"{path} to "):
         # An agent writes "PATH to PEER is STATE: EVIDENCE".
         return f"{row.source} reported that {row.text.partition(': ')[0].replace(path, path_name(path), 1)}"
     if "--" in pair and row.kind in _AGENT_MOVES:
