@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -64,6 +66,23 @@ def test_cut_drops_packets_silently_and_only_on_the_chosen_link(lab: Lab) -> Non
         assert (pings.answered, pings.errors) == (0, [])
     assert pi1.ping(vps.service).answered == 3
     assert pi1.ping(pi2.backup).answered == 3
+
+
+def test_relayed_pair_stays_on_the_relay_when_direct_packets_arrive_late(lab: Lab) -> None:
+    tunnels = itertools.cycle([lab.process(name, "wireguard-overlay") for name in ("pi1", "pi2")])
+    with UdpStream(lab, "pi1", "pi2"), UdpStream(lab, "pi2", "pi1"), ThreadPoolExecutor() as pool:
+        for _ in range(10):
+            change = pool.submit(lab.degrade, "pi1", "pi2", delay_s=0.05, jitter_s=0.0)
+            # Stall the tunnels in turn, as a busy machine does, so that direct packets queue up during the change.
+            while not change.done():
+                tunnel = next(tunnels)
+                tunnel.freeze()
+                time.sleep(0.02)
+                tunnel.thaw()
+            change.result()
+            pings = lab["pi1"].ping(lab["pi2"].service)
+            assert all(rtt is not None and rtt >= 0.1 for rtt in pings.rtts), pings
+            lab.restore("overlay", "pi1", "pi2")
 
 
 def packets_sent(lab: Lab, name: str) -> int:

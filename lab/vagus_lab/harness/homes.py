@@ -151,7 +151,7 @@ END"""
         return super()._overlay_endpoint(host)
 
     def _endpoint(self, host: LabHost, peer: LabHost, path: PathName) -> str:
-        if host.site == peer.site or tuple(sorted((host.name, peer.name))) in self._relayed:
+        if host.site == peer.site:
             return super()._endpoint(host, peer, path)
         return "{}:{}".format(*self._overlay_endpoint(peer))
 

@@ -168,7 +168,7 @@ ip link set b{n} master inet0 up
     def relay(
         self, a: LabHost, b: LabHost, ends: Sequence[tuple[str, int]], delay_s: float, jitter_s: float, loss: float
     ) -> None:
-        """Start relaying a pair's overlay traffic. The hosts must then send their tunnel packets to `relay_port`.
+        """Start relaying a pair's overlay traffic. Both hosts must then run `relay_script`.
 
         A second call replaces the delay, jitter and loss.
         """
@@ -200,6 +200,35 @@ ip link set b{n} master inet0 up
 def relay_port(src: LabHost, dst: LabHost) -> int:
     """Return the relay port to which `src` sends its packets for `dst`."""
     return _RELAY_PORTS + (src.number - 1) * MAX_HOSTS + dst.number - 1
+
+
+def relay_script(relay_ports: Mapping[str, int]) -> str:
+    """Return the shell script that makes a host send tunnel packets through the relay.
+
+    `relay_ports` maps a peer's endpoint ("address:port") to the relay's port for that peer. The script replaces the
+    host's previous rules.
+
+    The rules rewrite the packets in both directions, so WireGuard keeps seeing the peer's own endpoint. Setting the
+    relay as the endpoint would be unreliable: WireGuard replies to the source of the last packet, so a direct packet
+    that is still queued would end the relaying.
+    """
+    lines = ["add table ip lab_relay", "delete table ip lab_relay"]
+    if relay_ports:
+        lines += [
+            "add table ip lab_relay",
+            # Rewrite before connection tracking on the way out, and after the host's firewall on the way in.
+            "add chain ip lab_relay output { type route hook output priority -300; }",
+            "add chain ip lab_relay input { type filter hook input priority 200; }",
+        ]
+    for endpoint, relay in relay_ports.items():
+        address, port = endpoint.split(":")
+        lines += [
+            f"add rule ip lab_relay output ip daddr {address} udp dport {port}"
+            f" ip daddr set {INTERNET} udp dport set {relay}",
+            f"add rule ip lab_relay input ip saddr {INTERNET} udp sport {relay}"
+            f" ip saddr set {address} udp sport set {port}",
+        ]
+    return "\n".join(("nft -f - <<'END'", *lines, "END"))
 
 
 def _matches(flow: PathFlow) -> Sequence[tuple[str, str, str]]:

@@ -33,8 +33,8 @@ from typing import Any, Self
 
 from vagus_demo import forward
 from vagus_lab.harness import faults, hosts, services, tailscale_rules
-from vagus_lab.harness.hosts import HERE, INTERFACE, INTERNET, NETWORKS, PORT, HostSpec, LabHost, PathName
-from vagus_lab.harness.internet import MAX_HOSTS, Internet, PathFlow, relay_port
+from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, HostSpec, LabHost, PathName
+from vagus_lab.harness.internet import MAX_HOSTS, Internet, PathFlow, relay_port, relay_script
 from vagus_lab.harness.namespaces import LabError, LabProcess, cpu_cgroups, remove_cgroup, set_cpu_weight, start_time
 from vagus_lab.harness.services import Settings, merge
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, PollTimeout, until
@@ -199,7 +199,10 @@ class Lab:
         return hosts.network_script(host, self.ipv6, cgnat_drop=host.name not in self._drop_lifted)
 
     def _tunnel(self, host: LabHost, path: PathName) -> str:
-        return hosts.tunnel_script(host, self.others(host), path, self.ipv6, self._endpoint)
+        script = hosts.tunnel_script(host, self.others(host), path, self.ipv6, self._endpoint)
+        if path == "overlay" and (relay_ports := self._relay_ports(host)):
+            return f"{relay_script(relay_ports)}\n{script}"
+        return script
 
     @staticmethod
     def _shell(scripts: Iterable[tuple[LabHost, str]]) -> None:
@@ -340,26 +343,31 @@ class Lab:
         return host.underlay, PORT["overlay"]
 
     def _endpoint(self, host: LabHost, peer: LabHost, path: PathName) -> str:
-        if path == "overlay" and _pair(host.name, peer.name) in self._relayed:
-            return f"{INTERNET}:{relay_port(host, peer)}"
         return f"{peer.underlay}:{PORT[path]}"
 
+    def _relay_ports(self, host: LabHost) -> dict[str, int]:
+        """Map the overlay endpoint of each of the host's relayed peers to the relay's port for that peer."""
+        relayed = (peer for peer in self.others(host) if _pair(host.name, peer.name) in self._relayed)
+        return {self._endpoint(host, peer, "overlay"): relay_port(host, peer) for peer in relayed}
+
     def _repoint(self, pairs: Sequence[tuple[str, str]], *, to_relay: bool) -> None:
-        """Point the overlay endpoints of `pairs` to the relay, or directly to each other."""
+        """Send the overlay packets of `pairs` through the relay, or directly to the peer's current endpoint."""
         with self._lock:
             if to_relay:
                 self._relayed.update(pairs)
             else:
                 self._relayed.difference_update(pairs)
-                # Stop the relay first. Otherwise a late packet from the relay would make WireGuard switch back to the
-                # relay.
+                # Stop the relay first. Otherwise WireGuard would take a late packet's source for the peer's endpoint.
                 for a, b in pairs:
                     self.internet.stop_relay(self[a], self[b])
             scripts: dict[str, list[str]] = {}
             for host, peer in ((self[a], self[b]) for x, y in pairs for a, b in ((x, y), (y, x))):
-                if host.alive and host.name not in self._overlay_off:
+                if not host.alive:
+                    continue
+                lines = scripts.setdefault(host.name, [relay_script(self._relay_ports(host))])
+                if host.name not in self._overlay_off:
                     key, endpoint = peer.key["overlay"].public, self._endpoint(host, peer, "overlay")
-                    scripts.setdefault(host.name, []).append(f"wg set tailscale0 peer {key} endpoint {endpoint}")
+                    lines.append(f"wg set tailscale0 peer {key} endpoint {endpoint}")
             self._shell((self[name], "\n".join(lines)) for name, lines in scripts.items())
             self._write_localapis()
 
