@@ -18,7 +18,11 @@ from sim.network import SimNetwork
 from sim.schedule import FaultSchedule, ScheduledFault
 from sim.scheduler import Scheduler
 
-# Seconds after the last fault by which the fleet must have recovered. docs/architecture.md derives the value.
+# Seconds after the last fault by which the fleet must have recovered. This allows for these delays, one after another:
+# - 6 s to establish an MQTT session
+# - 7.5 s for the broker to publish the last will of a client that has vanished
+# - 5 s for a standby controller to take over, or 10 s for the second standby
+# - 10 s for an unconfirmed trial to be rolled back
 BOUND_S = 30.0
 # Extra seconds to wait for etcd's quorum after a repair. Packet loss is averaged over a minute, so a repaired path
 # looks lossy for that long. Until then the controller does not move etcd members to it, even if they have no quorum.

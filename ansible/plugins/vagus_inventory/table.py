@@ -16,11 +16,11 @@ END = "<!-- end of variables -->"
 
 
 def render_table(variables: list[Variable]) -> str:
-    lines = [BEGIN, "| variable | of | default | meaning |", "| --- | --- | --- | --- |"]
+    lines = [BEGIN, "| variable | default | meaning |", "| --- | --- | --- |"]
     for variable in variables:
         default = "required" if variable.required else f"`{_format_default(variable)}`"
         kind = " or ".join(map(str, variable.choices)) or variable.kind
-        lines.append(f"| `{variable.name}` ({kind}) | {variable.role} | {default} | {variable.description} |")
+        lines.append(f"| `{variable.name}` ({kind}) | {default} | {variable.description} |")
     return "\n".join([*lines, END])
 
 

@@ -16,7 +16,9 @@ argument_specs:
         type: list
         elements: str
         required: true
-        description: The addresses that vagus protects. The node's own in Tailscale (`tailscale ip`), or new ones such as `[10.99.0.1, "fd99::1"]`.
+        description: >-
+          The addresses that vagus protects. Use the node's Tailscale addresses (`tailscale ip`), or new ones such as
+          `[10.99.0.1, "fd99::1"]`.
       vagus_service_addresses_manage:
         type: bool
         default: true
@@ -40,7 +42,9 @@ argument_specs:
         type: list
         elements: str
         default: []
-        description: The node's overlay addresses. Only used on the broker's host, as the last way to reach it.
+        description: >-
+          The node's overlay addresses. Set them only on the broker's host. Other nodes try them if the broker's other
+          addresses do not answer.
       vagus_tailscale:
         type: bool
         default: true
@@ -49,14 +53,14 @@ argument_specs:
         type: bool
         default: false
         description: >-
-          Consent to `tailscale set`: advertise prefixes and addresses that are not Tailscale's own, and accept those of others.
-          False only reports what is missing. It never logs in and never touches ACLs.
+          Let the playbook advertise and accept the subnet routes that vagus needs, with `tailscale set`. If false, it
+          only reports missing routes. It never logs in or changes ACLs.
       vagus_cluster_manage:
         type: bool
         default: false
         description: >-
-          Turns on the agent's `[cluster]` settings for Tailscale's firewall and for pods, which docs/k3s.md lists.
-          `vagus_agent_settings` can turn single ones off.
+          Turns on the agent's `[cluster]` settings, which let the backup pass Tailscale's firewall and protect pods
+          (see docs/k3s.md). You can turn single ones off in `vagus_agent_settings`.
       vagus_snat_containers:
         type: bool
         default: false

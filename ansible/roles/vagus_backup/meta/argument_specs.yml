@@ -8,8 +8,7 @@ argument_specs:
         type: bool
         default: true
         description: >-
-          Set to false if you have your own backup network (WireGuard, Nebula, a LAN); see docs/ansible.md for what it
-          must carry.
+          Set to false if you have your own backup network, such as WireGuard, Nebula or a LAN (see docs/networks.md).
       vagus_backup_interface:
         type: str
         default: wg-vagus

@@ -14,7 +14,8 @@ argument_specs:
       vagus_broker_port:
         type: int
         default: 8883
-        description: TCP, TLS.
+        description: >-
+          The broker's TCP port, which uses TLS.
       vagus_broker_certificate_file:
         type: path
         default: ""

@@ -21,14 +21,14 @@ argument_specs:
         type: bool
         default: false
         description: >-
-          Generate new secrets even though hosts already run a fleet and the file is missing. This locks out hosts that
-          are not in the run.
+          Create new secrets if the secrets file is missing, even though the hosts already run a fleet. Hosts that are
+          not part of the run are locked out.
       vagus_activate:
         type: bool
         default: false
         description: >-
-          Switch to `vagus_release_dir` even though another release is active. Without this, `site.yml` refuses;
-          `rollout.yml` upgrades node by node.
+          Let `site.yml` switch all hosts to the release in `vagus_release_dir` at once. Without this, it refuses to
+          replace another release. Prefer `rollout.yml`, which upgrades node by node.
       vagus_keep_releases:
         type: int
         default: 3
