@@ -217,8 +217,8 @@ def command_error(command: list[str]) -> str:
     if program in PARSERS:
         try:
             PARSERS[program]().parse_args(arguments)
-        except SystemExit:
-            return "its parser does not take that"
+        except SystemExit as exit_error:
+            return "its parser does not take that" if exit_error.code else ""
         return ""
     if "/" in program:
         if not (REPOSITORY / program).is_file():
