@@ -39,9 +39,9 @@ def test_failover_page_hides_pairs_on_their_primary_path_by_default(
     site.publish("fleet", samples.troubled())
     expect(page.locator("#standing")).to_contain_text("3 of 6 pairs are on the backup")
     expect(page.locator("#standing")).to_contain_text(f"Check Tailscale on {OSAKA}.")
-    table = page.get_by_role("table", name="Assignments")
+    table = page.get_by_role("table", name="Path of each pair")
     expect(table.locator("tbody")).to_have_count(4)
-    page.get_by_label("Include pairs on primary").check()
+    page.get_by_label("Include pairs on their primary path").check()
     expect(table.locator("tbody")).to_have_count(6)
     row = table.locator("tbody", has_text=f"{OSAKA} ↔ {VPS}")
     expect(row).to_contain_text("home after 60 s of proven overlay")
@@ -143,7 +143,7 @@ def test_operator_can_pause_and_resume_automatic_failover(
     expect(dialog).to_be_hidden()
     site.publish("fleet", samples.troubled())
     expect(page.locator("#pauses")).to_contain_text(
-        "Site lisbon is paused. Router swap. The pause was set by ines and ends in 4"
+        "Automatic failover is paused for site lisbon. Reason: router swap. The pause was set by ines and ends in 4"
     )
     page.get_by_role("button", name="Resume").click()
     resume = page.get_by_role("dialog", name="Resume")
@@ -161,7 +161,7 @@ def test_viewer_sees_failover_state_but_no_action_buttons(page: Page, site: Site
     site.publish("fleet", samples.troubled())
     site.open(page, "/failover")
     expect(page.locator("body")).to_have_attribute("data-role", "viewer")
-    expect(page.get_by_role("table", name="Assignments")).to_contain_text(f"{OSAKA} ↔ {VPS}")
+    expect(page.get_by_role("table", name="Path of each pair")).to_contain_text(f"{OSAKA} ↔ {VPS}")
     for name in ("Fail back to overlay", "Dry run", "Start drill", "Pause", "Resume"):
         expect(page.locator("main").get_by_role("button", name=name)).to_have_count(0)
     site.open(page, f"/pairs/{BERLIN}--{OSAKA}")

@@ -72,9 +72,27 @@ def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page,
         expect(page.locator("main .icon.critical")).to_have_count(0)
 
 
+def test_tiles_are_not_green_while_a_site_is_down(page: Page, site: SiteHarness) -> None:
+    show_scene(page, site, scenes.site_offline)
+    network, controller = (page.locator(f"#vitals li[data-key={key}]") for key in ("network", "observer"))
+    expect(network).to_contain_text("91 of 153 pairs connected")
+    expect(network).to_contain_text("62 pairs have an unreachable node.")
+    expect(network.locator(".icon")).to_have_class("icon critical")
+    expect(controller).to_contain_text("tokyo-1 and 3 more are not reporting.")
+    expect(controller.locator(".icon")).to_have_class("icon warning")
+
+
+def test_page_of_an_unreachable_node_does_not_show_its_last_report_as_current(page: Page, site: SiteHarness) -> None:
+    site.load_fleet(run_scene(scenes.site_offline))
+    site.open(page, "/nodes/tokyo-1")
+    expect(page.locator("#links")).to_contain_text("overlay has no current report")
+    expect(page.locator("#links")).not_to_contain_text("overlay up")
+    expect(page.locator("#overlay")).to_contain_text("the state of etcd and Tailscale on it is unknown")
+
+
 def test_availability_chart_shows_how_long_tailscale_and_traffic_were_down(page: Page, site: SiteHarness) -> None:
     show_scene(page, site, scenes.node_cut)
-    strip = page.get_by_role("region", name="What vagus did")
+    strip = page.get_by_role("region", name="Total downtime")
     expect(strip.locator(".strip-total")).to_have_text([re.compile(r"^4[01] s$"), re.compile(r"^\d{3} ms$"), "0 s"])
     expect(strip).to_contain_text("17 pairs failed over")
     beats = strip.get_by_role("img", name=re.compile("^Tailscale down: .*down for"))

@@ -66,12 +66,12 @@ def test_fleet_changes_appear_without_page_reload(page: Page, site: SiteHarness)
     expect(page.get_by_role("heading", level=1)).to_have_text(samples.troubled().summary)
     backup = cell(page, BERLIN_OSAKA, "backup")
     expect(backup).to_have_attribute("data-carries", "yes")
-    expect(backup).to_contain_text("traffic")
+    expect(backup).to_contain_text("in use")
     overlay = cell(page, BERLIN_OSAKA, "overlay")
     expect(overlay).to_contain_text("Down")
-    expect(overlay).to_contain_text("standby not proven")
+    expect(overlay).to_contain_text("not ready to take over")
     expect(cell(page, f"{LISBON}--{VPS}", "overlay")).to_contain_text("DERP")
-    expect(cell(page, f"{LISBON}--{VPS}", "backup")).to_contain_text("standby proven")
+    expect(cell(page, f"{LISBON}--{VPS}", "backup")).to_contain_text("✓ ready to take over")
     page.get_by_label("All columns").check()
     expect(page.locator("#nodes")).to_contain_text("they wait for the disk")
     expect(page).to_have_title(re.compile("^Needs attention"))
@@ -87,7 +87,7 @@ def test_fleet_status_and_advice_fit_a_phone_screen_without_scrolling(page: Page
     site.publish("fleet", samples.troubled())
     advice = page.locator("#headline .advice").first
     expect(advice).to_contain_text(f"Not urgent. Check Tailscale on {OSAKA}.")
-    for expected in ("4 of 4 nodes reporting", "3 on backup", "Survives the loss of 1", "Last failover"):
+    for expected in ("4 of 4 nodes reporting", "3 pairs are on the backup", "Survives the loss of 1", "Last failover"):
         expect(page.locator("#vitals").get_by_text(expected)).to_be_in_viewport()
     site.publish("fleet", samples.broker_lost())
     expect(page.locator("#vitals")).to_contain_text("Lost its MQTT broker")
@@ -107,7 +107,7 @@ def test_page_of_standby_controller_names_the_leader(page: Page, site: SiteHarne
     site.publish("fleet", samples.standby())
     expect(page.locator("#vitals")).to_contain_text("On standby")
     expect(page.locator("#vitals")).to_contain_text("brain-1 is the leader in epoch 3.")
-    expect(page.locator("#vitals")).not_to_contain_text("No recent move")
+    expect(page.locator("#vitals")).not_to_contain_text("No traffic has moved")
 
 
 def test_empty_fleet_page_explains_how_to_get_started(page: Page, site: SiteHarness) -> None:
@@ -191,7 +191,9 @@ def test_resuming_automatic_failover_asks_for_confirmation(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     site.publish("fleet", samples.troubled())
-    expect(page.locator("#pauses")).to_contain_text("Site lisbon is paused. Router swap. The pause was set by ines")
+    expect(page.locator("#pauses")).to_contain_text(
+        "paused for site lisbon. Reason: router swap. The pause was set by ines"
+    )
     page.get_by_role("button", name="Resume").click()
     page.get_by_role("dialog").get_by_role("button", name="Resume").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
@@ -200,23 +202,28 @@ def test_resuming_automatic_failover_asks_for_confirmation(
 
 def test_fleet_summary_shows_how_many_pairs_have_no_working_backup(page: Page, site: SiteHarness) -> None:
     network = page.locator("#vitals li[data-key=network]")
-    expect(network).to_contain_text("All on primary, standbys proven.")
+    expect(network).to_contain_text("Each one has a working backup.")
     site.publish("fleet", samples.stuck())
     expect(network).to_contain_text("cut off")
     expect(network).to_contain_text("on a path that is down")
-    expect(network).not_to_contain_text("proven.")
+    expect(network).not_to_contain_text("working backup")
     healthy = samples.healthy()
     site.publish("fleet", replace(healthy, pairs=tuple(replace(pair, paths=pair.paths[:1]) for pair in healthy.pairs)))
-    expect(network).to_contain_text(f"{len(healthy.pairs)} without a backup path")
+    expect(network).to_contain_text(f"{len(healthy.pairs)} pairs have no backup path")
     site.publish("fleet", samples.backup_dead())
-    expect(network).to_contain_text("3 without a proven standby")
+    expect(network).to_contain_text("3 pairs have no working backup")
 
 
 def test_fleet_page_shows_a_blocked_failover_with_a_button_to_move_the_traffic(
     page: Page, site: SiteHarness, operator: FakeOperator
 ) -> None:
     blocked = page.locator("#pauses li")
-    site.publish("fleet", samples.stuck())
+    stuck = samples.stuck()
+    backup = samples.path_view(BERLIN, OSAKA, "backup", 0.244)
+    pairs = tuple(
+        replace(pair, paths=(pair.paths[0], backup)) if pair.name == BERLIN_OSAKA else pair for pair in stuck.pairs
+    )
+    site.publish("fleet", replace(stuck, pairs=pairs))
     expect(blocked).to_contain_text(f"Failover blocked: {BERLIN} ↔ {OSAKA}. The overlay is down")
     expect(blocked.get_by_role("button", name="Switch over to backup")).to_be_visible()
     site.publish("fleet", samples.recommended())
@@ -225,6 +232,14 @@ def test_fleet_page_shows_a_blocked_failover_with_a_button_to_move_the_traffic(
     page.get_by_role("dialog").get_by_role("button", name="Approve").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
     assert operator.calls == [("approve", f"{LISBON}--{VPS}", "requested on the page")]
+
+
+@pytest.mark.parametrize("path", ["/", "/failover", f"/pairs/{BERLIN_OSAKA}"])
+def test_no_move_is_offered_for_a_pair_whose_paths_are_all_down(page: Page, site: SiteHarness, path: str) -> None:
+    site.publish("fleet", samples.stuck())
+    site.open(page, path)
+    expect(page.locator("main")).to_contain_text("Cut off")
+    expect(page.locator(f'button[data-pair="{BERLIN_OSAKA}"]')).to_have_count(0)
 
 
 def test_open_maintenance_window_is_shown_at_top_of_page(page: Page, site: SiteHarness) -> None:
@@ -295,7 +310,7 @@ def test_links_of_a_hundred_nodes_without_sites_are_shown_as_a_matrix_of_nodes(p
     assert page.evaluate("window.stays.isConnected")
     page.get_by_label("Find a node or site").fill("austin-07")
     expect(nodes).to_have_count(0)
-    expect(page.locator("#links .count")).to_contain_text("99 shown")
+    expect(page.locator("#links .count")).to_contain_text("99 listed below")
 
 
 @pytest.mark.parametrize("operator", [samples.site_per_node], indirect=True)
@@ -318,7 +333,7 @@ def test_clicking_a_cell_of_the_site_matrix_shows_the_links_between_the_two_site
     expect(rows).to_have_count(30)
     expect(page.locator("#links")).to_contain_text("264 more pairs not shown")
     page.get_by_label("Find a node or site").fill("quito-03")
-    expect(page.locator("#links .count")).to_contain_text("99 shown")
+    expect(page.locator("#links .count")).to_contain_text("99 listed below")
     expect(page.locator("#nodes tbody")).to_have_count(1)
     page.get_by_label("Find a node or site").fill("")
     page.get_by_role("button", name=re.compile("^austin and berlin: needs attention, 17 of 289 pairs")).click()

@@ -24,8 +24,8 @@ CHARTS = (
     "Memory",
     "Disks",
     "Temperature",
-    "etcd: a linearizable read",
-    "Programs, in cores",
+    "etcd read latency",
+    "CPU cores used, by program",
     "Round trip, by link",
     "Loss, by link",
 )
@@ -397,9 +397,9 @@ def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHar
     site.publish("fleet", replace(healthy, pauses=(node_pause, sites, *others)))
     pauses = page.locator("#pauses li")
     expect(pauses).to_have_count(2)
-    expect(pauses.first).to_contain_text(f"Node {OSAKA} is paused. A new disk.")
+    expect(pauses.first).to_contain_text(f"paused for node {OSAKA}. Reason: a new disk.")
     expect(pauses.first).to_contain_text(re.compile("set by ines and ends in (4|3) h"))
-    expect(pauses.last).to_contain_text("Site osaka is paused. Router swap.")
+    expect(pauses.last).to_contain_text("paused for site osaka. Reason: router swap.")
     expect(page.get_by_role("button", name="Pause")).to_have_count(0)
     pauses.first.get_by_role("button", name="Resume").click()
     page.get_by_role("dialog", name="Resume").get_by_role("button", name="Resume").click()

@@ -29,7 +29,7 @@ def test_pair_page_shows_each_path_as_seen_from_both_nodes(page: Page, site: Sit
         expect(ends.get_by_role("columnheader", name=f"seen from {OSAKA}")).to_be_visible()
     expect(page.get_by_role("region", name="overlay").locator(".state-line")).to_contain_text("Down")
     expect(page.get_by_role("region", name="overlay")).to_contain_text("it speaks of its control connection")
-    expect(page.get_by_role("region", name="backup")).to_contain_text("carries traffic")
+    expect(page.get_by_role("region", name="backup")).to_contain_text("in use")
     expect(page.locator("#standing")).to_contain_text("On backup")
 
 

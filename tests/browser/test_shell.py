@@ -264,7 +264,7 @@ def test_page_formats_numbers_and_durations_with_units(page: Page, site: SiteHar
     )
     assert formatted == [
         *("—", "0 s", "4.2 ms", "46 ms", "1.0 s", "10 s"),
-        *("60 s", "61 s", "1 h", "1 h 30 min", "2 h", "1 d 1 h", "now", "4 s ago", "41 s ago"),
+        *("60 s", "61 s", "1 h", "1 h 30 min", "2 h", "1 d 1 h", "just now", "4 s ago", "41 s ago"),
         *("—", "0 %", "—", "1.2 %", "<0.1 %", "63 %", "100 %"),
         *("—", "0 B", "512 B", "1.5 KiB", "3.7 GiB", "—", "0"),
         *("—", "52 °C", "so.", "so.", "critical"),

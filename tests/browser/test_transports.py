@@ -17,7 +17,9 @@ def test_page_links_to_a_relay_node_and_from_there_to_the_relayed_pairs(page: Pa
     for pair, expected in (("austin-1--austin-2", ["LAN", "LAN"]), ("lima-1--tokyo-1", ["via DERP fra", "via vps"])):
         expect(page.locator(f'#links tr[data-key="{pair}"] td[data-path]')).to_contain_text(expected)
     summary = page.locator("#links-transports")
-    expect(summary).to_contain_text("backup: 1 LAN, 6 direct, 3 relayed · vps relays 3 pairs at 2.0 KiB/s")
+    expect(summary).to_contain_text(
+        "The backup connects 1 pair over a LAN, 6 directly and 3 through a relay. vps relays 3 pairs at 2.0 KiB/s."
+    )
     summary.get_by_role("link", name="vps").click()
     relay = page.get_by_role("region", name="Relayed by this node")
     expect(relay.locator("dd")).to_have_text(["backup", "3", "2.0 KiB/s", "4.0 MiB"])
@@ -32,7 +34,9 @@ def test_page_links_to_a_relay_node_and_from_there_to_the_relayed_pairs(page: Pa
 @pytest.mark.parametrize("operator", [lambda: RelayHarness(EIGHTEEN_NODES).view(AT)], indirect=True)
 def test_page_of_a_large_fleet_counts_how_many_links_of_each_site_are_relayed(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
-    expect(page.locator("#links-transports")).to_contain_text("overlay: 28 LAN, 73 direct, 52 relayed")
+    expect(page.locator("#links-transports")).to_contain_text(
+        "The overlay connects 28 pairs over a LAN, 73 directly and 52 through a relay."
+    )
     expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")
     page.locator('#links-sites button[data-a="lima"][data-b="tokyo"]').click()
     expect(page.locator("#links-pairs").get_by_text("via vps")).to_have_count(16)

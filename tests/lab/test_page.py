@@ -268,7 +268,9 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
     dialog.get_by_label("Reason").fill("new cabling")
     confirm(dialog, "Pause")
     pauses = page.locator("#pauses li")
-    expect(pauses).to_contain_text("Node pi1 is paused. New cabling. The pause was set by operator and ends in 1")
+    expect(pauses).to_contain_text(
+        "paused for node pi1. Reason: new cabling. The pause was set by operator and ends in 1"
+    )
     lab.cut("overlay", "pi1")
     until(
         lambda: all(pair(lab, *entry)["status"] == "waiting" for entry in pi1_pairs),

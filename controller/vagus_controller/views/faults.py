@@ -280,7 +280,7 @@ class _LinkFaults:
         moved = [pair for pair, intent in engine.failover.intents.items() if intent.origin != "default"]
         for group in groups([pair for pair in moved if self._is_unexplained(pair) and self._is_moved(pair)]):
             primary = engine.fleet.paths_of(group.pairs[0])[0]
-            is_up = all(self._is_up(pair, primary) for pair in group.pairs)
+            is_up = all(engine.failover.good_for_s(pair, primary, self._now) is not None for pair in group.pairs)
             traffic = self._traffic(group.pairs, primary)
             wording = text.on_backup(group.scope, group.targets, primary, traffic, primary_is_up=is_up)
             started_at = min(engine.failover.intents[pair].since for pair in group.pairs)
@@ -327,10 +327,6 @@ class _LinkFaults:
     def _is_unexplained(self, pair: Pair) -> bool:
         return pair not in self._explained and self._gone.isdisjoint(pair) and self._engine.fleet.has(pair)
 
-    def _is_up(self, pair: Pair, path: str) -> bool:
-        verdict = self._engine.links.verdicts.get((pair, path))
-        return verdict is not None and verdict.state == Condition.UP and verdict.severity not in _BAD
-
     def _is_moved(self, pair: Pair) -> bool:
         paths = self._engine.fleet.paths_of(pair)
         return bool(paths) and self._engine.failover.intents[pair].path != paths[0]
@@ -349,6 +345,8 @@ class _LinkFaults:
         check = text.link_check(group.pairs, obstacle, tailscale=tailscale and state == Condition.DOWN)
         traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
         wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check)
+        if not path and group.scope == "node" and engine.fleet.nodes.keys().isdisjoint(group.targets):
+            wording = text.unreported(group.targets, len(group.pairs))
         lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
         fault = self._fault("link", Severity.CRITICAL if lost else Severity.WARNING, wording, group)
         return fault._replace(
@@ -489,11 +487,8 @@ def _with_incidents(
             if cause.kind == "link" and brief.did:
                 # The incident's text already says that the traffic moved.
                 drafts = [each for each in drafts if (each.kind, each.targets) != ("move", targets)]
-            drafts.append(
-                _FaultDraft(
-                    "incident", brief.severity, wording, scope, targets, nodes, now - brief.age_s, incident=brief.id
-                )
-            )
+            draft = _FaultDraft("incident", brief.severity, wording, scope, targets, nodes, now - brief.age_s)
+            drafts.append(draft._replace(path=cause.path if cause.kind == "link" else "", incident=brief.id))
     return drafts
 
 

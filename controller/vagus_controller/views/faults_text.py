@@ -159,7 +159,9 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
     outcome = (
-        f"{count(unprotected, 'pair')} lost {_inflect(unprotected, 'its', 'their')} standby" if unprotected else ""
+        f"{count(unprotected, 'pair')} lost {_inflect(unprotected, 'its', 'their')} relayed standby path"
+        if unprotected
+        else ""
     )
     return FaultText(cause, advice, outcome, label)
 
@@ -194,7 +196,12 @@ def link(
             effect = f"{_inflect(traffic.stuck, 'is', 'are')} cut off" if state == Condition.DOWN else "cannot move"
             stuck = f"{subject} {effect} until you approve the failover"
         advice = f"{traffic.blocker} {check}".lstrip()
-        return FaultText(cause, advice, ", ".join((*moved, stuck)), "Partly cut off" if moved else "Cut off")
+        return FaultText(
+            cause,
+            advice,
+            ", but ".join(filter(None, (", ".join(moved), stuck))),
+            "Partly cut off" if moved else "Cut off",
+        )
     if traffic.moving:
         return FaultText(
             cause, f"Wait a few seconds for the failover. {check}", "failover is under way", "Failing over"
@@ -204,8 +211,16 @@ def link(
         return FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}")
     if state not in _LINK:
         return FaultText(cause, check, label=f"Check {path}")
-    outcome = f"traffic still flows, but {'it has' if pairs == 1 else f'{pairs} pairs have'} no standby"
-    return FaultText(cause, check, outcome, f"No {path}")
+    outcome = f"traffic still flows, but {'it has' if pairs == 1 else f'{pairs} pairs have'} no path to fail over to"
+    return FaultText(cause, check, outcome, f"{_capitalize(path)} down" if state == Condition.DOWN else f"Check {path}")
+
+
+def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
+    """Describe nodes that no path reaches, and whose agents have never reported."""
+    names = join_names(nodes)
+    cause = f"{names} {_inflect(len(nodes), 'is unreachable and has', 'are unreachable and have')} not reported yet"
+    advice = f"Install and start the agent on {names}. If it is running, run `sudo vagus-agent doctor` there."
+    return FaultText(cause, advice, f"{count(pairs, 'pair')} {_inflect(pairs, 'is', 'are')} cut off", "No report yet")
 
 
 def link_check(pairs: Sequence[Pair], obstacle: str, *, tailscale: bool) -> str:
@@ -315,9 +330,7 @@ def etcd_advice(etcd: EtcdSummary) -> str:
 
 
 def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
-    silent = (
-        f"{join_names(etcd.missing)} {_inflect(len(etcd.missing), 'does', 'do')} not answer" if etcd.missing else ""
-    )
+    silent = f"etcd on {join_names(etcd.missing)} does not answer" if etcd.missing else ""
     facts = verdict.facts if isinstance(verdict.facts, QuorumFacts) else QuorumFacts()
     if facts.finding_leads:
         advice = f"{_capitalize(facts.remedy)}. {etcd_advice(etcd)}".rstrip()

@@ -198,7 +198,7 @@ def recovering(current: LinkStatus, target: LinkStatus, left_s: float, terms: Fa
 
 
 def diagnose(node: str, *, tailscale: bool) -> str:
-    """Return the same advice as the headline gives if all failing links end at `node`."""
+    """Return the commands to run on `node` to diagnose a failing link, in the same words as the fleet's headline."""
     return advice_text.link([(node, node)], tailscale=tailscale)
 
 

@@ -4,12 +4,13 @@ import { since } from './ages.js';
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
+import { isLinkFault } from './faults.js';
 import { closed, known, plural, sentence, text, worst } from './format.js';
 import { asked, choices, complain, drawTargets, where } from './forms.js';
 import { aboutFleet, foldedLedger, merged } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
-import { matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
+import { actualPath, matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
 import { page } from './shell.js';
@@ -71,7 +72,7 @@ const MODES = {
 };
 
 const assignments = new Table(place('assignments'), {
-  label: 'Assignments',
+  label: 'Path of each pair',
   columns: [
     { title: 'Pair', value: (pair) => pair.name, cell: (pair) => h('a.pair-name', { href: pairUrl(pair) }, joined(pair)) },
     {
@@ -83,20 +84,17 @@ const assignments = new Table(place('assignments'), {
       },
     },
     { title: 'Assigned path', value: (pair) => pair.assigned, cell: (pair) => text(pair.assigned) },
-    { title: 'Actual path', cell: (pair) => [...new Set(pair.observed.map((path, end) => path || noRoute(pair.nodes[end])))].join(' / ') },
-    { title: 'Assigned by', value: (pair) => pair.origin, cell: (pair) => ORIGINS[pair.origin] ?? pair.origin },
-    { title: 'Since', value: (pair) => pair.since_s, cell: (pair) => since(pair.since_s, pair.heard, 'ago') },
+    { title: 'Actual path', cell: (pair) => actualPath(store.fleet, pair) },
+    { title: 'Assigned', value: (pair) => pair.since_s, cell: (pair) => [`by ${ORIGINS[pair.origin] ?? pair.origin}, `, since(pair.since_s, pair.heard, 'ago')] },
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
   key: (pair) => pair.name,
   below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, `${summaryOf(pair).text} ${summaryOf(pair).next}`)),
 });
 
-const ORIGINS = { __proto__: null, default: 'default', auto: 'vagus', operator: 'operator', reflex: 'agents' };
+const ORIGINS = { __proto__: null, default: 'default', auto: 'vagus', operator: 'an operator', reflex: 'the agents' };
 
-const noRoute = (node) => (named(store.fleet.nodes, node) ? `no vagus route on ${node}` : `no report from ${node}`);
-
-const restless = (pair) => moved(pair) || pair.status !== 'settled';
+const restless = (pair) => moved(pair) || pair.observed.includes('') || pair.status !== 'settled';
 
 function draw(fleet) {
   place('trouble').textContent = trouble;
@@ -120,13 +118,13 @@ function draw(fleet) {
   drawPaths(fleet);
 }
 
-const FAILOVER_FAULTS = new Set(['controller', 'link', 'move', 'approval', 'single-path', 'pause']);
+const FAILOVER_FAULTS = new Set(['controller', 'move', 'approval', 'single-path', 'pause']);
 
 function standingBody(fleet) {
   const lost = fleet.pairs.filter((pair) => pair.cut_off).length;
-  const faults = fleet.faults.filter(({ kind }) => FAILOVER_FAULTS.has(kind) || (lost > 0 && kind === 'liveness'));
+  const faults = fleet.faults.filter((fault) => isLinkFault(fault) || FAILOVER_FAULTS.has(fault.kind) || (lost > 0 && fault.kind === 'liveness'));
   const severity = worst([...fleet.pairs.map((pair) => pair.status_severity), ...faults.map((fault) => fault.severity)].map(known));
-  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, describePairs(fleet.pairs, lost))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless), faults)];
+  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, fleet.observer.state === 'blind' ? 'The state of the pairs is unknown' : describePairs(fleet.pairs, lost))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless), faults)];
 }
 
 function describePairs(pairs, lost) {
@@ -142,7 +140,7 @@ function askedLine(pair) {
     'li',
     { 'data-key': pair.name },
     icon('warning', 'warning', 18),
-    h('div', {}, h('p', {}, h('a.pair-name', { href: pairUrl(pair) }, joined(pair))), h('p', {}, closed(sentence(pair.reason))), h('p.muted', {}, 'Recommended ', since(pair.since_s, pair.heard, 'ago'))),
+    h('div', {}, h('p', {}, h('a.pair-name', { href: pairUrl(pair) }, joined(pair))), h('p', {}, closed(sentence(pair.reason)))),
     h('div.actions', { 'data-command': true }, moveButtons(pair)),
   );
 }

@@ -7,13 +7,20 @@
 export const isGone = (node) => node?.liveness.state === 'node down' || node?.liveness.state === 'offline';
 
 /**
+ * Return whether a fault is about links. A degraded link is listed only through its incident.
+ * @param {Api.FaultView} fault
+ */
+export const isLinkFault = ({ kind, path }) => kind === 'link' || (kind === 'incident' && path !== '');
+
+/**
  * Return whether a fault already explains the state of a pair.
  * @param {Api.FaultView} fault
  * @param {Api.PairView} pair
  * @param {string} sites the pair's two sites, as "x--y"
  */
-export function covers({ kind, scope, targets, nodes, pairs }, pair, sites) {
-  if (kind !== 'link' && kind !== 'move' && kind !== 'liveness') return false;
+export function covers(fault, pair, sites) {
+  const { kind, scope, targets, nodes, pairs } = fault;
+  if (!isLinkFault(fault) && kind !== 'move' && kind !== 'liveness') return false;
   // The pair lost its standby path because the failed nodes were relaying it.
   if (kind === 'liveness' && pairs > 0 && !pair.paths[0]?.unusable && pair.paths.some(({ unusable }) => unusable)) return true;
   return scope === 'fleet' || targets.includes(scope === 'sites' ? sites : pair.name) || pair.nodes.some((node) => nodes.includes(node));

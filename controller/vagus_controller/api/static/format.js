@@ -30,10 +30,10 @@ export function age(seconds) {
   return seconds < 60 ? `${Math.floor(seconds)} s` : duration(seconds);
 }
 
-// "now" or "3 min ago".
+// "just now" or "3 min ago".
 export function ago(seconds) {
   const text = age(seconds);
-  return text === 'now' || text === ABSENT ? text : `${text} ago`;
+  return text === ABSENT ? text : text === 'now' ? 'just now' : `${text} ago`;
 }
 
 // 0..1 → "4 %", "0.4 %".
@@ -144,6 +144,8 @@ export function rank(severity) {
 export function worst(severities) {
   return severities.reduce((a, b) => (rank(b) > rank(a) ? b : a), 'ok');
 }
+
+export const atMost = (severity, limit) => (rank(severity) > rank(limit) ? limit : severity);
 
 // A severity that is safe as a class name.
 export function known(severity) {

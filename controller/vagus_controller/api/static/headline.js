@@ -30,6 +30,7 @@ export function drawHeadline(target, fleet) {
         'p.advice',
         {},
         h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), severity !== 'info' && first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
+        ' ',
         h('strong', {}, 'What to do: '),
         withCode(first?.advice || empty || 'nothing.'),
         first && faultLink(first),

@@ -3,7 +3,7 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
-import { closed, duration, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, closed, duration, known, plural, sentence, subjectWords } from './format.js';
 import { entryBody, when } from './history.js';
 import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { MOODS, page } from './shell.js';
@@ -68,7 +68,7 @@ function standingBody(fleet) {
   const [first, ...rest] = standing(incident, heard);
   const reopened = incident.reopened ? ` It came back ${incident.reopened === 1 ? 'once' : `${incident.reopened} times`}.` : '';
   const did = incident.did ? closed(sentence(incident.did)) : 'vagus took no automatic action.';
-  const faults = fleet.faults.filter((fault) => fault.incident === id);
+  const faults = fleet.faults.filter(belongsToIncident);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
@@ -76,11 +76,16 @@ function standingBody(fleet) {
     h('p', { 'data-key': 'did' }, !incident.why?.includes(did) && did, incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
     whatToDo(open ? advice(faults) : ''),
     open && whatIsNext(pairs, faults),
-    ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), closed(doubt))),
+    ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), withCode(closed(doubt)))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
     h('p.muted', { 'data-key': 'times' }, 'The first symptom appeared at ', when(incident.at), incident.ended_at ? [', and the incident ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
   ].filter(Boolean);
+}
+
+// A fault names only the incident that it caused, so lost quorum and a lost broker are matched by their kind.
+function belongsToIncident(fault) {
+  return fault.incident === id || (fault.kind === 'quorum' && incident.quorum_lost) || (fault.kind === 'controller' && incident.cause.kind === 'controller');
 }
 
 function advice(faults) {
@@ -93,18 +98,19 @@ function drawCause(fleet) {
   const causes = incident.troubles.filter((one) => one.is_cause);
   const others = incident.troubles.filter((one) => !one.is_cause);
   const causesLeft = causesOf(incident) - causes.length;
+  const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst));
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
   replaceChildren(
     place('cause'),
-    causes.length ? troubleList(causes.slice(0, CAUSES_SHOWN), fleet, heard) : h('p.empty', {}, 'The details are no longer stored.'),
-    causes.length > CAUSES_SHOWN && h('details.consequences', { 'data-key': 'more' }, h('summary', {}, `${causes.length - CAUSES_SHOWN} more with the same cause`), troubleList(causes.slice(CAUSES_SHOWN), fleet, heard)),
+    causes.length ? list(causes.slice(0, CAUSES_SHOWN)) : h('p.empty', {}, 'The details are no longer stored.'),
+    causes.length > CAUSES_SHOWN && h('details.consequences', { 'data-key': 'more' }, h('summary', {}, `${causes.length - CAUSES_SHOWN} more with the same cause`), list(causes.slice(CAUSES_SHOWN))),
     causesLeft > 0 && h('p.muted', { 'data-key': 'causes' }, `${causesLeft} more with the same cause are not listed.`),
     others.length + left > 0 &&
       h(
         'details.consequences',
         { 'data-key': 'consequences' },
-        h('summary', {}, plural(others.length + left, 'consequence')),
-        troubleList(others, fleet, heard),
+        h('summary', {}, plural(others.length + left, 'related problem')),
+        list(others),
         left > 0 && h('p.muted', {}, `${left} more are not listed.`),
       ),
   );
@@ -137,7 +143,7 @@ function groupLine(steps, key, fleet) {
 const stepText = (step) => closed(sentence(step.text, step.subject));
 
 function stepIcon(step) {
-  const severity = known(step.severity);
+  const severity = atMost(known(step.severity), known(incident.worst));
   return icon(severity === 'ok' ? 'up' : severity, severity, 14);
 }
 

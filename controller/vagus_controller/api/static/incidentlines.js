@@ -2,7 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
-import { closed, duration, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, closed, duration, known, plural, sentence, subjectWords } from './format.js';
 import { when } from './history.js';
 import { named } from './store.js';
 
@@ -49,8 +49,9 @@ function line(one, heard) {
       h(
         'p.muted',
         {},
+        'Began at ',
         when(one.at),
-        ' · ',
+        '. ',
         one.did ? `${closed(sentence(one.did))} ` : 'No automatic action. ',
         consequences > 0 && `${plural(consequences, 'related problem')}. `,
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
@@ -59,12 +60,13 @@ function line(one, heard) {
   );
 }
 
-export function troubleList(troubles, fleet, heard) {
-  return h('ul.incident-lines', {}, troubles.map((one) => trouble(one, fleet, heard)));
+// No icon is worse than `limit`: a link that is down counts as critical on its own, even if its traffic has moved.
+export function troubleList(troubles, fleet, heard, limit) {
+  return h('ul.incident-lines', {}, troubles.map((one) => trouble(one, fleet, heard, limit)));
 }
 
-function trouble(one, fleet, heard) {
-  const severity = one.over ? 'ok' : known(one.severity);
+function trouble(one, fleet, heard, limit) {
+  const severity = one.over ? 'ok' : atMost(known(one.severity), limit);
   return h(
     'li',
     { 'data-key': `${one.kind} ${one.subject}` },
@@ -72,8 +74,8 @@ function trouble(one, fleet, heard) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['for ', since(one.since_s, heard)])),
-      h('p', { class: one.over ? 'over' : null }, withCode(closed(sentence(one.reason, one.subject)))),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has had this problem for ', since(one.since_s, heard)])),
+      h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Earlier: ${one.reason}` : sentence(one.reason, one.subject)))),
     ),
   );
 }

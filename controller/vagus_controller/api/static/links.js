@@ -94,8 +94,8 @@ function counted(pairs, shown) {
   }
   const parts = [plural(pairs.length, 'pair')];
   parts.push(troubled ? `${troubled} ${troubled === 1 ? 'needs' : 'need'} attention` : 'none needs attention');
-  parts.push(away ? `${away} on backup` : 'all on primary');
-  if (shown && shown < pairs.length) parts.push(`${shown} shown`);
+  if (away || !troubled) parts.push(away ? `${away} on the backup` : 'all on the primary path');
+  if (shown && shown < pairs.length) parts.push(`${shown} listed below`);
   return parts.join(' · ');
 }
 
@@ -140,11 +140,13 @@ function pathCell(pair, path, name) {
       {},
       h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
       carries
-        ? h('span.tag.traffic', {}, carriers.length === 2 ? 'traffic' : `traffic from ${carriers[0]}`)
-        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ standby proven' : 'standby not proven'),
+        ? h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`)
+        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ ready to take over' : 'not ready to take over'),
     ),
   );
 }
+
+const MOVED_BY = { __proto__: null, auto: 'vagus', reflex: 'the agents', operator: 'an operator' };
 
 function standingCell(pair) {
   const [shape, severity, words] = standing(pair);
@@ -153,7 +155,7 @@ function standingCell(pair) {
     'td.standing',
     { role: 'cell', 'data-label': 'Traffic' },
     h('span.status-line', {}, icon(shape, severity, 14), h('span', {}, words)),
-    h('span.muted.below', {}, pair.origin === 'auto' ? 'automatic, ' : pair.origin === 'reflex' ? 'by the agents, ' : pair.origin === 'operator' ? 'by an operator, ' : '', 'for ', since(standingAge(pair), pair.heard)),
+    h('span.muted.below', {}, 'for ', since(standingAge(pair), pair.heard), MOVED_BY[pair.origin] && `, moved by ${MOVED_BY[pair.origin]}`),
     waits && summaryOf(pair).brief && h('span.below.text-warning', {}, closed(sentence(summaryOf(pair).brief))),
   );
 }

@@ -51,7 +51,7 @@ export function machineBody(node) {
       {},
       used === null ? [h('dt', {}, 'memory'), h('span'), h('dd', {}, ABSENT)] : level('memory', used, `${share(used)} of ${bytes(told.memory_bytes)}`, node.low_memory ? 'warning' : 'ok'),
       told.swap_bytes ? level('swap', (told.swap_used_bytes ?? 0) / told.swap_bytes, `${bytes(told.swap_used_bytes)} of ${bytes(told.swap_bytes)}`) : null,
-      (told.disks ?? []).map((disk) => level(disk.mount, disk.used, `${share(disk.used)}, ${bytes(disk.free_bytes)} free`, node.full_disk && disk.used === fullest ? 'warning' : 'ok')),
+      (told.disks ?? []).map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, node.full_disk && disk.used === fullest ? 'warning' : 'ok')),
       (told.unread ?? []).map((one) => [h('dt', { title: one.what }, one.what), h('span'), h('dd.text-warning', {}, missing(one))]),
       unwritten && [h('dt', { title: unwritten.what }, unwritten.what), h('span'), h('dd.text-warning', {}, `not writable for ${duration(unwritten.since_s ?? 0)}`)],
     ),
@@ -121,13 +121,14 @@ function assignments(node, { state, reason }) {
 
 export function servicesBody(node) {
   const services = node.report?.services ?? [];
-  if (!services.length) return [none('No service checks. Add [[checks]] to the agent’s configuration for services that must answer after a move.')];
+  if (!services.length) return [none('No service checks are set up. To have vagus test your services after each move, add [[checks]] to agent.toml.')];
   return [
     h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'warning', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${one.peer}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
   ];
 }
 
 export function overlayBody(fleet, node) {
+  if (node.stale) return [none('The node is not reporting, so the state of etcd and Tailscale on it is unknown.')];
   const { etcd, tailscale } = node.report ?? {};
   return [h('h3', {}, 'etcd'), ...etcdBody(fleet, node, etcd), h('h3', {}, 'Tailscale'), ...tailscaleBody(tailscale, node)];
 }
@@ -145,10 +146,10 @@ function etcdBody(fleet, node, etcd) {
       {},
       fact('Role', leads ? 'leader' : learner),
       fact('Version', text(etcd.version)),
-      fact('Member', h('code', {}, text(etcd.member_id))),
-      fact('Term', number(etcd.term)),
-      fact('Linearizable read', etcd.read_s == null ? `failed${etcd.read_error ? `: ${etcd.read_error}` : ''}` : duration(etcd.read_s)),
-      fact('Database', bytes(etcd.db_bytes)),
+      fact('Member ID', h('code', {}, text(etcd.member_id))),
+      fact('Raft term', number(etcd.term)),
+      fact('Read latency', etcd.read_s == null ? `failed${etcd.read_error ? `: ${etcd.read_error}` : ''}` : duration(etcd.read_s)),
+      fact('Database size', bytes(etcd.db_bytes)),
       fact('Apply lag', etcd.raft_index != null && etcd.applied_index != null ? plural(etcd.raft_index - etcd.applied_index, 'entry', 'entries') : ABSENT),
       fact('Last checked', since(etcd.age_s ?? 0, node.heard, 'ago')),
       fact('Alarms', etcd.alarms?.length ? h(`span.text-${severity}`, {}, etcd.alarms.join(', ')) : 'none'),
@@ -165,7 +166,7 @@ function tailscaleBody(tailscale, node) {
       'dl.facts',
       {},
       fact('State', text(tailscale.backend_state)),
-      fact('Key', left == null ? 'does not expire, or not reported' : left < 0 ? h('span.text-critical', {}, 'expired') : `expires in ${duration(left - (performance.now() - node.heard) / 1000)}`),
+      fact('Key', left == null ? 'no expiry date reported' : left < 0 ? h('span.text-critical', {}, 'expired') : `expires in ${duration(left - (performance.now() - node.heard) / 1000)}`),
       fact('Health', tailscale.health?.length ? h('span.text-warning', {}, tailscale.health.join('; ')) : 'no warnings'),
     ),
   ];

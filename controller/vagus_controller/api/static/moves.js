@@ -6,13 +6,14 @@ import { h, icon } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, pathName, sentence } from './format.js';
 import { moveWarnings } from './movewarnings.js';
-import { home, notProven, pairUrl, summaryOf } from './pairs.js';
+import { allPathsDown, home, notProven, pairUrl, summaryOf } from './pairs.js';
 import { covering } from './pauses.js';
 import { named, store } from './store.js';
 import { toast } from './toast.js';
 
 // What an operator may do now: switch over to each other path, or fail back. The buttons are for `onMoveClick`.
 export function moveButtons(pair) {
+  if (allPathsDown(pair)) return [];
   const buttons = pair.paths
     .filter((path) => path.path !== pair.assigned && path.path !== home(pair))
     .map((path) => button(pair, path.path, `Switch over to ${path.path}`));
@@ -31,7 +32,7 @@ export function blockedList(fleet) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const paused = (pair) => pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
   const waits = ({ status }) => status === 'recommended' || status === 'waiting';
-  const blocked = fleet.pairs.filter((pair) => waits(pair) && (pair.cut_off || !paused(pair)) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).sort((a, b) => b.cut_off - a.cut_off);
+  const blocked = fleet.pairs.filter((pair) => waits(pair) && !allPathsDown(pair) && (pair.cut_off || !paused(pair)) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).sort((a, b) => b.cut_off - a.cut_off);
   // Many share a cause, which the headline has; the Failover page lists them.
   if (!blocked.length || blocked.length > MOST_BLOCKED) return null;
   return h(

@@ -5,7 +5,7 @@ import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js'
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
-import { covers } from './faults.js';
+import { covers, isLinkFault } from './faults.js';
 import { closed, duration, known, plural, text, worst } from './format.js';
 import { incidentList } from './incidentlines.js';
 import { notes } from './nodes.js';
@@ -69,7 +69,8 @@ function draw(fleet) {
   place('name').textContent = name;
   if (!node) {
     replaceChildren(place('actions'));
-    replaceChildren(place('missing'), h('p.empty', {}, `There is no node ${name}. A node appears when its agent has reported once. `, h('a', { href: '/' }, 'Back to the fleet')));
+    const words = myPairs(fleet).length ? `${name} has not reported yet, although its peers expect it. Check that the machine is on, and that its agent is installed and running. ` : `There is no node ${name}. A node appears when its agent has reported once. `;
+    replaceChildren(place('missing'), h('p.empty', {}, words, h('a', { href: '/' }, 'Back to the fleet')));
     return;
   }
   const pairs = myPairs(fleet);
@@ -112,13 +113,13 @@ function standing(fleet, node, pairs) {
     (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sitesOf(fleet, pair)))),
   );
   // A fault that is blamed on another node is that node's mark, not this one's.
-  const severity = worst([node.severity, ...related.filter((fault) => fault.kind === 'link' && !fault.nodes.length).map((fault) => known(fault.severity))]);
+  const severity = worst([node.severity, ...related.filter((fault) => isLinkFault(fault) && !fault.nodes.length).map((fault) => known(fault.severity))]);
   const faults = [...own, ...related];
   // Advice quotes the verdict of a fault's first node.
   const quoted = own.filter(({ nodes, kind, advice }) => advice && nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, MOODS[severity])),
-    h('p', {}, describeNode(node), ' ', describeTraffic(pairs)),
+    h('p', {}, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : [describeNode(node), node.liveness.state !== 'node down' && ` ${describeTraffic(pairs)}`]),
     ...faultLines(faults),
     whatIsNext(pairs, faults),
     h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withCode(words))))),
@@ -151,13 +152,13 @@ function who(node) {
   return [
     fact('Site', text(node.site)),
     fact('Service addresses', node.addresses.length ? node.addresses.join(', ') : 'not reported yet'),
-    fact('Agent', text(node.version)),
+    fact('Agent version', text(node.version)),
     fact('Uptime', since(node.stale ? null : report?.system?.uptime_s, node.heard)),
-    fact('Boot', h('code', { title: agent?.boot_id || null }, agent?.boot_id ? agent.boot_id.slice(0, 8) : '—')),
+    fact('Boot ID', h('code', { title: agent?.boot_id || null }, agent?.boot_id ? agent.boot_id.slice(0, 8) : '—')),
     fact('Last report', node.report_age_s === null ? 'none yet' : since(node.report_age_s, node.heard, 'ago')),
-    fact('Broker', text(node.broker)),
-    fact('Reports lost', node.reports_lost ? `${node.reports_lost} in this session` : 'none in this session'),
-    fact('Agent lag', duration(report ? (report.lag_s ?? 0) : null)),
+    fact('MQTT broker', text(node.broker)),
+    fact('Reports lost', `${node.reports_lost || 'none'} since the agent connected`),
+    fact('Agent’s scheduling delay', duration(report ? (report.lag_s ?? 0) : null)),
   ];
 }
 

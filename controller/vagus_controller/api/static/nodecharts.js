@@ -21,8 +21,8 @@ const MACHINE = [
   ['Network traffic per second', { unit: 'B/s', format: bytes }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
   ['Temperature', { unit: '°C', format: celsius, floor: null }, [['temperature', 'processor']], 'This machine reports no temperature.'],
   ...SENSORS.map((sensor) => [sensor.title, { unit: sensor.symbol, format: (value) => reading(sensor, value), floor: null }, [[sensor.name, sensor.title]], '']),
-  ['etcd: a linearizable read', { unit: 's', format: duration }, [['etcd_read', 'latency']], ''],
-  ['Programs, in cores', { format: (value) => number(value, 2) }, [['process', 'cores']], ''],
+  ['etcd read latency', { unit: 's', format: duration }, [['etcd_read', 'latency']], ''],
+  ['CPU cores used, by program', { format: (value) => number(value, 2) }, [['process', 'cores']], ''],
 ];
 
 // Nodes beside this one: more lines than these nobody tells apart.
@@ -155,7 +155,7 @@ export class NodeCharts {
   #drawChoice(peers) {
     this.choice.hidden = peers.length <= MOST_PEERS;
     if (this.choice.hidden) return;
-    const options = [['', `The ${MOST_PEERS} worst${this.#known ? ' now' : ''}`], ...peers.map((peer) => [peer, peer])];
+    const options = [['', `the ${MOST_PEERS} peers with the worst links${this.#known ? ' now' : ''}`], ...peers.map((peer) => [peer, peer])];
     replaceChildren(this.choice, h('label', { for: 'peer' }, 'Links to'), h('select', { id: 'peer' }, options.map(([value, words]) => h('option', { value, selected: value === this.#peer }, words))));
   }
 }

@@ -41,14 +41,15 @@ function row(node, pair, agent) {
     h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, peer)),
     cell(1, observed ? observed : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
     cell(2, h('span.status-line', {}, icon(shape, severity, 14), pair.assigned), pair.status !== 'settled' && h('span.muted.below', {}, words)),
-    cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(pair, path, end)))),
+    cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(node, path, end)))),
     cell(4, trial ? trialWords(trial) : ABSENT, h('a.below', { href: pairUrl(pair) }, 'Details')),
   );
 }
 
-function pathLine(pair, path, end) {
-  const { link, severity } = path.ends[end];
-  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), link.loss_10s != null && `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'no report';
+function pathLine(node, path, end) {
+  // The last report of a silent node says nothing about its links now.
+  const { link, severity } = node.stale ? { link: null, severity: 'unknown' } : path.ends[end];
+  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), link.state !== 'down' && link.loss_10s != null && `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'has no current report';
   return h(
     'li',
     { 'data-key': path.path },

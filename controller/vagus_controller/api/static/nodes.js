@@ -6,6 +6,7 @@ import { ABSENT, bytes, celsius, closed, known, number, rank, sentence, share, t
 import { matches } from './pairs.js';
 import { store } from './store.js';
 import { Table } from './table.js';
+import { unreportedNodes } from './unreported.js';
 
 // So many nodes fit on a screen, and each keeps its place; of more, the troubled come first.
 const FEW_NODES = 20;
@@ -64,9 +65,10 @@ export class Nodes {
   }
 
   draw(fleet, filter) {
-    const found = fleet.nodes.filter((node) => matches(filter, node.name, node.site));
-    const places = placesOf(fleet.nodes);
-    const ranks = new Map(found.map((node) => [node, fleet.nodes.length > FEW_NODES ? rank(node.severity) : 0]));
+    const all = [...fleet.nodes, ...unreportedNodes(fleet)];
+    const found = all.filter((node) => matches(filter, node.name, node.site));
+    const places = placesOf(all);
+    const ranks = new Map(found.map((node) => [node, all.length > FEW_NODES ? rank(node.severity) : 0]));
     found.sort((a, b) => ranks.get(b) - ranks.get(a) || places.get(a.name) - places.get(b.name));
     this.#table.none = filter && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
     this.#table.show(found);
@@ -93,7 +95,7 @@ function named(node) {
   const { leader, members } = store.fleet.quorum;
   return [
     h('a.node-name', { href: nodeUrl(node.name), title: [node.name, ...node.addresses].join(', ') }, node.name),
-    members.some((member) => member.node === node.name) && (node.name === leader ? h('span.tag', { title: 'etcd leader' }, '★ etcd') : h('span.chip', { title: 'etcd member' }, 'etcd')),
+    members.some((member) => member.node === node.name) && [' ', node.name === leader ? h('span.tag', { title: 'etcd leader' }, '★ etcd') : h('span.chip', { title: 'etcd member' }, 'etcd')],
   ];
 }
 

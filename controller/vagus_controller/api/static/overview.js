@@ -3,11 +3,12 @@
 import { since } from './ages.js';
 import { h, icon, redraw } from './dom.js';
 import { isGone } from './faults.js';
-import { closed, known, plural, rank, sentence, worst } from './format.js';
+import { closed, joinAnd, known, plural, rank, sentence, worst } from './format.js';
 import { when } from './history.js';
 import { covered, dead, moved } from './pairs.js';
 import { margin } from './quorum.js';
 import { named } from './store.js';
+import { unreportedNodes } from './unreported.js';
 
 const MOST_INCIDENTS = 5;
 
@@ -32,7 +33,7 @@ function incidentLine(one, fleet) {
     h(
       'div',
       {},
-      h('p', {}, h('a', { href: `/incidents/${one.id}` }, closed(sentence(one.title))), ' ', h('span.muted', {}, since(one.age_s, fleet.heard, 'ago'))),
+      h('p', {}, h('a', { href: `/incidents/${one.id}` }, closed(sentence(one.title))), ' ', h('span.muted', {}, 'Opened ', since(one.age_s, fleet.heard, 'ago'))),
       h('p.muted', {}, one.did ? `${closed(sentence(one.did))} ` : 'No automatic action. ', consequences, one.acknowledged_by && ` ${one.acknowledged_by} is on it.`),
     ),
   );
@@ -43,9 +44,10 @@ export function drawVitals(target, fleet, ledger) {
   const answers = [observer(fleet), ...[network(fleet), quorum(fleet)].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
   const moving = fleet.pairs.filter((pair) => pair.status === 'moving');
   const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name))));
-  redraw(target, [answers.join('\n'), moving.length, blocked.length, worstStatus(moving), worstStatus(blocked), fleet.failover_severity, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
+  const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
+  redraw(target, [answers.join('\n'), asked.length, worstStatus(asked), moving.length, blocked.length, worstStatus(moving), worstStatus(blocked), fleet.failover_severity, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
     ...answers.map((answer) => vital(...answer)),
-    vital(...deeds(fleet, ledger, moving, blocked)),
+    vital(...deeds(fleet, ledger, moving, blocked, asked)),
   ]);
 }
 
@@ -58,47 +60,55 @@ function vital(key, title, severity, strong, ...words) {
 
 function observer(fleet) {
   const { observer: seen } = fleet;
-  const heard = fleet.nodes.filter((node) => node.liveness.state === 'fresh').length;
-  // A pair can name a node that has never reported.
-  const expected = new Set([...fleet.nodes.map(({ name }) => name), ...fleet.pairs.flatMap((pair) => pair.nodes)]).size;
-  const word = seen.state === 'blind' ? (fleet.broker ? 'Too few nodes reporting' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `${heard} of ${plural(expected, 'node')} reporting`;
+  const all = [...fleet.nodes, ...unreportedNodes(fleet)];
+  const silent = all.filter((node) => node.stale || !node.report).map(({ name }) => name);
+  const word = seen.state === 'blind' ? (fleet.broker ? 'Too few nodes reporting' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `${all.length - silent.length} of ${plural(all.length, 'node')} reporting`;
+  if (seen.state === 'connected' && silent.length) {
+    const names = silent.length > 2 ? `${silent[0]} and ${silent.length - 1} more` : joinAnd(silent);
+    return ['observer', 'Controller', worst([known(seen.severity), 'warning']), word, `${names} ${silent.length === 1 ? 'is' : 'are'} not reporting.`];
+  }
   return ['observer', 'Controller', known(seen.severity), word, seen.state === 'connected' ? 'Connected to its MQTT broker.' : closed(sentence(seen.reason))];
 }
 
 function network({ nodes, pairs: all }) {
-  // The pairs of a node that is gone say nothing about the network.
+  // The pairs of a node that is gone are counted separately, because their links say nothing about the network.
   const gone = new Set(nodes.filter(isGone).map(({ name }) => name));
   const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
   if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair needs two nodes.'];
   const [lost, ill, away, bare, single] = [
     (pair) => pair.cut_off,
-    (pair) => rank(pair.severity) > rank('info') && !pair.paths.some(dead),
+    (pair) => rank(pair.severity) > rank('info') && !pair.paths.some(dead) && !moved(pair),
     moved,
     (pair) => pair.paths.length > 1 && !pair.cut_off && !covered(pair) && !moved(pair),
     (pair) => pair.paths.length < 2,
   ].map((is) => pairs.filter(is).length);
   const parts = [];
-  if (away) parts.push(`${away} on backup`);
-  if (ill) parts.push(`${ill} ${ill === 1 ? 'needs' : 'need'} attention`);
-  if (bare) parts.push(`${bare} without a proven standby`);
-  if (single) parts.push(`${single} without a backup path`);
-  if (pairs.length < all.length) parts.push(`${all.length - pairs.length} not counted because ${plural(gone.size, 'node is', 'nodes are')} not reporting`);
-  const words = parts.length ? closed(sentence(parts.join(', '))) : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : 'All on primary, standbys proven.';
-  const severity = worst(pairs.map((pair) => pair.network_severity));
-  return ['network', 'Network', severity, lost ? `${plural(lost, 'pair')} cut off` : `${plural(pairs.length, 'pair')} connected`, words];
+  const absent = all.length - pairs.length;
+  const unreachable = nodes.some((node) => node.liveness.state === 'node down');
+  if (away) parts.push(`${plural(away, 'pair is', 'pairs are')} on the backup.`);
+  if (ill) parts.push(`${plural(ill, 'pair needs', 'pairs need')} attention.`);
+  if (bare) parts.push(`${plural(bare, 'pair has', 'pairs have')} no working backup.`);
+  if (single) parts.push(`${plural(single, 'pair has', 'pairs have')} no backup path.`);
+  if (absent) parts.push(`${plural(absent, 'pair has', 'pairs have')} ${unreachable ? 'an unreachable node' : 'a stopped agent'}.`);
+  const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : 'Each one has a working backup.';
+  // A stopped agent answers no probes, but its routes may still carry traffic.
+  const absentSeverity = !absent ? 'ok' : unreachable ? 'critical' : 'unknown';
+  const severity = worst([absentSeverity, ...pairs.map((pair) => pair.network_severity)]);
+  const connected = `${absent ? `${pairs.length} of ` : ''}${plural(all.length, 'pair')} connected`;
+  return ['network', 'Network', severity, lost ? `${plural(lost, 'pair')} cut off` : connected, words];
 }
 
 function quorum({ quorum: view }) {
   if (!view.members.length && !view.voters) return ['quorum', 'Quorum', 'unknown', 'No etcd', closed(sentence(view.verdict.reason))];
-  return ['quorum', 'Quorum', known(view.severity), sentence(view.verdict.state.replaceAll('-', ' ')), margin(view)];
+  return ['quorum', 'etcd quorum', known(view.severity), sentence(view.verdict.state.replaceAll('-', ' ')), margin(view)];
 }
 
 const DID = { __proto__: null, failover: 'Last failover', adopt: 'Last failover', failback: 'Last failback', switchover: 'Last switchover', revert: 'Last rollback' };
 
 const worstStatus = (pairs) => worst(pairs.map((pair) => pair.status_severity));
 
-function deeds(fleet, ledger, moving, blocked) {
+function deeds(fleet, ledger, moving, blocked, asked) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const off = held.some((one) => one.scope === 'fleet');
   const places = [...new Set(held.map(({ scope, target }) => `${scope} ${target}`))];
@@ -107,10 +117,11 @@ function deeds(fleet, ledger, moving, blocked) {
   if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
   if (!fleet.leads) return ['deeds', 'Failover', severity, 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
   if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even if a path goes down.'];
-  if (fleet.observer.state === 'blind') return ['deeds', 'Failover', 'unknown', 'Agents only', 'The controller cannot move traffic.'];
-  if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'Show them'), '.', paused];
+  if (fleet.observer.state === 'blind') return ['deeds', 'Failover', 'unknown', 'Left to the agents', 'The controller cannot move traffic.'];
+  if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'See why on the Failover page'), '.', paused];
+  if (asked.length) return ['deeds', 'Failover', worstStatus(asked), `${plural(asked.length, 'move needs', 'moves need')} approval`, h('a', { href: '/failover' }, 'Approve on the Failover page'), '.', paused];
   const word = fleet.mode === 'auto' ? 'Automatic' : 'Needs approval';
   const last = ledger.find(({ action }) => action in DID);
-  if (!last) return ['deeds', 'Failover', severity, word, `No recent move.${paused}`];
-  return ['deeds', 'Failover', severity, word, `${paused} ${DID[last.action]} `, when(last.at), '.'];
+  if (!last) return ['deeds', 'Failover', severity, word, `No traffic has moved recently.${paused}`];
+  return ['deeds', 'Failover', severity, word, `${paused} ${DID[last.action]} at `, when(last.at), '.'];
 }

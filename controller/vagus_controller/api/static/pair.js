@@ -8,7 +8,7 @@ import { ABSENT, closed, duration, pathName, plural, sentence, share, text } fro
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, standingAge, stateAge, summaryOf } from './pairs.js';
+import { actualPath, figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, standingAge, stateAge, summaryOf } from './pairs.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
@@ -80,12 +80,12 @@ function draw(fleet) {
     time.refresh();
     timeline.load();
   }
-  replaceChildren(place('actions'), ...moveButtons(pair), h('button', { type: 'button', 'data-command': true, 'data-action': 'drill', 'data-pair': pair.name, 'data-key': 'drill' }, 'Drill'));
+  replaceChildren(place('actions'), ...moveButtons(pair), !pair.cut_off && h('button', { type: 'button', 'data-command': true, 'data-action': 'drill', 'data-pair': pair.name, 'data-key': 'drill' }, 'Drill'));
   replaceChildren(place('standing'), ...standingBody(fleet, pair));
   replaceChildren(place('paths'), ...pair.paths.map((path) => pathCard(pair, path)));
   drawTime(pair);
   timeline.draw('Nothing has happened to this pair yet.');
-  replaceChildren(place('routing'), ...routingFacts(pair));
+  replaceChildren(place('routing'), ...routingFacts(fleet, pair));
   drawWhy();
   place('all').href = `/events?${new URLSearchParams({ subject: pair.name })}`;
 }
@@ -106,10 +106,8 @@ function standingBody(fleet, pair) {
   ];
 }
 
-function routingFacts(pair) {
-  const uses = (path) => (path ? `uses ${pathName(path)}` : 'has no vagus route');
-  const [[a, b], [fromA, fromB]] = [pair.nodes, pair.observed];
-  const actual = fromA && fromA === fromB ? `Both nodes use ${pathName(fromA)}.` : `${a} ${uses(fromA)}, and ${b} ${uses(fromB)}.`;
+function routingFacts(fleet, pair) {
+  const actual = closed(sentence(actualPath(fleet, pair), pair.name));
   return [
     h('p', {}, pair.assigned && `The pair is assigned to ${pathName(pair.assigned)} ${ORIGINS[pair.origin]}. `, actual),
     pair.origin !== 'default' && pair.reason && labelled('Reason', closed(pair.reason)),
@@ -142,12 +140,12 @@ function pathCard(pair, path) {
       'div.card-head',
       {},
       h('h2', {}, path.path),
-      carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'carries traffic' : `carries traffic from ${carriers[0]}`),
+      carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`),
     ),
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(stateAge(path), pair.heard))),
     pathFacts(path),
     // A path that is down needs no second explanation of why it is not proven.
-    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withCode(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Both nodes have proven this path with real packets.' : withCode(closed(sentence(path.verdict.reason)))),
+    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withCode(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Test packets get through in both directions, so this path is proven.' : withCode(closed(sentence(path.verdict.reason)))),
     h(
       'details.fold',
       { 'data-key': 'measurements' },

@@ -6,7 +6,7 @@ import { named, serverTime } from './store.js';
 // A pair's primary path.
 export const home = (pair) => pair.paths[0]?.path ?? '';
 
-export const moved = (pair) => pair.assigned !== home(pair) || pair.observed.some((path) => path !== home(pair));
+export const moved = (pair) => pair.assigned !== home(pair) || pair.observed.some((path) => path !== '' && path !== home(pair));
 
 // A dead link has no round trip, though its agent remembers the last one.
 export const roundTrip = (link) => (link.state === 'down' ? null : link.rtt_s);
@@ -30,6 +30,8 @@ export const pathState = (path) => (worksRelayed(path) ? 'up' : stateLabel(path.
 
 // A path that loses some or all of this pair's traffic, as the controller judges it.
 export const dead = (path) => path.unusable;
+
+export const allPathsDown = (pair) => pair.paths.length > 0 && pair.paths.every((path) => pathState(path) === 'down');
 
 // Whether a path that carries nothing now could take over.
 export const covered = (pair) => pair.paths.some((path) => path.path !== pair.assigned && path.proven && !dead(path));
@@ -82,16 +84,24 @@ export const ORIGINS = {
   reflex: 'after a move by its agents',
 };
 
+// Say which path the two nodes' routes use, in a clause.
+export function actualPath(fleet, pair) {
+  const [first, second] = pair.observed;
+  if (first && first === second) return `both nodes use ${pathName(first)}`;
+  const uses = (node, path) => (path ? `uses ${pathName(path)}` : named(fleet.nodes, node) ? 'has no vagus route' : 'has not reported');
+  return pair.nodes.map((node, end) => `${node} ${uses(node, pair.observed[end])}`).join(', and ');
+}
+
 export function notProven({ path, unproven }) {
   return closed(sentence(`${pathName(path)} is not proven${unproven ? `, because ${unproven}` : ''}`));
 }
 
 // Describe the result of a pair's last drill, which is null if there was none.
 export function lastDrill(drill) {
-  if (!drill) return 'This pair has not been drilled yet.';
+  if (!drill) return 'Failover of this pair has not been tested with a drill yet.';
   const { at, ok, words, gap_s: gap } = drill;
   const elapsed = Math.max(serverTime() - at, 0);
-  const when = at ? ` ${elapsed < 1.5 ? 'just now' : ago(elapsed)}` : '';
+  const when = at ? ` ${ago(elapsed)}` : '';
   if (!ok) return `The last drill stopped early${when}. ${closed(sentence(words))}`;
   return `The last drill passed${when}${gap === null ? '' : gap ? `, with a gap of ${duration(gap)}` : ', with no gap in traffic'}.`;
 }

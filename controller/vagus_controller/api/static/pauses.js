@@ -4,6 +4,7 @@ import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
 import { closed, duration, sentence } from './format.js';
+import { where } from './forms.js';
 import { elapsed, named, store } from './store.js';
 import { toast } from './toast.js';
 import { withZone } from './zones.js';
@@ -59,8 +60,8 @@ function pauseList(fleet, pauses) {
         h(
           'p',
           {},
-          h('strong', {}, `${(SCOPES[pause.scope] ?? ((target) => target))(pause.target)} is paused. `),
-          `${closed(sentence(pause.reason))} `,
+          h('strong', {}, `Automatic failover is paused for ${where(pause)}. `),
+          `Reason: ${closed(pause.reason)} `,
           h('span.muted', {}, `The pause was set by ${pause.who} and ends in ${duration(Math.max(0, pause.expires_s - elapsed(fleet)))}.`),
         ),
         h('button', { type: 'button', 'data-action': 'resume', 'data-id': pause.id, 'data-command': true }, 'Resume'),
@@ -71,9 +72,9 @@ function pauseList(fleet, pauses) {
 
 export const pauseButton = (node) => h('button', { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-command': true, 'data-key': 'pause' }, 'Pause');
 
-// What a pause of `where` means.
-export const pauseMeans = (where) =>
-  `automatic failover is off for ${where}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic.`;
+// What a pause of `place` means.
+export const pauseMeans = (place) =>
+  `automatic failover is off for ${place}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic.`;
 
 // Clicks on the buttons above.
 export function onPauseClick(event) {

@@ -41,10 +41,13 @@ const OVERALL = { __proto__: null, 'under way': ['info', 'info'], done: ['ok', '
 
 // The ones under way, and the last that ended.
 export function progressBody(plans, drills) {
-  const all = [...plans.map((plan) => ['plan', plan]), ...drills.map((drill) => ['drill', drill])].sort(
+  // "Latest decisions" lists the automatic moves that succeeded, with one entry per failover.
+  // A drill's own entry covers its two moves.
+  const shown = plans.filter((plan) => !plan.drill && (plan.who !== 'vagus' || plan.state !== 'done'));
+  const all = [...shown.map((plan) => ['plan', plan]), ...drills.map((drill) => ['drill', drill])].sort(
     ([, a], [, b]) => (b.state === 'under way') - (a.state === 'under way') || a.age_s - b.age_s,
   );
-  if (!all.length) return [h('p.empty', {}, 'No plans or drills yet.')];
+  if (!all.length) return [h('p.empty', {}, 'No drill or manual move has run recently, and nothing is moving.')];
   return all.slice(0, LATEST).map(([kind, one]) => (kind === 'plan' ? planBody(one) : drillBody(one)));
 }
 
@@ -57,7 +60,7 @@ function frame(kind, one, ...content) {
   return h(
     'details.progress',
     { 'data-key': `${kind} ${one.id}`, open },
-    h('summary', {}, icon(shape, severity, 18), h('span', {}, h('strong', {}, sentence(withPairs(one.what))), ` ${one.state}`), h('span.muted', {}, `by ${one.who}, `, since(one.age_s, one.heard, 'ago'))),
+    h('summary', {}, icon(shape, severity, 18), h('span', {}, h('strong', {}, sentence(withPairs(one.what))), `: ${one.state}`), h('span.muted', {}, `started by ${one.who}, `, since(one.age_s, one.heard, 'ago'))),
     one.reason && h('p.muted', {}, closed(sentence(one.reason))),
     one.outcome && h('p.note.warning', {}, closed(sentence(one.outcome))),
     content,

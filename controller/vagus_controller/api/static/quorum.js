@@ -8,7 +8,7 @@ import { named } from './store.js';
 
 // The margin in words: how many more members may fail.
 export function margin(quorum) {
-  if (quorum.margin === null) return 'Failure tolerance is unknown.';
+  if (quorum.margin === null) return 'It is not known how many members may fail.';
   if (quorum.margin < 0 || quorum.verdict.state === 'lost') return 'etcd accepts no writes without a majority.';
   if (quorum.margin === 0) return 'One more failure loses quorum.';
   return `Survives the loss of ${plural(quorum.margin, 'member')}.`;
@@ -36,8 +36,8 @@ function card(fleet, slow) {
       'dl.facts',
       {},
       fact('Leader', text(quorum.leader)),
-      fact('Term', number(quorum.term)),
-      fact('Answering', `${quorum.answering} of ${quorum.voters}`),
+      fact('Raft term', number(quorum.term)),
+      fact('Members answering', `${quorum.answering} of ${quorum.voters}`),
       fact('Leader changes', `${quorum.leader_changes_1h} in the last hour`),
     ),
     h('ul.members', { 'aria-label': 'Members' }, quorum.members.map((member) => memberLine(member, fleet))),
@@ -66,7 +66,7 @@ function memberLine(member, fleet) {
   const leader = member.node === quorum.leader;
   const [shape, severity] = memberState(member);
   const facts = isGone(named(fleet.nodes, member.node))
-    ? [shape === 'down' ? 'its node is down' : 'its agent is stopped']
+    ? [shape === 'down' ? 'its node is unreachable' : 'its agent is stopped']
     : etcd?.answering
     ? [
         etcd.read_error ? `read failed: ${etcd.read_error}` : `reads take ${duration(etcd.read_s)}`,
@@ -80,7 +80,7 @@ function memberLine(member, fleet) {
     icon(shape, severity, 14),
     h('a.member-name', { href: `/nodes/${encodeURIComponent(member.node)}` }, member.node),
     leader && h('span.tag', {}, 'leader'),
-    h('span.muted.grow', {}, facts.join(' · '), member.age_s !== null && [facts.length ? ' · ' : '', 'seen ', since(member.age_s, quorum.heard, 'ago')]),
+    h('span.muted.grow', {}, facts.join(' · '), member.age_s !== null && [facts.length ? ' · ' : '', 'checked ', since(member.age_s, quorum.heard, 'ago')]),
   );
 }
 

@@ -18,8 +18,8 @@ export const MOODS = {
 
 const MODES = {
   __proto__: null,
-  auto: ['automatic', 'Automatic failover is on'],
-  recommend: ['recommend only', 'Each move waits for an operator’s approval'],
+  auto: ['automatic failover', 'Automatic failover is on'],
+  recommend: ['moves need approval', 'Each move waits for an operator’s approval'],
 };
 
 const place = (id) => document.getElementById(id);
@@ -100,7 +100,7 @@ function drawTop() {
 function identity(fleet) {
   const severity = known(fleet.severity);
   const held = [...fleet.pauses, ...(fleet.windows ?? [])].some((one) => one.scope === 'fleet');
-  const [mode, meaning] = held ? ['paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off'] : MODES[fleet.mode] ?? [fleet.mode, ''];
+  const [mode, meaning] = held ? ['failover paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off'] : MODES[fleet.mode] ?? [fleet.mode, ''];
   return [
     h('span.fleet-name', {}, fleet.fleet),
     h('span.chip', { title: meaning }, mode),

@@ -5,6 +5,7 @@ import { h, icon, redraw } from './dom.js';
 import { duration, known, plural, rank } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { labelPlace, linksOf, MOST_LINKED, NARROW, ring, sitesOf } from './sites.js';
+import { unreportedNodes } from './unreported.js';
 
 /**
  * @import {Box, Link, Site, State, Strand} from './sites.js'
@@ -32,7 +33,7 @@ let drawnAt = -Infinity;
 export function drawMap(target, fleet, width) {
   if (fleet.nodes.length > LARGE && performance.now() - drawnAt < LARGE_EVERY_MS) return;
   drawnAt = performance.now();
-  const { sites, single } = sitesOf(fleet.nodes);
+  const { sites, single } = sitesOf(fleet.nodes, unreportedNodes(fleet));
   const links = linksOf(fleet, sites);
   const linked = sites.length > 1 && sites.length <= MOST_LINKED;
   const cards = sites.map((site) => card(fleet, site, links, linked));
@@ -200,6 +201,6 @@ function legend(links) {
     'ul.legend',
     {},
     [...keys.values()].map((strand) => h('li', {}, h('svg', { viewBox: '0 0 26 10', width: 26, height: 10, 'aria-hidden': 'true' }, line(strand, 'M1 5H25')), WORDS[strand.state])),
-    h('li', {}, h('span.dot', { 'data-etcd': 'member' }, icon('up', 'ok')), 'etcd'),
+    h('li', {}, h('span.dot', { 'data-etcd': 'member' }, icon('up', 'ok')), 'etcd member'),
   );
 }

@@ -47,11 +47,13 @@ function stateOf(pair) {
 /**
  * Group nodes into sites, sorted by name. If a small fleet has only one site, or none, each node becomes its own site
  * so that the links between nodes are visible.
- * @param {Api.NodeView[]} nodes
+ * @param {Api.NodeView[]} reported
+ * @param {Api.NodeView[]} unreported nodes that have never reported, so that their site is unknown
  * @returns {{sites: Site[], single: boolean}}
  */
-export function sitesOf(nodes) {
-  const single = nodes.length <= MOST_LINKED && new Set(nodes.map(({ site }) => site)).size === 1;
+export function sitesOf(reported, unreported) {
+  const nodes = [...reported, ...unreported];
+  const single = nodes.length <= MOST_LINKED && new Set(reported.map(({ site }) => site)).size === 1;
   /** @type {Map<string, Site>} */
   const found = new Map();
   for (const node of nodes) {

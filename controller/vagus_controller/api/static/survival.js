@@ -46,10 +46,10 @@ function riskList(risks) {
   return h('ul.risks', {}, lines);
 }
 
-/** @param {string} name @param {Api.RemainingView | null} left */
-function fact(name, left) {
+/** @param {string} name @param {Api.RemainingView | null} left @param {string} unit */
+function fact(name, left, unit = '') {
   const marked = left && left.severity !== 'ok';
-  return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left?.text ?? ABSENT));
+  return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left ? left.text + unit : ABSENT));
 }
 
 /** @param {Api.ScenarioView} scenario */
@@ -59,7 +59,7 @@ function card(scenario) {
     'section.card',
     { 'data-key': `${scenario.kind} ${scenario.name}`, 'aria-label': scenario.title },
     h('div.card-head', {}, h('h2', {}, scenario.title), h(`p.status-line.text-${severity}`, {}, icon(severity, severity), scenario.verdict)),
-    h('dl.facts', {}, fact('Pairs left', scenario.pairs), fact('Pod pairs left', scenario.pods), fact('Quorum', scenario.quorum)),
+    h('dl.facts', {}, fact('Pairs still connected', scenario.pairs), scenario.pods && fact('Pairs whose pods connect', scenario.pods), fact('etcd quorum', scenario.quorum, ' members')),
     riskList(scenario.risks),
   );
 }

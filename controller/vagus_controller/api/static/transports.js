@@ -1,11 +1,12 @@
 // How tunnels connect pairs (on the LAN, directly, through a relay), and what the fleet's own relays carry.
 
 import { h } from './dom.js';
-import { ABSENT, bytes, plural, relay } from './format.js';
+import { ABSENT, bytes, joinAnd, pathName, plural, relay, sentence } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl } from './pairs.js';
 
 const WORDS = { __proto__: null, lan: 'LAN', direct: 'direct', relayed: 'relayed' };
+const HOW = { __proto__: null, lan: 'over a LAN', direct: 'directly', relayed: 'through a relay' };
 // A longer list of pairs is folded.
 const MOST_PAIRS = 12;
 
@@ -25,11 +26,11 @@ export function transportLines(fleet) {
     }
   }
   return [...counts].map(([path, count]) => {
-    const parts = Object.keys(WORDS).filter((how) => count[how]).map((how) => `${count[how]} ${WORDS[how]}`);
+    const parts = Object.keys(WORDS).filter((how) => count[how]).map((how, index) => `${index ? count[how] : plural(count[how], 'pair')} ${HOW[how]}`);
     const relays = fleet.nodes.flatMap(({ name, relaying }) =>
-      relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' · ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}`]),
+      relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}.`]),
     );
-    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, path), `: ${parts.join(', ')}`, relays);
+    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, sentence(pathName(path))), ` connects ${joinAnd(parts)}.`, relays);
   });
 }
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents import advice_text
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
-from vagus_controller.models.phrases import count, join_limited, path_name
+from vagus_controller.models.phrases import count, join_and, join_limited, path_name
 
 VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
@@ -20,7 +20,7 @@ NO_PODS: Final = (
 )
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
-BROKER_OUTSIDE: Final = "The broker and the controller are assumed to survive wherever they run outside the fleet."
+BROKER_OUTSIDE: Final = "This forecast assumes that an MQTT broker or controller outside the fleet keeps running."
 _DOCTOR: Final = "Run `sudo vagus-agent doctor` on {node}: it names the setting that fixes this."
 _ADDRESSES: Final = "`addresses` in its agent.toml, then run `sudo vagus-agent setup` there"
 _RELOAD_AGENT: Final = "sudo systemctl reload vagus-agent"
@@ -56,11 +56,8 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
 
     `subjects` names the paths, hosts or sites whose failure leads to `answer`.
     """
-    names = (
-        join_limited(subjects, 4)
-        if len(subjects) > 4
-        else " or ".join(filter(None, (", ".join(subjects[:-1]), subjects[-1])))
-    )
+    shown = subjects if len(subjects) <= 5 else (*subjects[:4], f"any of {len(subjects) - 4} others")
+    names = " or ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))
     return {
         "yes": "Yes. The rest of the fleet would keep working after any one of these failures.",
         "partly": f"Some traffic would stop with the loss of {names}.",
@@ -79,15 +76,19 @@ def quorum(prediction: QuorumPrediction) -> str:
 
 
 def silent(names: Sequence[str]) -> str:
-    return f"Not reporting, and counted as failed already: {join_limited(names, 8)}."
+    return f"{_list(names, 8)} {'is' if len(names) == 1 else 'are'} not reporting, and counted as failed in every case."
 
 
 def without_agent(names: Sequence[str]) -> str:
     return f"Not counted, and not protected: Kubernetes Nodes without an agent ({join_limited(names, 8)})."
 
 
+def _list(names: Sequence[str], limit: int = 3) -> str:
+    return join_and(names) if len(names) <= limit else join_limited(names, limit)
+
+
 def _names(pairs: Sequence[Pair]) -> str:
-    return join_limited([f"{a} ↔ {b}" for a, b in pairs])
+    return _list([f"{a} ↔ {b}" for a, b in pairs])
 
 
 def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
@@ -107,7 +108,10 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advi
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
         case LossCause.HELD:
-            remedy = 'End the pause or window, or allow automatic moves (`mode = "auto"`, `automatic = true`).'
+            remedy = (
+                'End any pause or maintenance window. Automatic moves also need `failover.mode = "auto"` in '
+                "controller.toml, and `automatic = true` in agent.toml."
+            )
             return Advice(f"{lost}: failover is blocked, because {detail}.", remedy)
         case LossCause.LIMIT:
             text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
@@ -138,22 +142,25 @@ def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
 
 
 def exposed(pairs: Sequence[Pair]) -> Advice:
-    return Advice(f"{_names(pairs)} would keep working, but lose the backup path with its relay.", _SECOND_RELAY)
+    text = f"{_names(pairs)} would keep working, but without a backup path, because its relay would be down."
+    return Advice(text, _SECOND_RELAY)
 
 
 def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
     need = f"etcd needs {prediction.needed} of {count(prediction.voters, 'member')}"
     if prediction.survives is None:
-        text = f"{need}, and only {prediction.left} would be proven to work together."
-        return Advice(text, f"Run an agent with [etcd] on {join_limited(prediction.unknown) or 'every member'}.")
+        text = f"{need}, but vagus can confirm only {prediction.left} that would keep working."
+        members = _list(prediction.unknown) or "every member"
+        return Advice(text, f"Run an agent on {members}, with an [etcd] section in agent.toml.")
     if prediction.pinned:
-        text = f"Quorum would be lost: the etcd addresses of {join_limited(prediction.pinned)} do not fail over."
+        text = f"Quorum would be lost: the etcd addresses of {_list(prediction.pinned)} do not fail over."
         return Advice(text, f"Add each member's peer address to {_ADDRESSES}.")
     if prediction.voters - len(prediction.failed) >= prediction.needed:
-        return Advice("Quorum would be lost: its members could not reach each other.", "Fix the members' pairs first.")
-    text = f"Quorum would be lost: {need}, and {join_limited(prediction.failed)} would be down."
+        text = "Quorum would be lost: the etcd members could not reach each other."
+        return Advice(text, "Repair the paths between the etcd members first.")
+    text = f"Quorum would be lost: {need}, and {_list(prediction.failed)} would be down."
     if already := [name for name in prediction.failed if name not in outcome.failure.nodes]:
-        return Advice(text, f"Restore the member on {join_limited(already)}.")
+        return Advice(text, f"Get etcd working again on {_list(already)}.")
     return Advice(text, "Run three etcd members in three different sites.")
 
 

@@ -69,8 +69,8 @@ def test_unrelated_faults_are_listed_separately() -> None:
         ("link", ("berlin-2--berlin-3",), 1),
         ("load", ("berlin-4",), 0),
     ]
-    assert faults[0].text == "vps is unreachable; 48 pairs lost their standby, but etcd kept its leader"
-    assert faults[1].text.endswith("12 pairs moved to the backup, 4 pairs cannot fail over")
+    assert faults[0].text == "vps is unreachable; 48 pairs lost their relayed standby path, but etcd kept its leader"
+    assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs cannot fail over")
 
 
 def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
@@ -93,6 +93,15 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.run(120)
     assert fleet.view().severity is Severity.OK
     assert availability_total(fleet).overlay_down_s == pytest.approx(38, abs=2)
+
+
+def test_summary_says_that_the_overlay_works_again_even_if_it_is_relayed() -> None:
+    fleet = SimulatedFleet({"lima": ("lima-1",), "tokyo": ("tokyo-1",), "cloud": ("vps",)})
+    for cut in (True, False):
+        fleet.set_path("overlay", ["tokyo-1"], cut=cut)
+        fleet.run(20)
+    assert "relayed" in {pair.paths[0].transport for pair in fleet.view().pairs if "tokyo-1" in pair.nodes}
+    assert fleet.view().summary == "The traffic of tokyo-1 is on the backup; the overlay is working now"
 
 
 def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader() -> None:

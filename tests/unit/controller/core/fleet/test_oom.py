@@ -97,7 +97,7 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     assert f"etcd on a was {KILLED}" in cluster.notifications[-1].text
     assert cluster.engine.quorum_verdict.facts.oom_killed == ("a",)
     assert f"etcd on a was {KILLED}" in cluster.engine.quorum_verdict.reason
-    assert cluster.summary[0].startswith(f"etcd quorum is at risk: a does not answer, {KILLED}")
+    assert cluster.summary[0].startswith(f"etcd quorum is at risk: etcd on a does not answer, {KILLED}")
 
 
 def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: EtcdHarness) -> None:
