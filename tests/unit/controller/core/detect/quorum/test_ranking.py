@@ -191,7 +191,7 @@ def test_etcd_refusing_writes_is_reported_ahead_of_a_dead_node(node_dies_first: 
     for step in steps[::-1] if node_dies_first else steps:
         step(cluster)
         cluster.run(40)
-    assert cluster.summary[0].startswith("etcd needs attention: alarm NOSPACE on a; writes are refused, and c does not")
+    assert cluster.summary[0].startswith("etcd needs attention: alarm NOSPACE on a; writes are refused, and etcd on c")
     assert CauseView(kind="liveness", scope="node", target="c", path="", state="node down") in [
         sent.cause for sent in cluster.notifications
     ]
