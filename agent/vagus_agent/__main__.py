@@ -35,8 +35,8 @@ lazy.postpone(
 )
 
 from vagus_agent.config import Config  # noqa: E402
-from vagus_agent.diagnostics.phrases import count  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
+from vagus_protocol.phrases import count  # noqa: E402
 from vagus_runtime.output import handle_output_errors  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
 from vagus_runtime.settings import read_toml  # noqa: E402

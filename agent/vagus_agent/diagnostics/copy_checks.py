@@ -11,9 +11,9 @@ from vagus_agent.config import Config
 from vagus_agent.copies.table import TABLE
 from vagus_agent.diagnostics import volume
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus
-from vagus_agent.diagnostics.phrases import join_names
 from vagus_agent.links.obstacle import Obstacle
 from vagus_protocol.messages import Copies, CopyState, CopySupport
+from vagus_protocol.phrases import join_names
 
 # The kernel modules that the table vagus-copies needs. The kernel loads them when the agent writes the table.
 MODULES: Final = ("nf_tables", "nft_dup_ipv4", "nft_dup_ipv6", "nft_log", "nfnetlink_log", "nft_limit", "nft_hash")

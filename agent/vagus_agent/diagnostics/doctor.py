@@ -30,7 +30,6 @@ from vagus_agent.diagnostics.checks.tailscale import (
 )
 from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
-from vagus_agent.diagnostics.phrases import count, join_names, path_name
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
 from vagus_agent.diagnostics.wrapping import terminal_width
 from vagus_agent.kernel import host
@@ -45,6 +44,8 @@ from vagus_agent.routing.steering import rules_ahead
 from vagus_agent.settings import loader
 from vagus_agent.unprotected import findings as unprotected_findings
 from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport
+from vagus_protocol.path_names import path_name
+from vagus_protocol.phrases import count, join_names
 from vagus_runtime import threads
 
 _CAP_NET_ADMIN: Final = 12

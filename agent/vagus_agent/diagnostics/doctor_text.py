@@ -7,9 +7,9 @@ from typing import Final
 
 from vagus_agent.config import Config
 from vagus_agent.diagnostics.finding import Finding
-from vagus_agent.diagnostics.phrases import count
 from vagus_agent.diagnostics.wrapping import wrap
 from vagus_protocol.messages import UnprotectedCode
+from vagus_protocol.phrases import count
 
 # The number of findings that are printed for one remedy, unless --verbose is given.
 _MAX_PER_REMEDY: Final = 3

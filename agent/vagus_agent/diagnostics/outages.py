@@ -13,10 +13,11 @@ from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, RESTART_TAILSCALE
 from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.model import ANSWERING_STATES, HostFacts
-from vagus_agent.diagnostics.phrases import join_names, path_name
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.overlay.checks import TailscalePeer, TailscaleView
 from vagus_protocol.messages import Relay
+from vagus_protocol.path_names import path_name
+from vagus_protocol.phrases import join_names
 
 # These obstacles harm traffic but let probes pass, so they cannot explain why a link does not answer.
 _NOT_CAUSES: Final = frozenset(

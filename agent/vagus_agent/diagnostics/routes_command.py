@@ -12,7 +12,6 @@ import msgspec
 
 from vagus_agent.cluster import changes
 from vagus_agent.config import Config
-from vagus_agent.diagnostics.phrases import count
 from vagus_agent.diagnostics.wrapping import terminal_width, wrap
 from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
@@ -20,6 +19,7 @@ from vagus_agent.routing import layout
 from vagus_agent.routing.layout import OVERRIDE_METRIC
 from vagus_agent.routing.steering import clear as clear_kernel
 from vagus_agent.routing.steering import installed_overrides, rules_ahead
+from vagus_protocol.phrases import count
 
 _NOTES = {"ok": "", "missing": "MISSING", "left-over": "left over"}
 

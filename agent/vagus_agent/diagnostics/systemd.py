@@ -7,9 +7,9 @@ import logging
 from collections.abc import Collection, Sequence
 
 from vagus_agent.config import Address
-from vagus_agent.diagnostics.phrases import join_names
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import LinkState
+from vagus_protocol.phrases import join_names
 from vagus_runtime.sdnotify import Notifier
 
 log = logging.getLogger("vagus")

@@ -380,7 +380,7 @@ class Engine:
             self._decide(now, [pair])
         self.outbox.notices(notices)
         if node in self.fleet.nodes and self._should_record(event):
-            severity = Severity.WARNING if event.warning else Severity.INFO
+            severity = _event_severity(event)
             self.outbox.event(
                 node, event.kind.value, subject(node, event.peer, event.path), engine_text.agent_event(event), severity
             )
@@ -815,3 +815,11 @@ class Engine:
 
     def _send_roster(self, node: str, payload: bytes) -> None:
         self.outbox.publish(topics.roster(self.config.fleet, node), payload)
+
+
+def _event_severity(event: Event) -> Severity:
+    """Return the severity of an agent's event. For a link event, it shows whether the link came up or went down."""
+    state = next((link.state for link in event.links if link.path == event.path), None)
+    if event.warning or state is LinkState.DOWN:
+        return Severity.WARNING
+    return Severity.OK if state is LinkState.UP else Severity.INFO

@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, say, verb, with_stop
+from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, print_wrapped, verb, with_stop
 from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_time, table
@@ -22,17 +22,19 @@ def print_incidents(
 ) -> None:
     """Print a list of incidents. `every` is whether closed incidents were requested too."""
     if not views:
-        say(console, empty_message("There are no incidents" if every else "There are no open incidents", about))
+        print_wrapped(
+            console, empty_message("There are no incidents" if every else "There are no open incidents", about)
+        )
         return
     if still_open := sorted((view for view in views if view.state == "open"), key=lambda view: -rank(view.severity)):
         number, worst = len(still_open), still_open[0]
         advice = f"To see what to do, run `vagusctl incident {worst.id}`."
         explain(console, f"{count(number, 'incident')} {verb(number, 'is', 'are')} open.", worst.severity, advice)
     else:
-        say(console, "All of these incidents are closed.", Severity.OK)
+        print_wrapped(console, "All of these incidents are closed.", Severity.OK)
     console.print()
     columns = (
-        *(TableColumn("id"), TableColumn("state"), TableColumn("started (UTC)", 1), TableColumn("for", 2)),
+        *(TableColumn("id"), TableColumn("state"), TableColumn("started (UTC)", 1), TableColumn("lasted", 2)),
         TableColumn("what", wraps=True),
     )
     rows = [
@@ -49,7 +51,7 @@ def print_incident(
     is_open = view.state == "open"
     explain(
         console,
-        with_stop(f"Incident {view.id}{'' if is_open else ' is closed'}: {view.title}"),
+        with_stop(f"Incident {view.id}{'' if is_open else ' is closed. Its title was'}: {view.title}"),
         view.severity if is_open else None,
         *(_advice(view, faults) if is_open else [NO_ACTION]),
         sentence(view.did),
@@ -59,8 +61,8 @@ def print_incident(
     )
     bullets(console, "Notes", [f"{note.who} wrote on {format_time(note.at)}: {note.text}" for note in view.notes])
     if view.why:
-        heading(console, "Cause")
-        say(console, view.why)
+        heading(console, "Cause" if is_open and not all(each.over for each in view.troubles) else "Cause at the time")
+        print_wrapped(console, view.why)
     bullets(console, "Not known", view.doubts)
     if verbose:
         _print_findings(console, view)
@@ -76,7 +78,9 @@ def _advice(view: IncidentView, faults: Sequence[FaultView]) -> list[str]:
 
 
 def _describe(view: IncidentView) -> str:
-    summary, owner = "; ".join(filter(None, (view.title, view.did))), _describe_owner(view)
+    # If pairs cannot fail over, `did` would repeat the title.
+    is_stuck = any(trouble.state == "stuck" and not trouble.over for trouble in view.troubles)
+    summary, owner = "; ".join(filter(None, (view.title, "" if is_stuck else view.did))), _describe_owner(view)
     return f"{with_stop(summary)} {owner}" if owner else summary
 
 
@@ -112,7 +116,7 @@ def _print_findings(console: Console, view: IncidentView) -> None:
     ]
     table(console, columns, rows, "All findings have cleared.")
     if view.troubles_total > len(view.troubles):
-        say(console, f"{view.troubles_total - len(view.troubles)} more are not listed.")
+        print_wrapped(console, f"{view.troubles_total - len(view.troubles)} more are not listed.")
 
 
 def _print_steps(console: Console, view: IncidentView) -> None:

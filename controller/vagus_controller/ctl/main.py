@@ -29,7 +29,7 @@ from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.nodes import nodes
 from vagus_controller.ctl.output import Json, Verbose, new_console, parse_duration, show
 from vagus_controller.ctl.pairs import print_pairs
-from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.settings import (
     Kinds,
@@ -87,7 +87,11 @@ _USAGE_ERROR: Final = typer.BadParameter.__mro__[1]
 
 app = typer.Typer(
     name="vagusctl",
-    help="Show the state of a vagus fleet, and move its traffic between the overlay and the backup.",
+    help=(
+        "Show the state of a vagus fleet, and move its traffic between the overlay and the backup.\n\n"
+        "A pair is two nodes, such as berlin--tokyo. Its traffic uses one path: the overlay, which is usually "
+        "Tailscale, or the backup network. A standby path is proven if it has passed recent tests."
+    ),
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
@@ -212,7 +216,7 @@ def _discard_output() -> None:
 
 def _exit_with_error(message: str, code: int) -> NoReturn:
     with contextlib.suppress(OSError):
-        say(new_console(stderr=True), f"vagusctl: {message}")
+        print_wrapped(new_console(stderr=True), f"vagusctl: {message}")
         sys.stderr.flush()
     sys.exit(code)
 
@@ -262,7 +266,9 @@ def _common(
 def status(
     context: typer.Context,
     verbose: Verbose = False,
-    hide_guide: Annotated[bool, typer.Option("--hide-guide", help="Stop showing the steps for a new fleet.")] = False,
+    hide_guide: Annotated[
+        bool, typer.Option("--hide-guide", help="Stop showing the setup steps for a new fleet.")
+    ] = False,
     json: Json = False,
 ) -> None:
     """Show what is wrong, and whether you have to act."""
@@ -280,7 +286,7 @@ def status(
 
 @app.command()
 def links(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
-    """Show which path each pair uses, and if its standby is proven.
+    """Show each pair's path, and whether it can fail over.
 
     A standby is proven if recent tests from both nodes show that it can carry the traffic.
     """
@@ -331,7 +337,7 @@ def events(
     """List what has happened, newest first.
 
     A failover is one entry, however many pairs it moved. --verbose expands each entry into its events and decisions.
-    --json prints the single events.
+    --json prints the individual events.
     """
     client = _client(context)
     if json:
@@ -417,7 +423,7 @@ def switchover(
 
 @app.command()
 def plans(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
-    """Show the progress of moves of several pairs."""
+    """List the current and recent moves of traffic."""
     data = _client(context).request("GET", "/plans")
     show(json, data, tuple[PlanView, ...], partial(moves.print_plans, verbose=verbose))
 
@@ -730,7 +736,7 @@ def _fleet(context: typer.Context) -> FleetView:
 
 
 def _confirm(json: bool, data: bytes, message: str) -> None:
-    show(json, data, IncidentView, lambda console, _incident: say(console, message))
+    show(json, data, IncidentView, lambda console, _incident: print_wrapped(console, message))
 
 
 def _post_command(context: typer.Context, path: str, body: dict[str, Any], json: bool, held_on: str = "") -> None:

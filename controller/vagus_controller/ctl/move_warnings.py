@@ -10,7 +10,7 @@ import typer
 
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.output import new_console
-from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.models.names import fold, parse_pair, same_name
 from vagus_controller.models.phrases import count
 from vagus_controller.models.views import FleetView, MoveWarning
@@ -29,9 +29,9 @@ def warn(client: ApiClient, scope: str, targets: Sequence[str], *, may_prompt: b
     warnings.sort(key=lambda warning: warning.code != UnprotectedCode.TAILSCALE_SESSION)
     console = new_console(stderr=True)
     for warning in warnings[:_MAX_SHOWN]:
-        say(console, f"Warning: {warning.text}")
+        print_wrapped(console, f"Warning: {warning.text}")
     if len(warnings) > _MAX_SHOWN:
-        say(console, f"To see {count(len(warnings) - _MAX_SHOWN, 'more warning')}, run `vagusctl survival`.")
+        print_wrapped(console, f"To see {count(len(warnings) - _MAX_SHOWN, 'more warning')}, run `vagusctl survival`.")
     cuts_session = bool(warnings) and warnings[0].code == UnprotectedCode.TAILSCALE_SESSION
     interactive = may_prompt and sys.stdin.isatty() and sys.stdout.isatty()
     if cuts_session and interactive and not typer.confirm("Move the traffic anyway?", err=True):

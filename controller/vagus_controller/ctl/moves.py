@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, say, with_stop
+from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, print_wrapped, with_stop
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, table
 from vagus_controller.models.phrases import count, path_name, sentence
@@ -69,16 +69,21 @@ def print_plan(console: Console, view: PlanView) -> None:
 
 
 def print_plans(console: Console, views: Sequence[PlanView], *, verbose: bool = False) -> None:
+    has_drills = any(view.drill for view in views)
+    views = [view for view in views if not view.drill]
     if not views:
-        say(console, "No traffic has been moved since this controller started.")
+        only_drills = "Only drills have moved traffic recently. To see them, run `vagusctl drills`."
+        print_wrapped(
+            console, only_drills if has_drills else "No traffic has been moved since this controller started."
+        )
         return
     if running := [view for view in views if view.state == "under way"]:
         for view in running:
-            say(console, f"Plan {view.id}, the {view.what}, is running.", Severity.INFO)
+            print_wrapped(console, f"Plan {view.id}, the {view.what}, is running.", Severity.INFO)
     elif views[0].state == "stopped":
         _print_plan_state(console, views[0])
     else:
-        say(console, "No plan is running.")
+        print_wrapped(console, "No plan is running. These recent plans each moved the traffic of some pairs.")
     console.print()
     columns = (
         *(TableColumn("plan"), TableColumn("started", 1), TableColumn("by", 2), TableColumn("state")),
@@ -107,15 +112,17 @@ def _print_plan_state(console: Console, view: PlanView) -> None:
     elif view.state == "under way":
         explain(console, f"{name} is running.", severity, "To follow it, run `vagusctl plans`.")
     elif view.state == "done":
-        say(console, f"{name} is done.", severity)
+        print_wrapped(console, f"{name} is done.", severity)
     else:
-        say(console, with_stop(f"{name} stopped {view.outcome}".rstrip()), severity)
+        print_wrapped(console, with_stop(f"{name} stopped {view.outcome}".rstrip()), severity)
 
 
 def print_drills(console: Console, views: Sequence[DrillView]) -> None:
     """Print the state of the newest drill, and a table of all drills."""
     if not views:
-        say(console, "There has been no drill since this controller started. To start one, run `vagusctl drill PAIR`.")
+        print_wrapped(
+            console, "There has been no drill since this controller started. To start one, run `vagusctl drill PAIR`."
+        )
         return
     print_drill_state(console, views[0])
     console.print()
@@ -135,7 +142,7 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
     table(console, columns, rows, "")
     for drill in views[1:]:
         if drill.outcome:
-            say(console, with_stop(f"Drill {drill.id} {drill.outcome}"), Severity.WARNING)
+            print_wrapped(console, with_stop(f"Drill {drill.id} {drill.outcome}"), Severity.WARNING)
 
 
 def print_drill_state(console: Console, drill: DrillView) -> None:

@@ -12,11 +12,11 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import explain, say, some_names, verb
+from vagus_controller.ctl.prose import explain, print_wrapped, verb
 from vagus_controller.ctl.ratings import current_system, is_stale, node_label, node_severity, state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table
-from vagus_controller.models.phrases import count
+from vagus_controller.models.phrases import count, join_names
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import NodeView
 from vagus_protocol.messages import System
@@ -129,7 +129,7 @@ def describe_problems(node: NodeView) -> list[str]:
 def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
     """Print which nodes need attention, the table of all nodes, and the traffic that they relay."""
     if not nodes:
-        say(console, "No node has reported yet. To add one, run `vagusctl nodes add NAME`.")
+        print_wrapped(console, "No node has reported yet. To add one, run `vagusctl nodes add NAME`.")
         return
     _print_summary(console, nodes)
     console.print()
@@ -153,13 +153,17 @@ def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
     troubled = [node for node in nodes if rank(node_severity(node)) > rank(Severity.INFO)]
     if not troubled:
         subject = "The only node is" if len(nodes) == 1 else f"All {len(nodes)} nodes are"
-        say(console, f"{subject} healthy.", Severity.OK)
+        print_wrapped(console, f"{subject} healthy.", Severity.OK)
         return
     troubled.sort(key=lambda node: -rank(node_severity(node)))
+    if all(node.liveness.state == "unknown" for node in troubled):
+        headline = f"The state of {len(troubled)} of {count(len(nodes), 'node')} is unknown."
+        explain(console, headline, node_severity(troubled[0]), "To see why, run `vagusctl status`.")
+        return
     share = f"{len(troubled)} of {count(len(nodes), 'node')} {verb(len(troubled), 'has', 'have')}"
     explain(
         console,
-        f"{share} a problem: {some_names(node.name for node in troubled)}.",
+        f"{share} a problem: {join_names(node.name for node in troubled)}.",
         node_severity(troubled[0]),
         f"To see what to do, run `vagusctl why {troubled[0].name}`.",
     )

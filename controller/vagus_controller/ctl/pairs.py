@@ -8,10 +8,10 @@ from typing import Final
 
 from rich.console import Console
 
-from vagus_controller.ctl.prose import NO_ACTION, explain, heading, say, some_names, verb
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, print_wrapped, verb
 from vagus_controller.ctl.ratings import pair_severity, pair_summary
 from vagus_controller.ctl.tables import NO_PAIRS, print_copies, print_links, print_verdicts
-from vagus_controller.models.phrases import count, join_and, path_name
+from vagus_controller.models.phrases import count, join_and, join_names, path_name
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import PairView
 
@@ -21,12 +21,12 @@ _MAX_PROBLEMS: Final = 5
 
 def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = False) -> None:
     if not pairs:
-        say(console, NO_PAIRS)
+        print_wrapped(console, NO_PAIRS)
         return
     if len(pairs) == 1:
         print_pair(console, pairs[0])
     elif troubled(pairs):
-        say(console, _describe_paths(pairs))
+        print_wrapped(console, _describe_paths(pairs))
         console.print()
         print_problems(console, pairs)
     else:
@@ -65,11 +65,11 @@ def print_problems(console: Console, pairs: Sequence[PairView]) -> None:
     for index, (first, *others) in enumerate(problems[:_MAX_PROBLEMS]):
         if index:
             console.print()
-        names = some_names(pair.name for pair in others)
+        names = join_names(pair.name for pair in others)
         print_pair(console, first, names and f"The same applies to {names}.")
     if hidden := sum(map(len, problems[_MAX_PROBLEMS:])):
         console.print()
-        say(console, f"{count(hidden, 'more pair')} {verb(hidden, 'has', 'have')} other problems.")
+        print_wrapped(console, f"{count(hidden, 'more pair')} {verb(hidden, 'has', 'have')} other problems.")
 
 
 def print_link_evidence(console: Console, pairs: Sequence[PairView]) -> None:
@@ -91,11 +91,13 @@ def print_link_evidence(console: Console, pairs: Sequence[PairView]) -> None:
     if lines:
         console.print()
     for line in lines:
-        say(console, line, rest="  ")
+        print_wrapped(console, line, rest="  ")
 
 
 def _describe_paths(pairs: Sequence[PairView]) -> str:
     """Say how many pairs use each path, and how many of them have a proven standby."""
+    if all(path.verdict.state == "unknown" for pair in pairs for path in pair.paths):
+        return f"The state of all {len(pairs)} pairs is unknown."
     total, used = len(pairs), Counter(pair.assigned for pair in pairs if pair.assigned and not pair.cut_off)
     ready = [pair.name for pair in pairs if any(path.proven and path.path != pair.assigned for path in pair.paths)]
     parts = [f"{number} {verb(number, 'is', 'are')} on {path_name(path)}" for path, number in used.most_common()]

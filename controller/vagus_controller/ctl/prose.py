@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.styles import text
-from vagus_controller.models.phrases import join_and
 from vagus_controller.models.records import Severity
 
 NO_ACTION: Final = "No action is needed."
 
 _INDENT: Final = "  "
 _MIN_WIDTH: Final = 8
-_MAX_NAMES: Final = 3
 # A command in backticks, or a number with its unit. These stay on one line if they fit.
 _UNBREAKABLE: Final = re.compile(r"`[^`]+`|\d (?:ms|s|min|h|d|%)(?!\w)")
 # Stands in for their spaces during wrapping. `text` never lets this private-use character through.
 _GLUE: Final = "\ue000"
 
 
-def say(
+def print_wrapped(
     console: Console,
     message: str,
     severity: Severity | None = None,
@@ -46,38 +44,31 @@ def say(
 
 def explain(console: Console, headline: str, severity: Severity | None, *details: str) -> None:
     """Print a headline, with the details that are not empty indented below it."""
-    say(console, headline, severity)
+    print_wrapped(console, headline, severity)
     for detail in filter(None, details):
-        say(console, detail, first=_INDENT, rest=_INDENT)
+        print_wrapped(console, detail, first=_INDENT, rest=_INDENT)
 
 
 def heading(console: Console, title: str) -> None:
     console.print()
-    say(console, title, bold=True)
+    print_wrapped(console, title, bold=True)
 
 
 def bullets(console: Console, title: str, items: Sequence[str]) -> None:
     if items:
         heading(console, title)
     for item in items:
-        say(console, item, first="- ", rest=_INDENT)
+        print_wrapped(console, item, first="- ", rest=_INDENT)
 
 
 def hint(console: Console, message: str) -> None:
     """Print a closing paragraph, which usually names the command to run next."""
     console.print()
-    say(console, message)
+    print_wrapped(console, message)
 
 
 def with_stop(message: str) -> str:
     return message if not message or message.endswith((".", "!", "?", "…")) else f"{message}."
-
-
-def some_names(names: Iterable[str]) -> str:
-    """Join names as in "a, b and c", or "a, b, c and 4 more"."""
-    items = list(names)
-    hidden = len(items) - _MAX_NAMES
-    return join_and([*items[:_MAX_NAMES], f"{hidden} more"] if hidden > 1 else items)
 
 
 def verb(number: int, singular: str, plural: str) -> str:

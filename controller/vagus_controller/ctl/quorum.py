@@ -30,8 +30,8 @@ def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -
         return
     console.print()
     columns = (
-        *(TableColumn("member"), TableColumn("answers"), TableColumn("read time"), TableColumn("term", 2)),
-        *(TableColumn("applied", 3), TableColumn("last report", 1), TableColumn("note", wraps=True)),
+        *(TableColumn("member"), TableColumn("answers"), TableColumn("read time"), TableColumn("raft term", 2)),
+        *(TableColumn("raft index", 3), TableColumn("last report", 1), TableColumn("note", wraps=True)),
     )
     silent = {node.name for node in fleet.nodes if is_stale(node)}
     table(console, columns, [_row(member, quorum, is_silent=member.node in silent) for member in quorum.members], "")

@@ -16,7 +16,7 @@ from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, new_console, parse_duration, parse_number, show
-from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
 
@@ -113,7 +113,7 @@ def warn_unmatched(context: typer.Context) -> None:
     # Print the controller's warnings about its settings. Ignore errors, because older controllers lack this API route.
     with suppress(CtlError):
         for warning in decode(_client(context).request("GET", "/settings/warnings"), list[str]):
-            say(new_console(stderr=True), f"warning: {warning}")
+            print_wrapped(new_console(stderr=True), f"warning: {warning}")
 
 
 @windows.callback(invoke_without_command=True)

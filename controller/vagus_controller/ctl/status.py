@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 from rich.console import Console
 
-from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, say, with_stop
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, with_stop
 from vagus_controller.ctl.ratings import is_stale, path_severity
 from vagus_controller.ctl.tables import duration, print_links, print_verdicts
 from vagus_controller.models.guide import GuideView
@@ -33,7 +33,7 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
             f"{duration(fleet.uptime_s)} in mode {fleet.mode}, and is in epoch {fleet.epoch}. {broker}",
         )
     elif fleet.mode == "recommend":
-        hint(console, "Moves need your approval.")
+        hint(console, "Moves need your approval, because the failover mode is 'recommend'.")
 
 
 def print_overview(console: Console, fleet: FleetView) -> None:
@@ -42,7 +42,7 @@ def print_overview(console: Console, fleet: FleetView) -> None:
     if faults:
         print_faults(console, faults)
     elif fleet.faults:
-        say(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
+        print_wrapped(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
     else:
         explain(console, with_stop(fleet.summary), fleet.severity, NO_ACTION * (fleet.severity is Severity.OK))
     if not fleet.leads:
@@ -83,9 +83,9 @@ def print_guide(console: Console, guide: GuideView) -> None:
         return
     done = sum(step.done for step in guide.steps)
     heading(console, f"Next step ({done} of {count(len(guide.steps), 'step')} done)")
-    say(console, guide.next.text)
-    say(console, guide.next.command, first="  ", rest="  ")
-    say(console, "To stop showing these steps, run `vagusctl status --hide-guide`.")
+    print_wrapped(console, guide.next.text)
+    print_wrapped(console, guide.next.command, first="  ", rest="  ")
+    print_wrapped(console, "To stop showing these steps, run `vagusctl status --hide-guide`.")
 
 
 def _scope(view: PauseView | WindowView) -> str:

@@ -8,14 +8,14 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, table
 from vagus_controller.models.survival import KubernetesView, RemainingView, RiskView, SurvivalView
 
 
 def print_survival(console: Console, view: SurvivalView) -> None:
-    say(console, view.summary, view.severity)
+    print_wrapped(console, view.summary, view.severity)
     if not view.scenarios:
         return
     console.print()
@@ -35,6 +35,9 @@ def print_survival(console: Console, view: SurvivalView) -> None:
         for scenario in view.scenarios
     ]
     table(console, columns, rows, "")
+    print_wrapped(
+        console, "The figures count the pairs of surviving nodes that stay connected, and the working etcd members."
+    )
     for scenario in view.scenarios:
         if scenario.risks:
             console.print()
@@ -43,13 +46,13 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     if view.notes:
         console.print()
     for note in view.notes:
-        say(console, note)
+        print_wrapped(console, note)
 
 
 def print_kubernetes(console: Console, view: KubernetesView) -> None:
-    say(console, view.summary, view.severity)
+    print_wrapped(console, view.summary, view.severity)
     for error in view.errors:
-        say(console, error, first="  ", rest="  ")
+        print_wrapped(console, error, first="  ", rest="  ")
     if not view.nodes:
         return
     console.print()
@@ -82,5 +85,5 @@ def _remaining_cell(remaining: RemainingView | None) -> Text:
 
 def _print_risks(console: Console, risks: Iterable[RiskView]) -> None:
     for risk in risks:
-        say(console, risk.text, risk.severity, first="- ", rest="  ")
-        say(console, risk.remedy, first="  ", rest="  ")
+        print_wrapped(console, risk.text, risk.severity, first="- ", rest="  ")
+        print_wrapped(console, risk.remedy, first="  ", rest="  ")

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.ratings import path_severity, state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.models import durations
@@ -74,7 +74,7 @@ def describe_relaying(node: NodeView) -> list[str]:
 def print_relays(console: Console, views: Sequence[NodeView]) -> None:
     for node in views:
         for message in describe_relaying(node):
-            say(console, f"{node.name} {message}")
+            print_wrapped(console, f"{node.name} {message}")
 
 
 def format_time(at: float) -> str:
@@ -94,7 +94,7 @@ def table(console: Console, columns: Sequence[TableColumn], rows: Iterable[Seque
     if cells:
         grid.table(console, columns, cells)
     elif empty:
-        say(console, empty)
+        print_wrapped(console, empty)
 
 
 def print_verdicts(console: Console, views: Sequence[VerdictView], *, evidence: bool = True) -> None:
@@ -113,9 +113,14 @@ def print_verdicts(console: Console, views: Sequence[VerdictView], *, evidence: 
 
 def print_links(console: Console, pairs: Sequence[PairView]) -> None:
     """Print one row per link. Its state and role are shown at any width."""
+    is_lossy = any(path.verdict.state == "degraded" for pair in pairs for path in pair.paths)
     columns = (
         *(TableColumn("pair"), TableColumn("path"), TableColumn("state"), TableColumn("role")),
-        *(TableColumn("transport", 1), TableColumn("rtt", 2), TableColumn("loss", 3)),
+        *(
+            TableColumn("transport", 1),
+            TableColumn("rtt", 3 if is_lossy else 2),
+            TableColumn("loss", 2 if is_lossy else 3),
+        ),
     )
     table(console, columns, [_link_row(pair, path) for pair in pairs for path in pair.paths], NO_PAIRS)
 
@@ -136,7 +141,7 @@ def print_copies(console: Console, pairs: Sequence[PairView]) -> None:
     if rescued := sum(view.rescued for view in copies.values()):
         lines.append(f"Since the agents started, {rescued_packets(rescued)}.")
     for line in lines:
-        say(console, line)
+        print_wrapped(console, line)
 
 
 def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
@@ -155,6 +160,8 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 
 def _role(pair: PairView, path: PathView) -> Text:
     if senders := pair.observed.count(path.path):
+        if pair.cut_off:
+            return text("cut off", Severity.CRITICAL)
         return text("in use" if senders == 2 else "used by one end")
     if path.proven:
         return text("proven standby")

@@ -32,7 +32,7 @@ def print_timeline(
 def entry_text(entry: TimelineEntry) -> Text:
     """Return the entry's sentence, preceded by what it is about unless the sentence makes that clear."""
     content = text(entry.text, None if entry.severity is Severity.INFO else entry.severity)
-    is_named = entry.kind in ("pause", "leadership") and f" {entry.title} " in entry.text
+    is_named = entry.kind in ("pause", "leadership", "session") and f" {entry.title} " in entry.text
     if not entry.title or is_named or entry.text.startswith((f"{entry.title} ", f"{entry.title}'s ")):
         return content
     return Text().append(text(f"{entry.title}: ").plain, "bold").append_text(content)

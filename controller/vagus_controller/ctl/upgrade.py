@@ -12,7 +12,7 @@ import typer
 
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, EXIT_UNREACHABLE, ApiClient, CtlError, decode
 from vagus_controller.ctl.output import new_console, parse_duration
-from vagus_controller.ctl.prose import say
+from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.models.upgrades import UpgradesView
 from vagus_controller.models.views import JoiningView
 from vagus_controller.upgrade import advice, health_gate
@@ -30,7 +30,7 @@ _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f
 def upgrade(
     context: typer.Context,
     nodes: Annotated[
-        list[str] | None, typer.Argument(metavar="[NODE]...", help="In this order; all nodes if left out.")
+        list[str] | None, typer.Argument(metavar="[NODE]...", help="The nodes to upgrade, in order. Default: all.")
     ] = None,
     rollback: Annotated[bool, typer.Option("--rollback", help="Go back to each node's previous release.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")] = False,
@@ -46,8 +46,8 @@ def upgrade(
 ) -> None:
     """Upgrade nodes to the controller's release, one by one.
 
-    A node that is not healthy afterwards is rolled back, and the rollout stops. Each node must have allowed this:
-    vagus-agent upgrade --allow-remote.
+    A node that is not healthy afterwards is rolled back, and the rollout stops. First allow this on each node with
+    `sudo vagus-agent upgrade --allow-remote`.
     """
     limits = parse_duration(steady, "--steady"), parse_duration(timeout, "--timeout")
     rollout = RolloutRunner(context.obj.client(), _echo, *limits, force=force.strip())
@@ -60,7 +60,7 @@ def upgrade(
 
 def _echo(text: str) -> None:
     indent = " " * (len(text) - len(text.lstrip()))
-    say(new_console(), text.lstrip(), first=indent, rest=indent)
+    print_wrapped(new_console(), text.lstrip(), first=indent, rest=indent)
 
 
 class RolloutRunner:

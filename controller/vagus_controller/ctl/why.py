@@ -10,7 +10,7 @@ from rich.console import Console
 
 from vagus_controller.ctl import pairs as pair_text
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, say, with_stop
+from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, print_wrapped, with_stop
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.ratings import is_stale, node_severity
 from vagus_controller.ctl.status import print_faults, print_overview
@@ -59,7 +59,7 @@ def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: 
         reasons = (sentence(each.reason, {node.name}) for each in verdicts if each.severity is not Severity.OK)
         explain(console, f"{node.name} needs attention.", node_severity(node), *reasons)
     elif troubled:
-        say(console, f"{node.name} is healthy, but not all of its links are.")
+        print_wrapped(console, f"{node.name} is healthy, but not all of its links are.")
     else:
         explain(console, f"{node.name} and its links are healthy.", Severity.OK, NO_ACTION)
     if troubled and not any(fault.kind in ("controller", "link", "liveness", "move") for fault in faults):
@@ -80,21 +80,23 @@ def _print_pair(console: Console, pair: PairView, at: float) -> None:
     for path in pair.paths:
         problem = path.unproven if path.verdict.severity is Severity.OK else path.verdict.reason
         if problem:
-            say(console, with_stop(f"On {path_name(path.path)}, {problem}"))
+            print_wrapped(console, with_stop(f"On {path_name(path.path)}, {problem}"))
     print_copies(console, [pair])
     if pair.drill is None:
-        say(console, "This pair has not had a drill yet.")
+        print_wrapped(console, "This pair has not had a drill yet.")
         return
     when = f", {duration(max(at - pair.drill.at, 0))} ago," if pair.drill.at else ""
     result = f"The last drill{when} {'passed' if pair.drill.ok else 'failed'}."
-    say(console, f"{result} {sentence(pair.drill.words, pair.nodes)}", None if pair.drill.ok else Severity.WARNING)
+    print_wrapped(
+        console, f"{result} {sentence(pair.drill.words, pair.nodes)}", None if pair.drill.ok else Severity.WARNING
+    )
 
 
 def _print_incident(console: Console, incident: IncidentView, *, verbose: bool) -> None:
     console.print()
     headline = with_stop(f"Incident {incident.id} is open: {incident.title}")
     if not verbose:
-        say(console, f"{headline} For details, run `vagusctl incident {incident.id}`.")
+        print_wrapped(console, f"{headline} For details, run `vagusctl incident {incident.id}`.")
         return
     cause = incident.why and with_stop(f"Cause: {incident.why}")
     rescued = sentence(rescued_packets(incident.rescued)) if incident.rescued else ""

@@ -16,6 +16,7 @@ import msgspec
 
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.history import verdict_text
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.views import HistoryUpdate
@@ -106,7 +107,7 @@ class EventLog:
                 self._unrecorded.add(key)
                 continue
             self._unrecorded.discard(key)
-            text = f"{verdict.state}: {verdict.reason}"
+            text = verdict_text.describe(verdict)
             self.event("controller", verdict.kind, verdict.subject, text, verdict.severity)
 
     def incident(self, incident: IncidentView) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Collection
 from typing import Final, NamedTuple, TypeVar
 
 from vagus_controller.models.records import LedgerEntry
@@ -26,7 +26,7 @@ class TimelinePage(NamedTuple):
     has_more: bool
 
 
-def read_timeline(history: HistoryReader, wanted: HistoryQuery, nodes: Container[str]) -> TimelinePage:
+def read_timeline(history: HistoryReader, wanted: HistoryQuery, nodes: Collection[str]) -> TimelinePage:
     """Return the newest entries that begin before `wanted.until`. This function blocks while it reads the database."""
     # Read past `until`, because an entry that begins before that time may have later rows.
     page = _read_page(history, wanted, None if wanted.until is None else wanted.until + _MAX_ENTRY_S, nodes)
@@ -36,7 +36,7 @@ def read_timeline(history: HistoryReader, wanted: HistoryQuery, nodes: Container
 
 
 def _read_page(
-    history: HistoryReader, wanted: HistoryQuery, rows_until: float | None, nodes: Container[str]
+    history: HistoryReader, wanted: HistoryQuery, rows_until: float | None, nodes: Collection[str]
 ) -> TimelinePage:
     query = wanted._replace(limit=_ROWS_PER_QUERY, before=None, until=rows_until)
     events, ledger = _read_rows(history.events, query), _read_rows(history.ledger, query)

@@ -9,6 +9,9 @@ from typing import Final
 from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import Relay
 from vagus_protocol.path_names import path_name as path_name
+from vagus_protocol.phrases import count as count
+from vagus_protocol.phrases import join_and as join_and
+from vagus_protocol.phrases import join_names as join_names
 
 # Agents of releases 0.1 and 0.2 report only the kind of relay, not its name. These labels are shown in place of the
 # name.
@@ -40,12 +43,6 @@ def join_limited(names: Iterable[str], limit: int = 3) -> str:
     return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
 
 
-def join_and(names: Iterable[str]) -> str:
-    """Join names as in "a, b and c"."""
-    items = list(names)
-    return " and ".join(filter(None, (", ".join(items[:-1]), *items[-1:])))
-
-
 def pair_name(pair: Iterable[str]) -> str:
     return " ↔ ".join(pair)
 
@@ -60,7 +57,3 @@ def sentence(clause: str, names: Container[str] = ()) -> str:
 
 def rescued_packets(number: int) -> str:
     return f"copies carried {count(number, 'packet')} that would have been lost"
-
-
-def count(number: int, noun: str) -> str:
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -121,6 +121,8 @@ class PlanView(View, frozen=True, kw_only=True):
     stops: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()
     age_s: float = 0.0
+    # True if the plan is one of the two moves of a drill.
+    drill: bool = False
 
 
 class PlanRequest(Struct, frozen=True, kw_only=True):

@@ -6,18 +6,21 @@ its verdict, its decision and the result. Grouping takes two steps:
 1. A pair's rows that follow each other closely form an episode. Its most telling row, the lead, provides the text.
 2. Episodes of different pairs are merged if they have the same kind of lead and begin at about the same time.
 
+A loss of the broker and all its effects form one entry, and so does its return (see `timeline_contact`).
+
 The timeline is computed from the stored rows on each request, so it also covers the history of older releases.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Hashable, Iterable, Sequence
+from collections.abc import Collection, Container, Hashable, Iterable, Sequence
 from typing import Final
 
 from vagus_controller.models.phrases import pair_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, TimelineEntry
 from vagus_controller.views import timeline_text
+from vagus_controller.views.timeline_contact import contact_changes
 
 Row = EventEntry | LedgerEntry
 
@@ -35,16 +38,21 @@ _WARNING_ACTIONS: Final = (*_WAITS, "refuse")
 
 
 def build_timeline(
-    events: Iterable[EventEntry], ledger: Iterable[LedgerEntry], nodes: Container[str] = ()
+    events: Iterable[EventEntry], ledger: Iterable[LedgerEntry], nodes: Collection[str] = ()
 ) -> list[TimelineEntry]:
     """Return the timeline, newest first. Each row appears in exactly one entry.
 
     `nodes` are the fleet's node names, which keep their case at the start of a sentence.
     """
+    events = sorted(events, key=_order)
+    changes = contact_changes(events, GAP_S, MAX_EPISODE_S)
+    entries = [_entry([*change.own, *change.effects], [[change.lead]], nodes) for change in changes]
+    taken = {row.id for entry in entries for row in entry.events}
+    rows: list[Row] = [*(row for row in events if row.id not in taken), *ledger]
     # Each group maps a pair to its episode.
     groups: list[dict[str, list[Row]]] = []
     newest: dict[Hashable, tuple[float, dict[str, list[Row]]]] = {}
-    for episode in _episodes(sorted((*events, *ledger), key=_order)):
+    for episode in _episodes(sorted(rows, key=_order)):
         key, first = _merge_key(episode), episode[0]
         started, group = newest.get(key, (first.at, {}))
         if not group or first.at - started > GAP_S or _pair(first) in group:
@@ -52,7 +60,11 @@ def build_timeline(
             newest[key] = (first.at, group)
             groups.append(group)
         group[_pair(first)] = episode
-    return [_entry(list(group.values()), nodes) for group in reversed(groups)]
+    entries += [
+        _entry([row for episode in group.values() for row in episode], list(map(_leads, group.values())), nodes)
+        for group in groups
+    ]
+    return sorted(entries, key=lambda entry: min(map(_order, entry.ledger[:1] + entry.events[:1])), reverse=True)
 
 
 def _order(row: Row) -> tuple[float, bool, int]:
@@ -88,9 +100,6 @@ def _episodes(rows: Sequence[Row]) -> list[list[Row]]:
         if _is_plan_done(row) and last_moved and row.at - last_moved[0].at <= MAX_EPISODE_S:
             last_moved.append(row)
             continue
-        if episodes and _is_same_session_change(episodes[-1][0], row):
-            episodes[-1].append(row)
-            continue
         if not _is_about_traffic(row):
             episodes.append([row])
             continue
@@ -114,17 +123,6 @@ def _repeated_outages(rows: Iterable[Row]) -> set[int]:
                 repeats.add(row.id)
             is_down[row.subject] = row.severity is Severity.CRITICAL
     return repeats
-
-
-def _is_same_session_change(first: Row, second: Row) -> bool:
-    """Return whether the rows are the two events that one change of the broker session leaves."""
-    return (
-        isinstance(first, EventEntry)
-        and isinstance(second, EventEntry)
-        and first.kind == second.kind == "session"
-        and (first.subject, first.severity) == (second.subject, second.severity)
-        and second.at - first.at < 1
-    )
 
 
 def _is_plan_done(row: Row) -> bool:
@@ -181,6 +179,19 @@ def _lead(episode: Sequence[Row]) -> Row:
     return max(reversed(episode), key=importance)
 
 
+def _leads(episode: Sequence[Row]) -> list[Row]:
+    """Return the lead. If it is about a link, also return the last such event about each other path of the pair."""
+    lead = _lead(episode)
+    if isinstance(lead, LedgerEntry) or lead.kind != "link":
+        return [lead]
+    others = {
+        row.subject: row
+        for row in episode
+        if isinstance(row, EventEntry) and row.kind == "link" and _is_link_verdict(row) == _is_link_verdict(lead)
+    }
+    return [lead, *(row for row in others.values() if row.subject != lead.subject)]
+
+
 def _merge_key(episode: Sequence[Row]) -> Hashable:
     """Return a key that is equal for the episodes that can share an entry."""
     lead = _lead(episode)
@@ -190,26 +201,29 @@ def _merge_key(episode: Sequence[Row]) -> Hashable:
         return lead.action, lead.who, lead.reason
     if _is_result(lead):
         return lead.kind, lead.severity, lead.text
-    return lead.kind, lead.severity, lead.source == "controller", lead.subject.partition("/")[2]
+    paths = frozenset(
+        (row.subject.partition("/")[2], row.severity) for row in _leads(episode) if isinstance(row, EventEntry)
+    )
+    return lead.kind, lead.source == "controller", paths
 
 
 def _key(row: Row) -> str:
     return f"{'ledger' if isinstance(row, LedgerEntry) else 'event'}-{row.id}"
 
 
-def _entry(group: Sequence[Sequence[Row]], nodes: Container[str]) -> TimelineEntry:
-    rows = sorted((row for episode in group for row in episode), key=_order)
-    leads = [_lead(episode) for episode in group]
-    lead, pairs = leads[0], sorted({_pair(row) for row in leads} - {""})
+def _entry(rows: Sequence[Row], leads: Sequence[Sequence[Row]], nodes: Collection[str]) -> TimelineEntry:
+    """Return the entry for `rows`. `leads` holds the rows that provide the text, in one list per episode."""
+    rows = sorted(rows, key=_order)
+    lead, pairs = leads[0][0], sorted({_pair(each[0]) for each in leads} - {""})
     ledger = tuple(row for row in rows if isinstance(row, LedgerEntry))
     who = next((row.who for row in ledger if row.who != "vagus"), "")
     subject = lead.subject if len(pairs) < 2 else _common_node(pairs) or "fleet"
-    text = _text(lead, nodes)
-    first_word = text.partition(" ")[0].removesuffix("'s").rstrip(":,")
-    is_name = first_word in nodes or first_word in (who, *_pair(lead).split("--"), lead.subject)
-    shown = sentence(text, (first_word,) if is_name else ())
-    if any(_text(each, nodes) != text for each in leads):
-        shown += " This is one example, and the details differ between the pairs."
+    names = {*nodes, who, *(node for pair in pairs for node in pair.split("--"))}
+    if isinstance(lead, EventEntry) and lead.kind == "liveness":
+        names.add(lead.subject)
+    shown = _text(leads[0], names)
+    if any(_text(each, names) != shown for each in leads):
+        shown = timeline_text.example(shown, _pair(lead))
     if isinstance(lead, LedgerEntry):
         kind, severity = lead.action, Severity.WARNING if lead.action in _WARNING_ACTIONS else Severity.INFO
     else:
@@ -240,5 +254,9 @@ def _title(subject: str, pairs: Sequence[str]) -> str:
     return f"{title} of {subject}" if len(pairs) > 1 and subject != "fleet" else title
 
 
-def _text(row: Row, nodes: Container[str]) -> str:
-    return timeline_text.event(row, nodes) if isinstance(row, EventEntry) else timeline_text.decision(row)
+def _text(leads: Sequence[Row], names: Container[str]) -> str:
+    lead = leads[0]
+    if isinstance(lead, LedgerEntry):
+        return sentence(timeline_text.decision(lead), names)
+    events = sorted((row for row in leads if isinstance(row, EventEntry)), key=lambda row: row.subject)
+    return sentence(timeline_text.links(events, names) if len(events) > 1 else timeline_text.event(lead), names)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,7 +16,7 @@ from vagus_controller.config import Channel, Config, NotifyConfig
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
-from vagus_protocol.messages import Report
+from vagus_protocol.messages import Copies, CopyState, LinkState, PeerCopies, Report
 
 # The simulation takes the notifications before the dispatcher, so nothing is ever sent to this address.
 _CHANNEL = Channel(name="phone", url="json://127.0.0.1:9")
@@ -36,13 +37,24 @@ class _RecordingController(MetricsController):
         super().__init__(*arguments)
         self.event_log = _HistoryOutbox(self, store)
         self.notifications: list[Notification] = []
+        self.may_copy: Callable[[str, str], bool] = lambda _node, _peer: False
 
     def _make_outbox(self) -> SimOutbox:
         return self.event_log
 
     def _complete(self, report: Report) -> Report:
         # A real agent checks for traffic that a move would cut, and normally finds none.
-        return replace(super()._complete(report), unprotected=())
+        return replace(super()._complete(report), unprotected=(), copies=self._copies(report))
+
+    def _copies(self, report: Report) -> Copies:
+        """Return the state of packet copies that a real agent would report. The simulation makes no copies."""
+        working = Counter(link.peer for link in report.links if link.state in (LinkState.UP, LinkState.DEGRADED))
+        peers = []
+        for peer in dict.fromkeys(link.peer for link in report.links):
+            state = CopyState.READY if working[peer] > 1 else CopyState.NO_STANDBY
+            is_allowed = self.may_copy(report.node, peer)
+            peers.append(PeerCopies(peer=peer, state=(state if is_allowed else CopyState.NOT_ALLOWED).value))
+        return Copies(peers=tuple(peers))
 
     def notify(self, notifications: Sequence[Notification]) -> None:
         self.notifications += notifications
@@ -71,6 +83,7 @@ class GalleryFleet(SimulatedFleet):
         return make(self.config, rng, observer, self.trace)
 
     def _start_agents(self) -> None:
+        self.controller.may_copy = lambda node, peer: self.agents[node].may_copy(peer)
         # etcd ran before vagus was installed, so it already has a leader.
         self.etcd.leader = self.etcd.members[0]
         for node, agent in self.agents.items():

@@ -40,14 +40,15 @@ _FLAWS: Final = {
 def describe(subject: str, event: FleetEvent) -> str:
     match event:
         case SessionChange(connected, reason):
-            status = "connected to the broker" if connected else "the controller lost its broker session"
-            return f"{status}: {reason}"
+            if connected:
+                return "the controller connected to the MQTT broker"
+            return f"the controller lost its MQTT broker: {reason}"
         case ReportGap(before, after):
             return f"{count(after - before - 1, 'report')} lost in transit (sequence {before} to {after})"
         case DroppedEvents(events):
             return f"the agent dropped {events} events because its backlog was full"
         case Offline(reason):
-            return f"offline: {reason or 'clean shutdown'}"
+            return f"the agent disconnected from the MQTT broker: {reason or 'clean shutdown'}"
         case Reboot(clean):
             return "the machine rebooted" if clean else "the machine rebooted unexpectedly"
         case TwoAgents(sessions, two_machines):

@@ -307,7 +307,8 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble]) -> tuple[str, str
     match cause.kind:
         case "link":
             worst = max(roots, key=lambda item: condition_rank(item.state))
-            links = f", which affects {len(roots)} links" if len(roots) > 1 else ""
+            pairs = len({parse_link(item.key[1])[0] for item in roots})
+            links = f", which affects {pairs} pairs of nodes" if pairs > 1 else ""
             return describe_cause(cause, worst.state, len(roots), worst) + links, _link_detail(worst, roots)
         case "liveness":
             return _consequence([item for item in roots if item.state == first.state]), first.facts.brief
@@ -349,7 +350,8 @@ def _consequence(group: list[Trouble]) -> str:
         case "link" if len(names) == 1:
             return describe_cause(own_cause(first.key), first.state, 1, first)
         case "link" if first.grade == "down":
-            return f"{len(names)} links are down"
+            pairs = len({parse_link(name)[0] for name in names})
+            return f"{len(names)} links are down, which affects {count(pairs, 'pair')} of nodes"
         case "link":
             return f"each of {len(names)} links {link_problem(first.state)}"
     return describe_cause(own_cause(first.key), first.state, 1, first)
@@ -420,18 +422,19 @@ def doubts(
             "traffic there"
         )
     elif cause.kind == "liveness" and first.state == "node down":
-        subject = "they have" if cause.scope == "site" else "it has"
+        subject = "the nodes have" if cause.scope == "site" else f"{first.key[1]} has"
         questions.append(
             f"whether {subject} no power, no network, or a frozen system. To find out, check the console, or the boot "
-            "ID after recovery"
+            "time after recovery"
         )
     elif cause.kind == "controller":
         questions.append(
-            "whether the nodes or this controller lost the network. To find out, compare with another controller"
+            "whether the fault is at the MQTT broker, the nodes or this controller. To find out, check the broker's log"
         )
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
         questions.append(
-            f"which process is responsible. To find out, add the likely ones to `report.processes` on {first.key[1]}"
+            f"which process is responsible for the load. To find out, run `top` on {first.key[1]}, or add the likely "
+            "ones to `report.processes` in its agent.toml"
         )
     elif isinstance(first.facts, QuorumFacts) and first.facts.unexplained:
         questions.append(
@@ -461,7 +464,8 @@ def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
     with_peers = [node for node in pair if reaches_others[node] is not None]
     if len(with_peers) == 2 and all(reaches_others[node] for node in pair):
         return (
-            f"what is failing between them, because both reach other nodes over {path_name(path)}. To find out, "
+            f"what is failing between {pair[0]} and {pair[1]}. Both still reach other nodes over {path_name(path)}. "
+            "To find out, "
             "capture the tunnel traffic at both ends"
         )
     if not with_peers:

@@ -239,7 +239,7 @@ def remedy(view: IncidentReport) -> str:
 
 
 def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
-    """Return where to look for the cause, for an incident in which no detector knows a remedy."""
+    """Return advice on how to find the incident's cause. This is the fallback if no detector suggests a fix."""
     causes = [item for item in faults if item.is_cause] or faults
     first = causes[0]
     same = [item.subject for item in causes if (item.kind, item.grade) == (first.kind, first.grade)]

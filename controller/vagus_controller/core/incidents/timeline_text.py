@@ -30,7 +30,7 @@ _HEADINGS: Final = {
 _ACTIONS: Final = {
     "adopt": "failover",
     "revert": "move undone",
-    "hold": "no move",
+    "hold": "traffic did not move",
     "recommend": "a move needs approval",
     "refuse": "move refused",
 }
@@ -118,7 +118,7 @@ def not_open(incident: int, state: str, merged_into: int | None) -> str:
 
 
 def notified(channel: str, title: str) -> str:
-    return f'notified {channel}: "{title}"'
+    return f'notified the channel {channel}: "{title}"'
 
 
 def ledger_reason(incident_id: int, title: str, note: str) -> str:

@@ -424,4 +424,5 @@ def plan_view(run: PlanRun, now: float) -> PlanView:
         urgent=plan.urgent,
         stages=stages,
         age_s=now - run.started,
+        drill=bool(plan.drill),
     )

@@ -18,7 +18,7 @@ from unit.controller.ctl.old_controller import from_release_0_3
 from vagus_controller.ctl.moves import print_drills
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.pairs import print_pairs
-from vagus_controller.ctl.prose import NO_ACTION, say
+from vagus_controller.ctl.prose import NO_ACTION, print_wrapped
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.status import print_guide, print_status
 from vagus_controller.ctl.timeline import print_timeline
@@ -150,7 +150,7 @@ def test_output_fits_the_terminal(cut: FleetView, width: int, verbose: bool) -> 
 
 
 def test_wrapping_keeps_commands_and_units_on_one_line() -> None:
-    assert shown(say, "To end it, run `vagusctl resume 4` within the next 42 min.", width=20) == [
+    assert shown(print_wrapped, "To end it, run `vagusctl resume 4` within the next 42 min.", width=20) == [
         "To end it, run",
         "`vagusctl resume 4`",
         "within the next",

@@ -91,7 +91,7 @@ def test_a_pair_with_another_result_keeps_its_own_entry() -> None:
 def test_a_quick_recovery_and_a_second_move_are_not_hidden_in_the_failover() -> None:
     history = History()
     history.failover(100, "a--b")
-    history.event(103, "controller", "link", "a--b/overlay", "up: both ends see it up", "ok")
+    history.event(103, "controller", "link", "a--b/overlay", "the overlay is up", "ok")
     history.failover(120, "a--b")
     history.decision(121, "failback", "a--b", "done", who="ann")
     assert [(entry.kind, entry.who) for entry in history.timeline()] == [
@@ -113,48 +113,50 @@ def test_a_recovery_that_one_end_sees_first_is_not_shown_as_a_new_outage() -> No
     history = History()
     history.failover(100, "a--b")
     history.event(200, "controller", "link", "a--b/overlay", "one-way: a gets no replies", "critical")
-    history.event(201, "controller", "link", "a--b/overlay", "up: both ends see it up", "ok")
-    assert [entry.text for entry in history.timeline()[:-1]] == ["The overlay is up. Both ends see it up."]
+    history.event(201, "controller", "link", "a--b/overlay", "the overlay is up", "ok")
+    assert [entry.text for entry in history.timeline()[:-1]] == ["The overlay is up."]
 
 
 @pytest.mark.parametrize(
-    ("row", "title", "text"),
+    ("row", "text"),
     [
-        (
-            ("controller", "link", "a--b/backup", "direct-but-dead: neither end gets replies"),
-            "a ↔ b",
-            "The backup is down. Neither end gets replies.",
-        ),
-        (
-            ("a", "link", "a--b/overlay", "overlay to b is down: 5 of 5 burst probes lost"),
-            "a ↔ b",
-            "a reported that the overlay to b is down.",
-        ),
-        (("a", "reflex", "a--b", "b → backup: overlay is down (lost)"), "a ↔ b", "a moved the traffic on its own."),
-        (
-            ("controller", "liveness", "a", "node down: no peer reaches it"),
-            "a",
-            "a is unreachable. No peer reaches it.",
-        ),
-        (
-            ("controller", "quorum", "home", "lost: etcd has lost quorum"),
-            "etcd",
-            "etcd has lost quorum.",
-        ),
-        (("controller", "controller", "controller", "connected: it has a broker"), "controller", "It has a broker."),
-        (
-            ("controller", "leadership", "vps", "is the leader in epoch 1: there is no other leader"),
-            "vps",
-            "vps is now the leader.",
-        ),
+        (("controller", "link", "a--b/backup", "down: an old row", "critical"), "Down: an old row."),
+        (("a", "link", "a--b/overlay", "5 of 5 burst probes lost", "warning"), "a reported that the overlay is down."),
+        (("a", "link", "a--b/overlay", "5 replies in a row", "ok"), "The overlay is up."),
+        (("a", "reflex", "a--b", "b → backup: overlay is down", "warning"), "a moved the traffic on its own."),
+        (("controller", "liveness", "a", "a is unreachable", "critical"), "a is unreachable."),
+        (("controller", "leadership", "vps", "epoch 1", "info"), "Controller vps is now in charge of the fleet."),
+        (("controller", "leadership", "vps", "epoch 2", "warning"), "Controller vps is on standby."),
     ],
 )
-def test_entries_show_neither_state_codes_nor_probe_internals(
-    row: tuple[str, str, str, str], title: str, text: str
-) -> None:
+def test_text_comes_from_typed_fields_or_is_unchanged(row: tuple[str, str, str, str, str], text: str) -> None:
     history = History()
     history.event(100, *row)
-    assert [(entry.title, entry.text) for entry in history.timeline()] == [(title, text)]
+    assert [entry.text for entry in history.timeline()] == [text]
+
+
+def test_an_entry_names_every_path_that_changed() -> None:
+    history = History()
+    for path in ("overlay", "backup"):
+        history.event(100, "a", "link", f"a--b/{path}", "5 replies in a row", "ok")
+        history.event(200, "controller", "link", f"a--b/{path}", f"the {path} is down", "critical")
+    texts = [entry.text for entry in history.timeline()]
+    assert texts == ["The backup is down. The overlay is down.", "The backup and the overlay are up."]
+
+
+def test_losing_and_regaining_the_broker_are_one_entry_each() -> None:
+    history = History()
+    history.event(98, "controller", "liveness", "a", "a is late")
+    history.event(100, "controller", "session", "vps", "lost the broker", "critical")
+    history.event(100, "controller", "controller", "vps", "not connected", "critical")
+    for node in "ab":
+        history.event(110, "controller", "liveness", node, "not reporting", "unknown")
+    history.event(110, "controller", "link", "a--b/overlay", "unknown", "unknown")
+    history.event(200, "controller", "session", "vps", "connected")
+    history.event(201, "controller", "liveness", "a", "a reports on time", "ok")
+    history.event(210, "controller", "liveness", "b", "b is unreachable", "critical")
+    entries = [(entry.text, len(entry.events)) for entry in history.timeline()]
+    assert entries == [("b is unreachable.", 1), ("Connected.", 2), ("Lost the broker.", 6)]
 
 
 def test_a_new_broker_session_is_one_entry() -> None:
@@ -168,7 +170,7 @@ def test_node_names_keep_their_case() -> None:
     history = History()
     history.event(100, "controller", "quorum", "fleet", "berlin's member is slow")
     history.event(101, "controller", "quorum", "fleet", "etcd has quorum")
-    history.event(102, "controller", "quorum", "fleet", "healthy: all members answer")
+    history.event(102, "controller", "quorum", "fleet", "all members answer")
     texts = [entry.text for entry in history.timeline()]
     assert texts == ["All members answer.", "etcd has quorum.", "berlin's member is slow."]
 

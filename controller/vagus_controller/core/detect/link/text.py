@@ -35,7 +35,7 @@ _OUTAGES: Final = {
     Confirmation.SILENT: "{node} gets no replies, and {other} is not reporting",
     Confirmation.NEVER_ANSWERED: "{node} gets no replies, and {other} has never had one",
     Confirmation.AWAITED: "{node} gets no replies, and {other} has not confirmed that yet",
-    Confirmation.NO_REPLY_SINCE: "{node} gets no replies, and {other} has had none since then",
+    Confirmation.NO_REPLY_SINCE: "{node} gets no replies, and {other} has reported none either",
     Confirmation.SUSPECTS: "{node} gets no replies, and {other} has begun to miss them too",
     Confirmation.SEES_LOSS: "{node} gets no replies, and {other} loses packets",
     Confirmation.GETS_REPLIES: "{node} gets no replies although {other} does, so look for a one-sided packet filter",
@@ -299,7 +299,7 @@ def _reporting_ends(link: LinkStatus) -> Iterator[tuple[str, str, LinkSeen]]:
 
 def _loss(node: str, link: Link) -> str:
     share = link.loss_60s or link.loss_10s
-    return f"{node} loses {share:.0%} of its packets" if share and share >= 0.005 else f"{node} loses packets"
+    return f"{node} measures {share:.0%} packet loss" if share and share >= 0.005 else f"{node} loses packets"
 
 
 def _report(node: str, seen: LinkSeen | None, now: float) -> str:

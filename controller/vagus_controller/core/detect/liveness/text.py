@@ -93,4 +93,4 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
 def observer_brief(observer: ControllerContact) -> str:
     if observer.expired is not None:
         return certificates.brief(observer.expired)
-    return f"the reason given was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""
+    return f"the last error was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""

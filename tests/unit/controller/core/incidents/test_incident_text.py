@@ -185,14 +185,14 @@ def test_dead_node_incident_states_what_is_unknown_and_how_to_check() -> None:
     assert incident.why.startswith("tokyo is unreachable. This began at ")
     assert "4 links are down" in incident.why
     assert "quorum with 2 of 3 members" in incident.why
-    assert any("no power" in doubt and "boot ID" in doubt for doubt in incident.doubts)
+    assert any("no power" in doubt and "boot time" in doubt for doubt in incident.doubts)
 
 
 def test_dead_link_incident_notes_that_both_ends_reach_other_nodes() -> None:
     harness = CausalChainHarness()
     harness.dead = {(PAIR, "overlay")}
     harness.run(20.0)
-    assert any("both reach other nodes over the overlay" in doubt for doubt in harness.only_incident().doubts)
+    assert any("Both still reach other nodes over the overlay" in doubt for doubt in harness.only_incident().doubts)
 
 
 def test_incident_in_a_two_node_fleet_notes_that_either_end_may_be_at_fault() -> None:
