@@ -40,7 +40,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from vagus_controller.config import HistoryConfig
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.history import charts, rollup
-from vagus_controller.history.database import Database
+from vagus_controller.history.database import Database, close_engine
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
@@ -203,7 +203,7 @@ class Archive:
         if self._writer is not None:
             self._writer.join(_STOP_WAIT_S)
         if self._engine is not None:
-            self._engine.dispose()
+            close_engine(self._engine)
 
     def _open(self) -> None:
         with self._database.opened() as (engine, connection):
@@ -214,7 +214,7 @@ class Archive:
             self._node_ids = numbers
             self._rolled_until = {level: until.get(level.name, 0) for level in self._rolled_until}
         if previous is not None:
-            previous.dispose()
+            close_engine(previous)
 
     # --- called from the event loop ----------------------------------------------------------------------------------
 

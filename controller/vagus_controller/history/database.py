@@ -22,6 +22,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.engine import URL, Connection, Engine
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
+from sqlalchemy.pool import ConnectionPoolEntry
 
 from vagus_runtime.rate_limit import LogRateLimiter
 
@@ -278,6 +279,17 @@ class Database:
         if self._log_limiter.due(time.monotonic(), "failure", problem):
             log.error("%s: %s", log.name.rpartition(".")[2], problem)
         return problem
+
+
+def close_engine(engine: Engine) -> None:
+    """Close the engine's idle connections now, and the others as soon as their threads have finished with them."""
+    # `dispose` alone would leave a connection that is in use open until it is garbage-collected.
+    sa.event.listen(engine, "checkin", _close_connection)
+    engine.dispose()
+
+
+def _close_connection(_connection: object, record: ConnectionPoolEntry) -> None:
+    record.close()
 
 
 def _remedy(message: str) -> str:

@@ -23,7 +23,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from vagus_controller.core.incidents.incident import shift_timestamps
 from vagus_controller.history import journals
-from vagus_controller.history.database import Database
+from vagus_controller.history.database import Database, close_engine
 from vagus_controller.history.journals import E, Journal, from_row, to_row
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, HistoryQuery
@@ -126,7 +126,7 @@ class HistoryStore:
         if unwritten:
             log.error("store: %d rows were not written: %s", unwritten, self._problem or "the disk is too slow")
         if self._engine is not None:
-            self._engine.dispose()
+            close_engine(self._engine)
 
     def _open(self) -> None:
         with self._database.opened() as (engine, connection):
@@ -140,7 +140,7 @@ class HistoryStore:
             self._engine, previous = engine, self._engine
             self._needs_reopen = False
         if previous is not None:
-            previous.dispose()
+            close_engine(previous)
 
     # --- writing -------------------------------------------------------------------------------------------------
 
