@@ -190,7 +190,7 @@ class HistorySince:
 
     def downs(self, link: str = "") -> list[Any]:
         """Return the new events in which an agent reports a link as down."""
-        return [event for event in self.events("link", "is down", link) if event["source"] != "controller"]
+        return self.events("link", "is down", link)
 
     def events(self, kind: str = "", text: str = "", subject: str = "") -> list[Any]:
         """Return the new events that match, oldest first."""

@@ -16,8 +16,8 @@ import msgspec
 
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.history import verdict_text
 from vagus_controller.history.store import HistoryStore
+from vagus_controller.models import verdict_event
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.views import HistoryUpdate
 from vagus_runtime.rate_limit import RateLimiter
@@ -107,7 +107,7 @@ class EventLog:
                 self._unrecorded.add(key)
                 continue
             self._unrecorded.discard(key)
-            text = verdict_text.describe(verdict)
+            text = verdict_event.encode(verdict.state, verdict.reason)
             self.event("controller", verdict.kind, verdict.subject, text, verdict.severity)
 
     def incident(self, incident: IncidentView) -> None:

@@ -259,4 +259,4 @@ def _text(leads: Sequence[Row], names: Container[str]) -> str:
     if isinstance(lead, LedgerEntry):
         return sentence(timeline_text.decision(lead), names)
     events = sorted((row for row in leads if isinstance(row, EventEntry)), key=lambda row: row.subject)
-    return sentence(timeline_text.links(events, names) if len(events) > 1 else timeline_text.event(lead), names)
+    return sentence(timeline_text.links(events, names) if len(events) > 1 else timeline_text.event(lead, names), names)

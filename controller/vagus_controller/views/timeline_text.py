@@ -5,6 +5,11 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from typing import Final
 
+from vagus_controller.core.detect.link.status import Condition
+from vagus_controller.core.detect.link.text import CONDITIONS
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.quorum.text import STATES
+from vagus_controller.models import verdict_event
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
@@ -12,12 +17,21 @@ from vagus_controller.models.views import EventEntry
 # These replace an agent's own text, which names probe internals in older releases.
 _AGENT_MOVES: Final = {"reflex": "{node} moved the traffic on its own", "steering": "{node} updated its route"}
 _ACTIONS: Final = {"adopt": "failover", "revert": "move undone"}
+_QUORUM_STATES: Final = (*STATES, "healthy")
+_LIVENESS: Final[dict[str, str]] = {
+    LivenessState.LATE: "is late with its report",
+    LivenessState.OFFLINE: "is not reporting",
+    LivenessState.CUT_OFF: "is not reporting",
+    LivenessState.UNKNOWN: "is not reporting",
+    LivenessState.DOWN: "is unreachable",
+}
 
 
-def event(row: EventEntry) -> str:
+def event(row: EventEntry, names: Container[str]) -> str:
+    """Describe an event. `names` keep their case."""
     pair, _, path = row.subject.partition("/")
     if row.source == "controller":
-        return _leadership(row) if row.kind == "leadership" else row.text
+        return _leadership(row) if row.kind == "leadership" else _controller_event(row, names)
     if row.kind == "link" and path and row.severity is Severity.OK:
         return f"{path_name(path)} is up"
     if row.kind == "link" and path and row.severity is Severity.WARNING:
@@ -31,12 +45,31 @@ def links(rows: Sequence[EventEntry], names: Container[str]) -> str:
     """Describe several paths of one pair that changed together. `names` keep their case."""
     if all(row.severity is Severity.OK for row in rows):
         return f"{join_and(path_name(row.subject.partition('/')[2]) for row in rows)} are up"
-    return " ".join(dict.fromkeys(sentence(event(row), names) for row in rows))
+    return " ".join(dict.fromkeys(sentence(event(row, names), names) for row in rows))
 
 
 def example(text: str, pair: str) -> str:
     """Mark `text` as the description of only one of an entry's pairs."""
     return f"{text} This describes {' and '.join(pair.split('--'))}. The details differ for the other pairs."
+
+
+def _controller_event(row: EventEntry, names: Container[str]) -> str:
+    """Put a verdict's state code into words. Return the text of any other event unchanged."""
+    state, reason = verdict_event.decode(row.text)
+    if not reason:
+        return row.text
+    if row.kind == "controller" or (row.kind == "quorum" and state in _QUORUM_STATES):
+        # These reasons already name the state.
+        return reason
+    if row.kind == "link" and state in CONDITIONS:
+        heading = f"{path_name(row.subject.partition('/')[2])} {CONDITIONS[state]}"
+        is_healthy = state == Condition.UP and row.severity is Severity.OK
+        return heading if is_healthy else f"{heading}. {sentence(reason, names)}"
+    if row.kind == "liveness" and state == LivenessState.FRESH:
+        return f"{row.subject} reports on time"
+    if row.kind == "liveness" and state in _LIVENESS:
+        return f"{row.subject} {_LIVENESS[state]}. {sentence(reason, names)}"
+    return f"load spike: {reason}" if (row.kind, state) == ("load", "spike") else row.text
 
 
 def _leadership(row: EventEntry) -> str:

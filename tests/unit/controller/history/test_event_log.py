@@ -39,8 +39,8 @@ def test_event_is_recorded_only_when_a_state_changes(store: HistoryStore) -> Non
     up, down = verdict("up", Severity.OK), verdict("down", Severity.CRITICAL)
     events = log_verdicts(store, up, up, down, verdict("down", Severity.CRITICAL, "for longer"), up)
     assert [(event.text, event.severity) for event in events] == [
-        ("the backup is down", Severity.CRITICAL),
-        ("the backup is up", Severity.OK),
+        ("down: because", Severity.CRITICAL),
+        ("up: because", Severity.OK),
     ]
 
 
@@ -49,14 +49,14 @@ def test_backup_that_has_never_worked_is_logged_as_a_warning(store: HistoryStore
         store, verdict("unproven", Severity.WARNING, "no reply ever, because a: the firewall drops it")
     )
     assert event.severity is Severity.WARNING
-    assert event.text == "the backup has not answered yet: no reply ever, because a: the firewall drops it"
+    assert event.text == "unproven: no reply ever, because a: the firewall drops it"
 
 
 def test_warning_about_a_working_path_is_logged_when_it_appears_and_clears(store: HistoryStore) -> None:
     up, hindered = verdict("up", Severity.OK), verdict("up", Severity.WARNING, "up, but a: MTU")
     assert [(event.text, event.severity) for event in log_verdicts(store, up, hindered, hindered, up)] == [
-        ("the backup is up: up, but a: MTU", Severity.WARNING),
-        ("the backup is up", Severity.OK),
+        ("up: up, but a: MTU", Severity.WARNING),
+        ("up: because", Severity.OK),
     ]
 
 

@@ -91,7 +91,7 @@ def test_a_pair_with_another_result_keeps_its_own_entry() -> None:
 def test_a_quick_recovery_and_a_second_move_are_not_hidden_in_the_failover() -> None:
     history = History()
     history.failover(100, "a--b")
-    history.event(103, "controller", "link", "a--b/overlay", "the overlay is up", "ok")
+    history.event(103, "controller", "link", "a--b/overlay", "up: both ends see it up", "ok")
     history.failover(120, "a--b")
     history.decision(121, "failback", "a--b", "done", who="ann")
     assert [(entry.kind, entry.who) for entry in history.timeline()] == [
@@ -113,23 +113,33 @@ def test_a_recovery_that_one_end_sees_first_is_not_shown_as_a_new_outage() -> No
     history = History()
     history.failover(100, "a--b")
     history.event(200, "controller", "link", "a--b/overlay", "one-way: a gets no replies", "critical")
-    history.event(201, "controller", "link", "a--b/overlay", "the overlay is up", "ok")
+    history.event(201, "controller", "link", "a--b/overlay", "up: both ends see it up", "ok")
     assert [entry.text for entry in history.timeline()[:-1]] == ["The overlay is up."]
 
 
 @pytest.mark.parametrize(
     ("row", "text"),
     [
-        (("controller", "link", "a--b/backup", "down: an old row", "critical"), "Down: an old row."),
+        (
+            ("controller", "link", "a--b/backup", "direct-but-dead: neither end gets replies", "critical"),
+            "The backup is down. Neither end gets replies.",
+        ),
+        (("controller", "link", "a--b/backup", "future-state: a reason", "critical"), "Future-state: a reason."),
+        (("controller", "quorum", "home", "lost: etcd has lost quorum", "critical"), "etcd has lost quorum."),
         (("a", "link", "a--b/overlay", "5 of 5 burst probes lost", "warning"), "a reported that the overlay is down."),
         (("a", "link", "a--b/overlay", "5 replies in a row", "ok"), "The overlay is up."),
         (("a", "reflex", "a--b", "b → backup: overlay is down", "warning"), "a moved the traffic on its own."),
-        (("controller", "liveness", "a", "a is unreachable", "critical"), "a is unreachable."),
+        (
+            ("controller", "liveness", "a", "node down: no peer reaches it", "critical"),
+            "a is unreachable. No peer reaches it.",
+        ),
         (("controller", "leadership", "vps", "epoch 1", "info"), "Controller vps is now in charge of the fleet."),
         (("controller", "leadership", "vps", "epoch 2", "warning"), "Controller vps is on standby."),
     ],
 )
-def test_text_comes_from_typed_fields_or_is_unchanged(row: tuple[str, str, str, str, str], text: str) -> None:
+def test_entries_show_neither_known_state_codes_nor_probe_internals(
+    row: tuple[str, str, str, str, str], text: str
+) -> None:
     history = History()
     history.event(100, *row)
     assert [entry.text for entry in history.timeline()] == [text]
@@ -170,7 +180,7 @@ def test_node_names_keep_their_case() -> None:
     history = History()
     history.event(100, "controller", "quorum", "fleet", "berlin's member is slow")
     history.event(101, "controller", "quorum", "fleet", "etcd has quorum")
-    history.event(102, "controller", "quorum", "fleet", "all members answer")
+    history.event(102, "controller", "quorum", "fleet", "healthy: all members answer")
     texts = [entry.text for entry in history.timeline()]
     assert texts == ["All members answer.", "etcd has quorum.", "berlin's member is slow."]
 
