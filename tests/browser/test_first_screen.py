@@ -54,7 +54,7 @@ def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page,
     expect(page.locator("#headline")).to_contain_text("This is not urgent. On tokyo-1, run")
     expect(page.locator("#links-faults p")).to_have_count(1)
     expect(page.locator("#ledger > .history > li")).to_have_count(1)
-    expect(page.locator("#ledger")).to_contain_text("17 pairs of tokyo-1")
+    expect(page.locator("#ledger")).to_contain_text("tokyo-1 ↔ 17 peers")
     expect(page.locator("#map").get_by_text("★ etcd leader")).to_have_count(1)
     expect(page.locator("#nodes tbody", has_text="tokyo-1").locator(".bar")).to_have_count(4)
     assert serious_violations(page) == []

@@ -45,7 +45,7 @@ def test_fleet_page_shows_the_nodes_their_links_and_recent_decisions(page: Page)
     nodes = page.get_by_role("table", name="Nodes")
     for name in (BERLIN, LISBON, OSAKA, VPS):
         expect(nodes.get_by_role("rowheader", name=name)).to_be_visible()
-    expect(page.locator("#ledger > .history > li")).to_contain_text([f"3 pairs of {OSAKA}", "blocked", "Router swap"])
+    expect(page.locator("#ledger > .history > li")).to_contain_text([f"{OSAKA} ↔ 3 peers", "blocked", "Router swap"])
     for landmark in ("banner", "main"):
         expect(page.get_by_role(landmark)).to_be_visible()  # type: ignore[arg-type]
 

@@ -172,7 +172,7 @@ def test_keyboard_moves_cursor_in_all_charts_together(osaka_page: Page) -> None:
 
 
 def test_failovers_are_marked_in_charts_and_described_on_hover(osaka_page: Page, site: SiteHarness) -> None:
-    expect(osaka_page.locator("#past")).to_contain_text(f"3 pairs of {OSAKA}")
+    expect(osaka_page.locator("#past")).to_contain_text(f"{OSAKA} ↔ 3 peers")
     plot = chart(osaka_page, "Load per core").locator(".u-over")
     box = bounding_box(plot)
     plot.hover(position={"x": box["width"] - 2, "y": box["height"] / 2})

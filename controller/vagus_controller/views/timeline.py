@@ -250,8 +250,9 @@ def _common_node(pairs: Sequence[str]) -> str:
 def _title(subject: str, pairs: Sequence[str]) -> str:
     if not pairs:
         return subject
-    title = pair_name(pairs[0].split("--")) if len(pairs) == 1 else f"{len(pairs)} pairs"
-    return f"{title} of {subject}" if len(pairs) > 1 and subject != "fleet" else title
+    if len(pairs) == 1:
+        return pair_name(pairs[0].split("--"))
+    return f"{len(pairs)} pairs" if subject == "fleet" else pair_name((subject, f"{len(pairs)} peers"))
 
 
 def _text(leads: Sequence[Row], names: Container[str]) -> str:

@@ -560,7 +560,8 @@ class Incidents:
     def _describe_response(self, incident: Incident) -> str:
         """Return a sentence that describes what vagus did about the incident."""
         moved_by_path: dict[str, int] = {}
-        trial = back = awaiting_approval = 0
+        trial = back = 0
+        awaiting_approval = set()
         stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
         # Use the earliest start time. A link problem that was moved here from another incident may be older than this
         # incident.
@@ -570,8 +571,8 @@ class Incidents:
         for pair in incident.pairs:
             paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
             waiting = self._failover.waiting(pair)
-            if waiting is not None:
-                awaiting_approval += waiting.kind == "recommend"
+            if waiting is not None and waiting.kind == "recommend":
+                awaiting_approval.add(pair)
             if intent is not None and paths and intent.path != paths[0] and intent.origin != "operator":
                 if intent.since >= started_at - SETTLE_S:
                     incident.moved.add(pair)
@@ -581,11 +582,8 @@ class Incidents:
                         moved_by_path[intent.path] = moved_by_path.get(intent.path, 0) + 1
             elif pair in incident.moved:
                 back += 1
-        return timeline_text.response(
-            ResponseCounts(
-                moved_by_path, trial, back, len(stuck) if incident.cause.kind != "liveness" else 0, awaiting_approval
-            )
-        )
+        cannot_move = len(stuck - awaiting_approval) if incident.cause.kind != "liveness" else 0
+        return timeline_text.response(ResponseCounts(moved_by_path, trial, back, cannot_move, len(awaiting_approval)))
 
     # --- packets that copies rescued ---------------------------------------------------------------------------------
 

@@ -77,7 +77,7 @@ def test_pairs_that_move_together_share_an_entry() -> None:
     for number in range(17):
         history.failover(100 + number / 10, f"pi{number}--tokyo", "adopt" if number % 2 else "failover")
     (entry,) = history.timeline()
-    assert (entry.title, entry.subject, len(entry.pairs)) == ("17 pairs of tokyo", "tokyo", 17)
+    assert (entry.title, entry.subject, len(entry.pairs)) == ("tokyo ↔ 17 peers", "tokyo", 17)
 
 
 def test_a_pair_with_another_result_keeps_its_own_entry() -> None:

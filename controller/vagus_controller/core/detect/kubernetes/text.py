@@ -10,8 +10,8 @@ from vagus_controller.models.phrases import count, join_limited
 from vagus_controller.models.records import Severity
 
 NOT_READ: Final = (
-    "No agent reads the cluster's Nodes. On a server, install the drop-in that `vagus-agent example k3s.conf` or "
-    "`vagus-agent example kubeadm.conf` prints, and restart the agent."
+    "vagus is not connected to Kubernetes, which is optional. To connect it, run `vagus-agent example k3s.conf` or "
+    "`vagus-agent example kubeadm.conf` on a server. Install the systemd drop-in that it prints, and restart the agent."
 )
 # Maps each kind of disagreement with Kubernetes to text templates for its description and its remedy.
 _TEMPLATES: Final = {
