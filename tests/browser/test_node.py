@@ -150,7 +150,7 @@ def test_node_page_explains_why_a_metric_is_missing(page: Page, site: SiteHarnes
     expect(page.locator("#machine")).to_contain_text("not reported: no sensor")
     site.open(page, f"/nodes/{LISBON}")
     expect(chart(page, "Pressure (PSI)")).to_contain_text("psi=1")
-    expect(page.locator("#machine")).to_contain_text("not reported: this kernel measures no pressure")
+    expect(page.locator("#machine")).to_contain_text("not reported by this kernel")
 
 
 def test_temperature_chart_shows_throttling_and_undervoltage(osaka_page: Page) -> None:

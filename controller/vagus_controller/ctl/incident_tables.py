@@ -80,7 +80,11 @@ def _advice(view: IncidentView, faults: Sequence[FaultView]) -> list[str]:
 def _describe(view: IncidentView) -> str:
     # If pairs cannot fail over, `did` would repeat the title.
     is_stuck = any(trouble.state == "stuck" and not trouble.over for trouble in view.troubles)
-    summary, owner = "; ".join(filter(None, (view.title, "" if is_stuck else view.did))), _describe_owner(view)
+    did = "" if is_stuck else view.did
+    if did and view.state == "open" and all(trouble.over for trouble in view.troubles):
+        # The title now announces the recovery, which came after the moves.
+        did = f"during the incident, {did}"
+    summary, owner = "; ".join(filter(None, (view.title, did))), _describe_owner(view)
     return f"{with_stop(summary)} {owner}" if owner else summary
 
 

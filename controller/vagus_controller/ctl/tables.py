@@ -15,7 +15,7 @@ from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.ratings import path_severity, state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.models import durations
-from vagus_controller.models.phrases import join_limited, limit_lines, rescued_packets
+from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, rescued_packets
 from vagus_controller.models.records import (
     LedgerEntry,
     Severity,
@@ -60,7 +60,7 @@ def transport(path: PathView) -> str:
 def describe_relaying(node: NodeView) -> list[str]:
     """Return one phrase for each path on which the node relays traffic."""
     return [
-        f"relays {len(relay.pairs)} pair{'' if len(relay.pairs) == 1 else 's'} on {relay.path}"
+        f"relays {path_name(relay.path)} for {count(len(relay.pairs), 'pair')}"
         + (
             ""
             if relay.bps is None or relay.bytes is None
@@ -136,7 +136,8 @@ def print_copies(console: Console, pairs: Sequence[PairView]) -> None:
             if view.state != "ready":
                 unprotected.setdefault(view.text, []).append(name)
         protected = sum(view.state == "ready" for view in copies.values())
-        lines = [f"Copies protect {protected} of {len(copies)} pairs."] if copies else []
+        summary = f"For {protected} of {len(copies)} pairs, packets are copied to a standby path during an outage."
+        lines = [summary] if copies else []
         lines += limit_lines([f"{join_limited(names)}: {reason}" for reason, names in unprotected.items()])
     if rescued := sum(view.rescued for view in copies.values()):
         lines.append(f"Since the agents started, {rescued_packets(rescued)}.")

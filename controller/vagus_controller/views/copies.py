@@ -75,7 +75,7 @@ def _why_not_allowed(engine: Engine, pair: Pair, wall: float) -> str:
         if presence is not None and not presence.automatic:
             return text.opted_out(name)
         if engine.pauses.covering(fleet, name):
-            return text.paused(name)
+            return text.PAUSED
         if engine.failover.windows.covering(name, fleet.site_of(name), wall):
-            return text.in_window(name)
+            return text.IN_WINDOW
     return text.NOT_ALLOWED

@@ -7,9 +7,11 @@ from typing import Final
 from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
-PROTECTED: Final = "Protected by copies: if the path in use stops answering, packets also go over a standby path."
+PROTECTED: Final = "If the path in use stops answering, packets are copied to a standby path until the failover."
 RECOMMEND_MODE: Final = 'the failover mode is "recommend"'
-NOT_ALLOWED: Final = "the leading controller has not allowed them"
+PAUSED: Final = "automatic moves are paused"
+IN_WINDOW: Final = "a maintenance window is active"
+NOT_ALLOWED: Final = "the leading controller has not allowed it"
 
 _REASONS: Final[dict[str, str]] = {
     "stopped": "the agent on {node} is stopped",
@@ -32,24 +34,18 @@ def describe(end: CopyEnd, other: CopyEnd, error: str) -> str:
     """Explain why `end` does not copy its packets. `error` is the message from its kernel, or ""."""
     if end.state in _UNKNOWN_REASONS:
         reason = _UNKNOWN_REASONS[end.state].format(node=end.node)
-        return f"It is not known whether copies protect the traffic, because {reason}."
+        return (
+            f"vagus cannot tell whether packets would be copied to a standby path during an outage, because {reason}."
+        )
     reason = _REASONS[end.state].format(node=end.node, peer=other.node, error=f" ({error})" if error else "")
     if end.state in _ONE_WAY and other.state == CopyState.READY:
-        return f"Copies protect only the packets that {other.node} sends, because {reason}."
+        return f"During an outage, only packets from {other.node} are copied to a standby path, because {reason}."
     return unprotected(reason)
 
 
 def unprotected(reason: str) -> str:
-    return f"Not protected by copies, because {reason}."
+    return f"Packets are not copied to a standby path during an outage, because {reason}."
 
 
 def opted_out(node: str) -> str:
     return f"{node} has automatic = false"
-
-
-def paused(node: str) -> str:
-    return f"automatic moves are paused for {node}"
-
-
-def in_window(node: str) -> str:
-    return f"{node} is in a maintenance window"

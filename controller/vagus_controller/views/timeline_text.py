@@ -79,7 +79,7 @@ def _leadership(row: EventEntry) -> str:
 
 def decision(row: LedgerEntry) -> str:
     if row.action == "hold":
-        return f"traffic did not move: {row.reason}"
+        return f"{row.reason}. Traffic did not move"
     if row.action in ("recommend", "refuse"):
         return row.reason
     if row.action == "pause":

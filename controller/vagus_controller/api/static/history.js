@@ -67,7 +67,8 @@ function runLine(run) {
   const subjects = [...new Set(run.map((entry) => entry.subject))];
   const reasons = new Set(run.map((entry) => entry.reason));
   const shared = subjects[0].split('--').find((node) => subjects.every((subject) => subject.split('--').includes(node)));
-  const title = subjects.length === 1 ? subjectWords(subjects[0]) : `${plural(subjects.length, 'pair')}${shared ? ` of ${shared}` : ''}`;
+  const several = shared ? `${shared} ↔ ${plural(subjects.length, 'peer')}` : plural(subjects.length, 'pair');
+  const title = subjects.length === 1 ? subjectWords(subjects[0]) : several;
   const words = reasons.size === 1 ? closed(sentence(newest.reason, newest.subject)) : `For ${subjectWords(newest.subject)}, ${closed(newest.reason)}`;
   return h(
     'li',

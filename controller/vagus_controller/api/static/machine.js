@@ -40,7 +40,7 @@ export function machineBody(node) {
       fact('Cores', told.cores),
       fact('Load, 1 / 5 / 15 min', `${number(told.load1, 2)} / ${number(told.load5, 2)} / ${number(told.load15, 2)}`),
       fact('CPU', states.some(([, value]) => value != null) ? states.map(([name, value]) => `${name} ${share(value)}`).join(', ') : 'not reported'),
-      fact('Pressure (PSI)', pressures.length ? pressures.map(([name, psi]) => `${name} ${share(psi.some)}`).join(', ') : 'not reported: this kernel measures no pressure'),
+      fact('Pressure (PSI)', pressures.length ? pressures.map(([name, psi]) => `${name} ${share(psi.some)}`).join(', ') : 'not reported by this kernel'),
       fact('Temperature', told.temperature_c == null ? 'not reported: no sensor' : node.hot ? h('span.text-warning', {}, celsius(told.temperature_c)) : celsius(told.temperature_c)),
       SENSORS.filter(({ name }) => told.sensors?.[name] != null).map((sensor) => fact(sensor.title, reading(sensor, told.sensors[sensor.name]))),
       fact('Power and throttling', power(told.throttling)),

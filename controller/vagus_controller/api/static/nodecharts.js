@@ -14,7 +14,7 @@ const SHARE = { unit: 'share', format: share };
 // [title, how, [[column, name]…], words where the machine has none]. A column "disk_used" means each of its kind.
 const MACHINE = [
   ['Load per core', { format: (value) => number(value, 2) }, [['load', 'load, 1 min']], 'The agent reports no load.'],
-  ['Pressure (PSI)', { ...SHARE }, [['psi_cpu', 'CPU'], ['psi_io', 'I/O'], ['psi_memory', 'memory']], 'This kernel measures no pressure. On a Raspberry Pi, psi=1 on the kernel’s command line turns it on.'],
+  ['Pressure (PSI)', { ...SHARE }, [['psi_cpu', 'CPU'], ['psi_io', 'I/O'], ['psi_memory', 'memory']], 'This kernel does not report pressure. On a Raspberry Pi, psi=1 on the kernel’s command line turns it on.'],
   ['CPU by state', { ...SHARE, stack: true }, [['cpu', 'user and system'], ['iowait', 'I/O wait'], ['steal', 'steal']], 'The agent reports no CPU states.'],
   ['Memory', { ...SHARE, top: 1 }, [['memory_used', 'memory in use'], ['swap_used', 'swap in use']], 'The agent reports no memory.'],
   ['Disks', { ...SHARE, top: 1 }, [['disk_used', 'space used'], ['disk_busy', 'busy']], 'The agent reports no disk.'],

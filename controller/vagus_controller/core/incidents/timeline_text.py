@@ -118,7 +118,7 @@ def not_open(incident: int, state: str, merged_into: int | None) -> str:
 
 
 def notified(channel: str, title: str) -> str:
-    return f'notified the channel {channel}: "{title}"'
+    return f'sent "{title}" to the notification channel {channel}'
 
 
 def ledger_reason(incident_id: int, title: str, note: str) -> str:

@@ -109,8 +109,8 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advi
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
         case LossCause.HELD:
             remedy = (
-                'End any pause or maintenance window. Automatic moves also need `failover.mode = "auto"` in '
-                "controller.toml, and `automatic = true` in agent.toml."
+                'Automatic moves need `failover.mode = "auto"` in controller.toml, `automatic = true` in agent.toml, '
+                "and no active pause or maintenance window."
             )
             return Advice(f"{lost}: failover is blocked, because {detail}.", remedy)
         case LossCause.LIMIT:
@@ -142,7 +142,7 @@ def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
 
 
 def exposed(pairs: Sequence[Pair]) -> Advice:
-    text = f"{_names(pairs)} would keep working, but without a backup path, because its relay would be down."
+    text = f"{_names(pairs)} would keep working, but lose the backup, because the node that relays it would be down."
     return Advice(text, _SECOND_RELAY)
 
 
@@ -158,10 +158,16 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
     if prediction.voters - len(prediction.failed) >= prediction.needed:
         text = "Quorum would be lost: the etcd members could not reach each other."
         return Advice(text, "Repair the paths between the etcd members first.")
-    text = f"Quorum would be lost: {need}, and {_list(prediction.failed)} would be down."
-    if already := [name for name in prediction.failed if name not in outcome.failure.nodes]:
-        return Advice(text, f"Get etcd working again on {_list(already)}.")
-    return Advice(text, "Run three etcd members in three different sites.")
+    failing = [name for name in prediction.failed if name in outcome.failure.nodes]
+    already = [name for name in prediction.failed if name not in failing]
+    would_fail = f"{_list(failing)} would be down"
+    if not already:
+        text = f"Quorum would be lost: {need}, and {would_fail}."
+        return Advice(text, "Run three etcd members in three different sites.")
+    text = f"Quorum would be lost: {need}. It is already down or not reporting on {_list(already)}."
+    if failing:
+        text += f" In addition, {would_fail}."
+    return Advice(text, f"Get etcd working again on {_list(already)}.")
 
 
 def no_nodes() -> Advice:

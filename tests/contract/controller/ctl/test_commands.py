@@ -82,7 +82,7 @@ def test_nodes_links_and_quorum_commands_list_every_entry(api_server: ApiServer,
 def test_links_and_nodes_commands_show_relay_traffic(api_server: ApiServer, ctl: CtlRunner) -> None:
     api_server.operator.view = RelayHarness().view()
     for command in ("links", "nodes"):
-        assert ctl(command).stdout.endswith("vps relays 3 pairs on backup: 2.0 KiB/s, 4.0 MiB in total\n")
+        assert ctl(command).stdout.endswith("vps relays the backup for 3 pairs: 2.0 KiB/s, 4.0 MiB in total\n")
 
 
 def test_events_and_why_commands_show_history_of_a_subject(api_server: ApiServer, ctl: CtlRunner) -> None:

@@ -19,6 +19,7 @@ from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Copies, CopyState, PeerCopies
 
 SUNDAY_3_AM = 1768100400.0
+NOT_COPIED = "Packets are not copied to a standby path during an outage"
 
 
 def snapshot(harness: CopiesHarness, at: float = 0.0) -> EngineSnapshot:
@@ -49,7 +50,7 @@ def test_protected_pair_sums_the_rescued_packets_of_both_ends() -> None:
 @pytest.mark.parametrize(
     ("copies", "state", "words"),
     [
-        (None, "old-agent", "Not protected by copies, because the agent on b is older than release 0.4."),
+        (None, "old-agent", f"{NOT_COPIED}, because the agent on b is older than release 0.4."),
         (Copies(support="off"), "off", "because copies.enabled or steering.enabled is false on b."),
         (Copies(support="unavailable", error="No such file"), "unavailable", "b refused the rules (No such file). Run"),
         (Copies(support="unavailable"), "unavailable", "the kernel of b refused the rules. Run"),
@@ -77,10 +78,11 @@ def test_pair_can_be_protected_in_one_direction_only(state: str, reason: str) ->
     harness.set_peer("a", "b", state=state)
     harness.run(1)
     view = harness.copies()
-    assert (view.state, view.text) == (state, f"Copies protect only the packets that b sends, because {reason}.")
+    assert view.state == state
+    assert view.text == f"During an outage, only packets from b are copied to a standby path, because {reason}."
     harness.set_peer("b", "a", state=state)
     harness.run(1)
-    assert harness.copies().text == f"Not protected by copies, because {reason}."
+    assert harness.copies().text == f"{NOT_COPIED}, because {reason}."
 
 
 @pytest.mark.parametrize(
@@ -91,7 +93,7 @@ def test_values_of_a_later_release_and_missing_peers_are_unknown(copies: Copies)
     harness.set_copies("b", copies)
     harness.run(1)
     assert harness.copies().state == "unknown"
-    assert harness.copies().text.startswith("It is not known whether")
+    assert harness.copies().text.startswith("vagus cannot tell whether")
 
 
 def test_agent_that_never_reported_copies_has_no_counters() -> None:
@@ -121,9 +123,9 @@ def test_controller_explains_why_it_does_not_allow_copies() -> None:
         return view.text
 
     assert "has not allowed" in sentence()
-    assert "b is in a maintenance window" in sentence(SUNDAY_3_AM)
+    assert "a maintenance window is active" in sentence(SUNDAY_3_AM)
     harness.commands.pause("node", "b", harness.now, who="operator", reason="new disk", for_s=60)
-    assert "paused for b" in sentence()
+    assert "automatic moves are paused" in sentence()
     harness.receive("a", "presence", build.presence("a", "b", "c", automatic=False))
     assert "a has automatic = false" in sentence()
     harness = CopiesHarness(mode="recommend")
@@ -152,8 +154,8 @@ def test_vagusctl_groups_pairs_by_the_reason_why_they_are_not_protected() -> Non
     print_copies(Console(file=output, width=120), pairs)
     print_copies(Console(file=output, width=120), pairs[1:2])
     assert output.getvalue().splitlines() == [
-        "Copies protect 1 of 3 pairs.",
-        "a--c, b--c: Not protected by copies, because the agent on c is older than release 0.4.",
+        "For 1 of 3 pairs, packets are copied to a standby path during an outage.",
+        f"a--c, b--c: {NOT_COPIED}, because the agent on c is older than release 0.4.",
         "Since the agents started, copies carried 1 packet that would have been lost.",
-        "Not protected by copies, because the agent on c is older than release 0.4.",
+        f"{NOT_COPIED}, because the agent on c is older than release 0.4.",
     ]
