@@ -8,6 +8,7 @@ that file. Rewording a message therefore means changing a single file: this one 
 MOVE_DONE = "done at both ends"
 WENT_DOWN = "went down"
 NOT_PROVEN = "is not proven"
+CANNOT_TAKE_OVER = "cannot take over"
 RECOVERED = "recovered"
 PREFERRED_TO = "and is preferred to"
 GOOD_FOR = "has worked for"

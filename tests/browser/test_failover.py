@@ -47,7 +47,7 @@ def test_failover_page_hides_pairs_on_their_primary_path_by_default(
     expect(row).to_contain_text("home after 60 s of proven overlay")
     row.get_by_role("button", name="Fail back to overlay").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("overlay is not proven")
+    expect(dialog).to_contain_text("overlay is not known to work")
     dialog.get_by_role("button", name="Fail back").click()
     expect(dialog).to_be_hidden()
     assert operator.calls == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]

@@ -22,7 +22,7 @@ def test_incident_list_separates_open_and_past_incidents(page: Page, site: SiteH
     now = page.get_by_role("region", name="Open")
     expect(now.get_by_role("listitem")).to_have_count(1)
     expect(now).to_contain_text("Overlay of pi-osaka is dead.")
-    expect(now).to_contain_text("Moved 3 pairs to backup. 1 related problem.")
+    expect(now).to_contain_text("Moved 3 pairs to backup. The incident includes 1 related problem.")
     past = page.get_by_role("region", name="Past")
     expect(past.get_by_role("listitem")).to_have_count(1)
     expect(past).to_contain_text("Load spike on pi-berlin.")

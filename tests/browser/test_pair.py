@@ -47,7 +47,9 @@ def test_page_warns_that_detecting_a_cut_takes_longer_on_a_metered_path(page: Pa
 
 def test_pair_page_updates_status_and_timeline_without_reload(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
-    expect(page.locator("#standing")).to_contain_text("The last drill passed 3 d ago, with a gap of 40 ms.")
+    expect(page.locator("#standing")).to_contain_text(
+        "The last drill passed 3 d ago, and interrupted traffic for 40 ms."
+    )
     expect(page.locator("#checks")).to_contain_text("Passes: From both ends.")
     expect(page.locator("#timeline")).to_contain_text("the overlay is down from both ends", ignore_case=True)
     expect(page.locator("#timeline")).not_to_contain_text(VPS)
@@ -131,7 +133,7 @@ def test_forced_switchover_requires_a_reason(page: Page, site: SiteHarness, oper
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("The backup is not proven, because no answer for 41 s. Traffic may be lost.")
+    expect(dialog).to_contain_text("The backup is not known to work, because no answer for 41 s. Traffic may be lost.")
     dialog.get_by_label("Switch over although backup is not proven").check()
     dialog.get_by_role("button", name="Switch over").click()
     assert dialog.get_by_label("Reason").evaluate("input => input.validity.valueMissing")
@@ -150,7 +152,7 @@ def test_dialog_warns_before_returning_traffic_to_a_primary_path_that_may_not_wo
     site.open(page, f"/pairs/{OSAKA}--{VPS}")
     page.get_by_role("button", name="Fail back to overlay").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("overlay is not proven")
+    expect(dialog).to_contain_text("overlay is not known to work")
     dialog.get_by_role("button", name="Fail back").click()
     expect(dialog).to_be_hidden()
     assert operator.calls == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]

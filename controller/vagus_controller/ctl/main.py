@@ -398,7 +398,7 @@ def switchover(
     """Move pairs, a node, a site or the fleet to another path.
 
     The traffic stays there until you move it back with `failback` or --home. If you select several pairs, one moves
-    first, and the others follow when its new path works. Pairs whose path is down move at once.
+    first, and the others follow when its new path works. Pairs whose current path is down move at once.
     """
     if bool(to) == home:
         raise CtlError("specify a destination: --to PATH or --home", 2)

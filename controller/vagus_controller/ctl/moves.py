@@ -83,7 +83,7 @@ def print_plans(console: Console, views: Sequence[PlanView], *, verbose: bool = 
     elif views[0].state == "stopped":
         _print_plan_state(console, views[0])
     else:
-        print_wrapped(console, "No plan is running. These recent plans each moved the traffic of some pairs.")
+        print_wrapped(console, "No plan is running. A plan is a set of moves that belong together. Recent plans:")
     console.print()
     columns = (
         *(TableColumn("plan"), TableColumn("started", 1), TableColumn("by", 2), TableColumn("state")),
@@ -121,7 +121,9 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
     """Print the state of the newest drill, and a table of all drills."""
     if not views:
         print_wrapped(
-            console, "There has been no drill since this controller started. To start one, run `vagusctl drill PAIR`."
+            console,
+            "There has been no drill since this controller started. A drill moves a pair to its backup and back, as a "
+            "test. To start one, run `vagusctl drill PAIR`.",
         )
         return
     print_drill_state(console, views[0])

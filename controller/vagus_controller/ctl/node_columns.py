@@ -152,7 +152,7 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
 def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
     troubled = [node for node in nodes if rank(node_severity(node)) > rank(Severity.INFO)]
     if not troubled:
-        subject = "The only node is" if len(nodes) == 1 else f"All {len(nodes)} nodes are"
+        subject = "The only node is" if len(nodes) == 1 else f"All {len(nodes)} nodes that have reported are"
         print_wrapped(console, f"{subject} healthy.", Severity.OK)
         return
     troubled.sort(key=lambda node: -rank(node_severity(node)))

@@ -107,6 +107,6 @@ def _describe_paths(pairs: Sequence[PairView]) -> str:
     if len(used) == 1 and not cut_off:
         where = f"All {total} pairs are on {path_name(next(iter(used)))}."
     if len(ready) == 1:
-        return f"{where} Only {ready[0]} has a proven standby."
+        return f"{where} Only {ready[0]} has a working second path."
     protected = {0: "No pair has", total: "Each has"}.get(len(ready), f"{len(ready)} have")
-    return f"{where} {protected} a proven standby."
+    return f"{where} {protected} a working second path."

@@ -218,7 +218,7 @@ def settings_versions(context: typer.Context, json: Json = False) -> None:
 
 @settings.command("export")
 def settings_export(context: typer.Context) -> None:
-    """Print these settings as TOML, to append to the settings file."""
+    """Print the settings made here or on the page as TOML, for the settings file."""
     typer.echo(decode(_client(context).request("GET", "/settings/toml"), TomlExport).toml, nl=False)
 
 

@@ -22,7 +22,7 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     columns = [
         TableColumn("if"),
         TableColumn("result"),
-        TableColumn("pairs left"),
+        TableColumn("connected pairs"),
         TableColumn("pod pairs", 1),
         TableColumn("quorum"),
     ]
@@ -36,7 +36,9 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     ]
     table(console, columns, rows, "")
     print_wrapped(
-        console, "The figures count the pairs of surviving nodes that stay connected, and the working etcd members."
+        console,
+        "The figures count the connected pairs among the surviving nodes, and the working etcd members. A loss of "
+        "quorum is an outage even if every pair stays connected.",
     )
     for scenario in view.scenarios:
         if scenario.risks:

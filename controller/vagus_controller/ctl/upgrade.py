@@ -46,8 +46,8 @@ def upgrade(
 ) -> None:
     """Upgrade nodes to the controller's release, one by one.
 
-    A node that is not healthy afterwards is rolled back, and the rollout stops. First allow this on each node with
-    `sudo vagus-agent upgrade --allow-remote`.
+    A node that is not healthy afterwards is rolled back, and the rollout stops. First allow remote upgrades on
+    each node with `sudo vagus-agent upgrade --allow-remote`.
     """
     limits = parse_duration(steady, "--steady"), parse_duration(timeout, "--timeout")
     rollout = RolloutRunner(context.obj.client(), _echo, *limits, force=force.strip())

@@ -94,7 +94,7 @@ def _print_pair(console: Console, pair: PairView, at: float) -> None:
 
 def _print_incident(console: Console, incident: IncidentView, *, verbose: bool) -> None:
     console.print()
-    headline = with_stop(f"Incident {incident.id} is open: {incident.title}")
+    headline = with_stop(f"The latest on incident {incident.id}: {incident.title}")
     if not verbose:
         print_wrapped(console, f"{headline} For details, run `vagusctl incident {incident.id}`.")
         return

@@ -158,11 +158,7 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
-    outcome = (
-        f"{count(unprotected, 'pair')} lost {_inflect(unprotected, 'its', 'their')} relayed standby path"
-        if unprotected
-        else ""
-    )
+    outcome = f"{count(unprotected, 'pair')} lost a path that was relayed through {place}" if unprotected else ""
     return FaultText(cause, advice, outcome, label)
 
 

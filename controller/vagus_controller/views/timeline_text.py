@@ -50,7 +50,7 @@ def links(rows: Sequence[EventEntry], names: Container[str]) -> str:
 
 def example(text: str, pair: str) -> str:
     """Mark `text` as the description of only one of an entry's pairs."""
-    return f"{text} This describes {' and '.join(pair.split('--'))}. The details differ for the other pairs."
+    return f"{text} The details are for {' ↔ '.join(pair.split('--'))}; the other pairs were affected similarly."
 
 
 def _controller_event(row: EventEntry, names: Container[str]) -> str:
@@ -74,7 +74,7 @@ def _controller_event(row: EventEntry, names: Container[str]) -> str:
 
 def _leadership(row: EventEntry) -> str:
     name = "the controller" if row.subject == "controller" else f"controller {row.subject}"
-    return f"{name} is {'now in charge of the fleet' if row.severity is Severity.INFO else 'on standby'}"
+    return f"{name} is {'active, and makes the failover decisions' if row.severity is Severity.INFO else 'on standby'}"
 
 
 def decision(row: LedgerEntry) -> str:

@@ -83,9 +83,9 @@ const assignments = new Table(place('assignments'), {
         return h('span.status-line', {}, icon(shape, severity, 14), words);
       },
     },
-    { title: 'Assigned path', value: (pair) => pair.assigned, cell: (pair) => text(pair.assigned) },
-    { title: 'Actual path', cell: (pair) => actualPath(store.fleet, pair) },
-    { title: 'Assigned', value: (pair) => pair.since_s, cell: (pair) => [`by ${ORIGINS[pair.origin] ?? pair.origin}, `, since(pair.since_s, pair.heard, 'ago')] },
+    { title: 'Path that vagus chose', value: (pair) => pair.assigned, cell: (pair) => text(pair.assigned) },
+    { title: 'Path in use', cell: (pair) => actualPath(store.fleet, pair) },
+    { title: 'Chosen', value: (pair) => pair.since_s, cell: (pair) => [`by ${ORIGINS[pair.origin] ?? pair.origin}, `, since(pair.since_s, pair.heard, 'ago')] },
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
   key: (pair) => pair.name,

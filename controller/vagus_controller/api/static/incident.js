@@ -79,7 +79,7 @@ function standingBody(fleet) {
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), withCode(closed(doubt)))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
-    h('p.muted', { 'data-key': 'times' }, 'The first symptom appeared at ', when(incident.at), incident.ended_at ? [', and the incident ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
+    h('p.muted', { 'data-key': 'times' }, 'The incident was opened at ', when(incident.at), incident.ended_at ? [', and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
   ].filter(Boolean);
 }
 
@@ -104,7 +104,7 @@ function drawCause(fleet) {
     place('cause'),
     causes.length ? list(causes.slice(0, CAUSES_SHOWN)) : h('p.empty', {}, 'The details are no longer stored.'),
     causes.length > CAUSES_SHOWN && h('details.consequences', { 'data-key': 'more' }, h('summary', {}, `${causes.length - CAUSES_SHOWN} more with the same cause`), list(causes.slice(CAUSES_SHOWN))),
-    causesLeft > 0 && h('p.muted', { 'data-key': 'causes' }, `${causesLeft} more with the same cause are not listed.`),
+    causesLeft > 0 && h('p.muted', { 'data-key': 'causes' }, `Another ${plural(causesLeft, 'problem')} with the same cause, not listed here.`),
     others.length + left > 0 &&
       h(
         'details.consequences',

@@ -52,8 +52,8 @@ function line(one, heard) {
         'Began at ',
         when(one.at),
         '. ',
-        one.did ? `${closed(sentence(one.did))} ` : 'No automatic action. ',
-        consequences > 0 && `${plural(consequences, 'related problem')}. `,
+        one.did ? `${closed(sentence(one.did))} ` : 'vagus moved no traffic. ',
+        consequences > 0 && `The incident includes ${plural(consequences, 'related problem')}. `,
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
       ),
     ),
@@ -74,7 +74,7 @@ function trouble(one, fleet, heard, limit) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has had this problem for ', since(one.since_s, heard)])),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has been affected for ', since(one.since_s, heard)])),
       h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Earlier: ${one.reason}` : sentence(one.reason, one.subject)))),
     ),
   );

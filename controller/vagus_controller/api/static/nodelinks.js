@@ -7,7 +7,7 @@ import { pairUrl, roundTrip, standing } from './pairs.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
-const COLUMNS = ['Peer', 'Actual path', 'Assigned path', 'Paths, as this node sees them', 'Last move'];
+const COLUMNS = ['Peer', 'Path in use', 'Path that vagus chose', 'This node’s test results', 'Last move'];
 
 // Of many, those that need attention first, and the rest folded.
 export function linksBody(node, pairs, agent) {

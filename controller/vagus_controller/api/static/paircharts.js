@@ -6,9 +6,9 @@ import { duration, joinAnd, share } from './format.js';
 
 const NONE = 'This pair was not measured in this period.';
 const WAYS = [
-  ['direct', 'on primary, directly'],
-  ['relayed', 'on primary, through a relay'],
-  ['backup', 'on backup'],
+  ['direct', 'time on primary, directly'],
+  ['relayed', 'time on primary, through a relay'],
+  ['backup', 'time on backup'],
 ];
 
 export class PairCharts {

@@ -93,7 +93,7 @@ export function actualPath(fleet, pair) {
 }
 
 export function notProven({ path, unproven }) {
-  return closed(sentence(`${pathName(path)} is not proven${unproven ? `, because ${unproven}` : ''}`));
+  return closed(sentence(`${pathName(path)} is not known to work${unproven ? `, because ${unproven}` : ''}`));
 }
 
 // Describe the result of a pair's last drill, which is null if there was none.
@@ -103,5 +103,5 @@ export function lastDrill(drill) {
   const elapsed = Math.max(serverTime() - at, 0);
   const when = at ? ` ${ago(elapsed)}` : '';
   if (!ok) return `The last drill stopped early${when}. ${closed(sentence(words))}`;
-  return `The last drill passed${when}${gap === null ? '' : gap ? `, with a gap of ${duration(gap)}` : ', with no gap in traffic'}.`;
+  return `The last drill passed${when}${gap === null ? '' : gap ? `, and interrupted traffic for ${duration(gap)}` : ', without interrupting traffic'}.`;
 }

@@ -19,7 +19,7 @@ def scope_name(pause: Pause) -> str:
 
 
 def describe(pause: Pause) -> str:
-    return f"{pause.who} paused {scope_name(pause)}{_note(pause)}"
+    return f"{pause.who} paused automatic moves for {scope_name(pause)}{_note(pause)}"
 
 
 def _note(pause: Pause) -> str:
@@ -35,7 +35,7 @@ def ended(pause: Pause) -> str:
 
 
 def stops_drill(pause: Pause) -> str:
-    return f"{pause.who} paused {scope_name(pause)}"
+    return f"{pause.who} paused automatic moves for {scope_name(pause)}"
 
 
 def stops_plan(pause: Pause, *, inherited: bool = False) -> str:

@@ -46,7 +46,9 @@ def link(pairs: Iterable[Pair], *, tailscale: bool) -> str:
 def blocked(waiting: Decision) -> str:
     """Return why a pair does not fail over, and how to let it."""
     if waiting.kind == "recommend":
-        return "Approve the move on the Failover page, or run `vagusctl approve PAIR`."
+        return (
+            "Approve the move on the Failover page, or run `vagusctl approve PAIR` for each pair in `vagusctl links`."
+        )
     if waiting.guard is GuardName.PAUSE:
         return "Automatic failover is paused. End the pause on the Failover page to let the traffic move."
     return f"Failover is blocked: {waiting.brief or waiting.reason}."

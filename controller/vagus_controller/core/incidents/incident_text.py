@@ -351,7 +351,7 @@ def _consequence(group: list[Trouble]) -> str:
             return describe_cause(own_cause(first.key), first.state, 1, first)
         case "link" if first.grade == "down":
             pairs = len({parse_link(name)[0] for name in names})
-            return f"{len(names)} links are down, which affects {count(pairs, 'pair')} of nodes"
+            return f"at least one path is down for {count(pairs, 'pair')} of nodes"
         case "link":
             return f"each of {len(names)} links {link_problem(first.state)}"
     return describe_cause(own_cause(first.key), first.state, 1, first)

@@ -25,7 +25,7 @@ from vagus_controller.models.phrases import (
 from vagus_controller.models.records import Severity
 
 QUIET_HOURS: Final = "quiet hours"
-_LABEL: Final = {"worse": "worse, ", "back": "again, ", "lasts": "still ", "update": "update, "}
+_LABEL: Final = {"worse": "worse, now ", "back": "again, ", "lasts": "still ", "update": "update, "}
 _MAX_LISTED: Final = 8
 _BROKEN: Final = {
     "blocked": "new connections fail on the blocked ports for {}",

@@ -30,7 +30,7 @@ _HEADINGS: Final = {
 _ACTIONS: Final = {
     "adopt": "failover",
     "revert": "move undone",
-    "hold": "traffic did not move",
+    "hold": "failover was blocked",
     "recommend": "a move needs approval",
     "refuse": "move refused",
 }

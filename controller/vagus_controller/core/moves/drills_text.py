@@ -142,4 +142,4 @@ def finished(done: int, pairs: int, stop: str) -> str:
 def _gap(seconds: float | None) -> str:
     if seconds is None:
         return "(the gap was not measured)"
-    return f"with a gap of {seconds * 1000:.0f} ms" if seconds else "with no measurable gap"
+    return f"with an interruption of {seconds * 1000:.0f} ms" if seconds else "with no measurable interruption"

@@ -15,17 +15,20 @@ NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
 BLIND: Final = "Unknown: the controller has lost contact with the fleet."
 RECOMMEND: Final = "each move needs approval"
 NO_PODS: Final = (
-    "Pods are not counted, because vagus has found no pod network that it can check. It supports flannel with vxlan or "
-    "WireGuard, and k3s with --vpn-auth."
+    "Pods are not counted, because vagus has found no pod network that it can check. It can check flannel with "
+    "vxlan or WireGuard, and k3s with --vpn-auth."
 )
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
-BROKER_OUTSIDE: Final = "This forecast assumes that an MQTT broker or controller outside the fleet keeps running."
+BROKER_OUTSIDE: Final = (
+    "The MQTT broker or the controller runs on a machine that is not a node. That machine's failure is not covered."
+)
 _DOCTOR: Final = "Run `sudo vagus-agent doctor` on {node}: it names the setting that fixes this."
 _ADDRESSES: Final = "`addresses` in its agent.toml, then run `sudo vagus-agent setup` there"
 _RELOAD_AGENT: Final = "sudo systemctl reload vagus-agent"
 _SECOND_RELAY: Final = (
-    "Add a second relay: another node with a public address, or one with a forwarded WireGuard port and an `endpoint`."
+    "Add a second relay: another node with a public address. A node behind a router also works if you forward its "
+    "WireGuard port and configure the public address as its `endpoint`."
 )
 _POD_RISKS: Final = {
     "vxlan-bound": "flannel's device is deleted when tailscaled stops",
@@ -67,12 +70,12 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
 
 
 def remaining(left: int, total: int) -> str:
-    return f"{left} of {total}" if total else "none"
+    return f"{left} of {total}" if total else "no pairs"
 
 
 def quorum(prediction: QuorumPrediction) -> str:
     state = {True: "kept", False: "lost", None: "unknown"}[prediction.survives]
-    return f"{state}, {prediction.left} of {prediction.voters}"
+    return f"{state}, with {prediction.left} of {prediction.voters}"
 
 
 def silent(names: Sequence[str]) -> str:
@@ -103,7 +106,7 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advi
             return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
         case LossCause.UNPROVEN:
             suffix = f", because {detail}" if detail else ""
-            text = f"{lost}: {path_name(predicted.subject)} is not proven{suffix}."
+            text = f"{lost}: {path_name(predicted.subject)} cannot be used even now{suffix}."
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
@@ -164,10 +167,10 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
     if not already:
         text = f"Quorum would be lost: {need}, and {would_fail}."
         return Advice(text, "Run three etcd members in three different sites.")
-    text = f"Quorum would be lost: {need}. It is already down or not reporting on {_list(already)}."
+    text = f"Quorum would be lost: {need}, and vagus already sees no working member on {_list(already)}."
     if failing:
         text += f" In addition, {would_fail}."
-    return Advice(text, f"Get etcd working again on {_list(already)}.")
+    return Advice(text, f"Run `vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
 
 
 def no_nodes() -> Advice:

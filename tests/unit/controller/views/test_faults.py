@@ -69,7 +69,10 @@ def test_unrelated_faults_are_listed_separately() -> None:
         ("link", ("berlin-2--berlin-3",), 1),
         ("load", ("berlin-4",), 0),
     ]
-    assert faults[0].text == "vps is unreachable; 48 pairs lost their relayed standby path, but etcd kept its leader"
+    assert (
+        faults[0].text
+        == "vps is unreachable; 48 pairs lost a path that was relayed through vps, but etcd kept its leader"
+    )
     assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs cannot fail over")
 
 

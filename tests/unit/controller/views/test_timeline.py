@@ -133,7 +133,10 @@ def test_a_recovery_that_one_end_sees_first_is_not_shown_as_a_new_outage() -> No
             ("controller", "liveness", "a", "node down: no peer reaches it", "critical"),
             "a is unreachable. No peer reaches it.",
         ),
-        (("controller", "leadership", "vps", "epoch 1", "info"), "Controller vps is now in charge of the fleet."),
+        (
+            ("controller", "leadership", "vps", "epoch 1", "info"),
+            "Controller vps is active, and makes the failover decisions.",
+        ),
         (("controller", "leadership", "vps", "epoch 2", "warning"), "Controller vps is on standby."),
     ],
 )

@@ -35,7 +35,7 @@ _OUTAGES: Final = {
     Confirmation.SILENT: "{node} gets no replies, and {other} is not reporting",
     Confirmation.NEVER_ANSWERED: "{node} gets no replies, and {other} has never had one",
     Confirmation.AWAITED: "{node} gets no replies, and {other} has not confirmed that yet",
-    Confirmation.NO_REPLY_SINCE: "{node} gets no replies, and {other} has reported none either",
+    Confirmation.NO_REPLY_SINCE: "{node} gets no replies, and {other} has not reported a working link since it failed",
     Confirmation.SUSPECTS: "{node} gets no replies, and {other} has begun to miss them too",
     Confirmation.SEES_LOSS: "{node} gets no replies, and {other} loses packets",
     Confirmation.GETS_REPLIES: "{node} gets no replies although {other} does, so look for a one-sided packet filter",

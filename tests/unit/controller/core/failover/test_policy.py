@@ -63,7 +63,7 @@ def test_pair_does_not_fail_over_to_a_backup_that_is_not_known_to_work(backup: L
     harness.report_both(DOWN, backup)
     (decision,) = harness.decide()
     assert decision.kind == "hold"
-    assert f"backup {wording.NOT_PROVEN}" in decision.reason
+    assert f"backup {wording.CANNOT_TAKE_OVER}" in decision.reason
     assert harness.path == "overlay"
     harness.now += 0.5
     assert harness.decide() == []  # A blocked failover is reported only once.

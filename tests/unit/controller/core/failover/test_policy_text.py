@@ -19,7 +19,11 @@ PROPOSAL = Decision(
     ("name", "facts", "expected"),
     [
         (GuardName.OPT_OUT, OptOut("a"), "a has `automatic = false` in its agent.toml"),
-        (GuardName.PAUSE, Pause(1, "node", "a", "new disk", "ann", 60.0), "ann paused node a (new disk)"),
+        (
+            GuardName.PAUSE,
+            Pause(1, "node", "a", "new disk", "ann", 60.0),
+            "ann paused automatic moves for node a (new disk)",
+        ),
         (GuardName.LIMIT, MoveCount(2, 2, 30.0), "vagus has made 2 automatic moves in 30 s, which is the limit"),
         (
             GuardName.SHARE,

@@ -143,7 +143,7 @@ def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves(
     assert notification_kinds(harness.run(20)) == ["began"]
     harness.incident_harness.link_states = {(pair, path): "down" for path in ("overlay", "backup")}
     [worse] = harness.run(20)
-    assert worse.title.startswith("[harbour] worse, critical: ")
+    assert worse.title.startswith("[harbour] worse, now critical: ")
     harness.incident_harness.link_states = {(pair, "overlay"): "degraded"}
     assert harness.run(20) == []
     harness.incident_harness.link_states = {(pair, path): "down" for path in ("overlay", "backup")}

@@ -331,7 +331,7 @@ def test_pause_stops_running_plan_before_its_next_stage() -> None:
     harness.pause("node", "c")
     harness.run(5)
     assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
-    assert "eva paused node c. Request the remaining moves again" in harness.last_plan().outcome
+    assert "eva paused automatic moves for node c. Request the remaining moves again" in harness.last_plan().outcome
     assert "1 of 3 pairs moved" in harness.last_plan().outcome
     harness.plan("ann", path="backup", scope="fleet", reason="I know of the pause")
     harness.run(5)
@@ -346,7 +346,10 @@ def test_resumed_plan_starts_no_new_moves_during_a_pause(takeover: str) -> None:
     harness.replace_controller(takeover)
     harness.run(RESUME_TIMEOUT_S)
     assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
-    assert "eva paused the fleet (work). Request the remaining moves again" in harness.last_plan().outcome
+    assert (
+        "eva paused automatic moves for the fleet (work). Request the remaining moves again"
+        in harness.last_plan().outcome
+    )
 
 
 # --- Pauses ----------------------------------------------------------------------------------------------------------

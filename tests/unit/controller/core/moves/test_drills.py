@@ -104,7 +104,7 @@ def test_drill_moves_to_backup_and_back_and_records_the_interruptions(harness: D
     lines = [entry for entry in harness.outbox.ledger.values() if entry.action == "drill"]
     assert [(line.who, line.subject) for line in lines] == [("ops", "a--b")]
     assert lines[0].outcome.startswith("ok: traffic moved to the backup")
-    assert "a gap of 40 ms" in lines[0].outcome
+    assert "an interruption of 40 ms" in lines[0].outcome
     assert harness.last_result("a--c") is None
     harness.run(60)
     assert harness.path() == "overlay"
@@ -238,7 +238,7 @@ def test_drill_with_slow_agents_ends_within_its_maximum_duration(harness: DrillH
 
 def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> None:
     pause = harness.commands.pause("node", "c", harness.now, who="eva", reason="new disk", for_s=60)
-    with pytest.raises(Refused, match=f"eva paused node c.*vagusctl resume {pause.id}"):
+    with pytest.raises(Refused, match=f"eva paused automatic moves for node c.*vagusctl resume {pause.id}"):
         harness.drill()
     harness.commands.resume(pause.id, harness.now, who="eva")
     harness.commands.switchover("a--c", "backup", harness.now, who="eva", reason="because")
@@ -380,4 +380,6 @@ def test_scheduled_drill_is_skipped_during_a_pause_and_the_skip_is_recorded(harn
     harness.commands.scheduled_drill(harness.now)
     assert harness.engine.drills.views(harness.now) == ()
     [line] = [entry for entry in harness.outbox.ledger.values() if entry.who == "schedule"]
-    assert "scheduled drill skipped: cannot start a drill, because eva paused the fleet" in line.reason
+    assert (
+        "scheduled drill skipped: cannot start a drill, because eva paused automatic moves for the fleet" in line.reason
+    )

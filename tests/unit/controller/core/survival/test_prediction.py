@@ -99,7 +99,7 @@ def test_with_one_member_down_losing_another_site_is_not_survivable() -> None:
         "a": "no",
         "b": "no",
     }
-    assert harness.scenario("a").risks[0].remedy == "Get etcd working again on c1."
+    assert harness.scenario("a").risks[0].remedy == "Run `vagusctl quorum` to see what is wrong with etcd on c1."
     assert "c1" in view.notes[0]
 
 
@@ -343,5 +343,7 @@ def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
     survival_tables.print_kubernetes(console, harness.kubernetes())
     lines = output.getvalue().splitlines()
     assert max(map(len, lines)) <= 80
-    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, 3 of 3" in [" ".join(line.split()) for line in lines]
+    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, with 3 of 3" in [
+        " ".join(line.split()) for line in lines
+    ]
     assert "Node [bold]\ufffd[2J{node} has no agent" in output.getvalue()

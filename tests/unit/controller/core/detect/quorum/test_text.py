@@ -62,7 +62,7 @@ def test_note_about_an_etcd_member_includes_its_name(note: EtcdNote, expected: s
 
 def test_reason_mentions_an_election_when_etcd_has_no_leader() -> None:
     assert reason(Tally(QuorumOutcome.LEADERLESS, leaderless_s=2.0), Voter("a", "a", VoterStatus.NO_LEADER)) == (
-        "etcd has had no leader for 2.0 s, so an election may be running. etcd on a has no leader"
+        "etcd has had no leader for 2.0 s, so an election may be running. etcd on a sees no leader"
     )
 
 
