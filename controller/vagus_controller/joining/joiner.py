@@ -34,6 +34,9 @@ _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
 # After each change, write the registry file again after each of these delays, in seconds. systemd watches the file and
 # then creates the nodes' broker users. systemd misses a write that happens while the previous write is being handled.
 _REWRITE_DELAYS_S: Final = (5.0, 30.0)
+# Removing a node restarts the controller before those writes are due. A controller that starts within this many seconds
+# of a removal therefore makes them instead. Otherwise the removed node could keep its broker password.
+_RECENT_REMOVAL_S: Final = 600.0
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
@@ -112,7 +115,8 @@ class Joiner:
                 replace(node, endpoint="") if endpoints.endpoint_error(node.endpoint, join) else node for node in nodes
             )
             self._registry = replace(self._registry, nodes=tuple(usable))
-        self._changed = False
+        recent_ms = (clock() - _RECENT_REMOVAL_S) * 1000
+        self._changed = any(self._registry.changed.get(name, 0) > recent_ms for name in self._registry.removed)
         self._rewrite_at: list[float] = []
 
     # --- operator requests -------------------------------------------------------------------------------------------

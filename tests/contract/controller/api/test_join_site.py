@@ -291,6 +291,23 @@ def test_joined_nodes_are_remembered_after_controller_restart(join_server: JoinS
     assert restarted.progress(secret).heard
 
 
+@pytest.mark.parametrize(("after_s", "is_rewritten"), [(3, True), (3600, False)])
+def test_restart_after_a_removal_writes_the_registry_again_for_systemd(
+    join_server: JoinServer, after_s: int, is_rewritten: bool
+) -> None:
+    claim(join_server.create_line("tokyo"), MACHINE)
+    join_server.joiner.remove("tokyo", who="ann")
+    join_server.now += after_s
+    restarted = Joiner(
+        join_server.config, b"k" * 32, join_server.joiner._hooks, lambda: join_server.now, lambda *_entry: None
+    )
+    file = Path(join_server.config.http.accounts) / "nodes.json"
+    file.unlink()
+    restarted.tick(0.0)
+    restarted.tick(5.0)
+    assert file.exists() is is_rewritten
+
+
 def test_invalid_or_oversized_join_request_is_rejected_with_an_explanation(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo").replace("-fsSk", "-sSk")
     assert b"invalid join request" in curl(line, "/claim", "--data", "{")[1]
