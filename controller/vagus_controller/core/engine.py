@@ -818,8 +818,12 @@ class Engine:
 
 
 def _event_severity(event: Event) -> Severity:
-    """Return the severity of an agent's event. For a link event, it shows whether the link came up or went down."""
-    state = next((link.state for link in event.links if link.path == event.path), None)
-    if event.warning or state is LinkState.DOWN:
+    """Return the severity of an agent's event.
+
+    A link that one agent reports as down is not a warning, because the peer's agent may only be restarting. The
+    controller's own verdict on the link raises the warning, once any grace period has ended.
+    """
+    if event.warning:
         return Severity.WARNING
+    state = next((link.state for link in event.links if link.path == event.path), None)
     return Severity.OK if state is LinkState.UP else Severity.INFO

@@ -3,7 +3,7 @@
 One failover leaves about nine rows per pair: each agent reports the link and its new route, and the controller records
 its verdict, its decision and the result. Grouping takes two steps:
 
-1. A pair's rows that follow each other closely form an episode. Its most telling row, the lead, provides the text.
+1. A pair's rows that follow each other closely form an episode. Its most important row (the lead) provides the text.
 2. Episodes of different pairs are merged if they have the same kind of lead and begin at about the same time.
 
 A loss of the broker and all its effects form one entry, and so does its return (see `timeline_contact`).
@@ -159,7 +159,7 @@ def _is_link_verdict(row: Row) -> bool:
 
 
 def _lead(episode: Sequence[Row]) -> Row:
-    """Return the row that says most: a move's result, a decision, the controller's verdict, or an agent's move."""
+    """Return the most important row: a move's result, a decision, the controller's verdict, or an agent's move."""
     if not _pair(episode[0]):
         return episode[0]
     last_verdicts = {row.subject: row for row in episode if _is_link_verdict(row)}
@@ -180,7 +180,10 @@ def _lead(episode: Sequence[Row]) -> Row:
 
 
 def _leads(episode: Sequence[Row]) -> list[Row]:
-    """Return the lead. If it is about a link, also return the last such event about each other path of the pair."""
+    """Return the rows that provide the episode's text, starting with the most important one.
+
+    If that row is about one path of a pair, the latest similar row about each of the pair's other paths follows.
+    """
     lead = _lead(episode)
     if isinstance(lead, LedgerEntry) or lead.kind != "link":
         return [lead]

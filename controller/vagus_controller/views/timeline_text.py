@@ -34,8 +34,8 @@ def event(row: EventEntry, names: Container[str]) -> str:
         return _leadership(row) if row.kind == "leadership" else _controller_event(row, names)
     if row.kind == "link" and path and row.severity is Severity.OK:
         return f"{path_name(path)} is up"
-    if row.kind == "link" and path and row.severity is Severity.WARNING:
-        return f"{row.source} reported that {path_name(path)} is down"
+    if row.kind == "link" and path:
+        return f"{row.source} reported a change on {path_name(path)}"
     if "--" in pair and row.kind in _AGENT_MOVES:
         return _AGENT_MOVES[row.kind].format(node=row.source)
     return row.text

@@ -126,7 +126,7 @@ def test_a_recovery_that_one_end_sees_first_is_not_shown_as_a_new_outage() -> No
         ),
         (("controller", "link", "a--b/backup", "future-state: a reason", "critical"), "Future-state: a reason."),
         (("controller", "quorum", "home", "lost: etcd has lost quorum", "critical"), "etcd has lost quorum."),
-        (("a", "link", "a--b/overlay", "5 of 5 burst probes lost", "warning"), "a reported that the overlay is down."),
+        (("a", "link", "a--b/overlay", "5 of 5 burst probes lost", "info"), "a reported a change on the overlay."),
         (("a", "link", "a--b/overlay", "5 replies in a row", "ok"), "The overlay is up."),
         (("a", "reflex", "a--b", "b → backup: overlay is down", "warning"), "a moved the traffic on its own."),
         (

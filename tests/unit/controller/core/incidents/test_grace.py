@@ -153,6 +153,16 @@ def test_rolling_upgrade_is_quiet() -> None:
     fleet.assert_quiet()
 
 
+def test_peers_that_report_the_links_of_a_stopped_agent_as_down_cause_no_warning() -> None:
+    fleet = Installation(reply_age_s=1.0)
+    fleet.stop("c")
+    fleet.run(4)
+    links = [link for link in fleet.links("a") if link.peer == "c"]
+    fleet.receive("a", "event", replace(build.event("a", "c", *links, seq=1000), path="overlay"))
+    [severity] = [severity for event, severity in fleet.log.severities.items() if event.startswith("link a--c")]
+    assert severity is Severity.INFO
+
+
 def test_controller_that_starts_while_an_agent_is_being_upgraded_is_quiet() -> None:
     fleet = Installation(reply_age_s=1.0)
     fleet.run(30)
