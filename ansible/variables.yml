@@ -14,7 +14,9 @@ argument_specs:
       vagus_rotate_force:
         type: bool
         default: false
-        description: Change keys even though traffic is off its primary path, or a pause or plan would be lost.
+        description: >-
+          Change the keys even if a node is not reporting, a pair is not on its primary path, or a pause or a move is
+          active. Changing the keys ends those pauses and moves.
   rollout:
     short_description: rollout.yml
     options:

@@ -635,7 +635,7 @@ def test_docs_list_the_code_of_every_host_problem() -> None:
     calls = [node for node in ast.walk(code) if isinstance(node, ast.Call) and ast.unparse(node.func) == "Obstacle"]
     codes = {node.args[0].value for node in calls if isinstance(node.args[0], ast.Constant)}
     codes |= {code for code, *_ in _STOPPED_STATES.values()} | {"tailscale-key-expired"}
-    codes |= {"ports-blocked", "ports-unreachable"}
+    codes |= {"ports-blocked", "ports-unreachable", "ports-untested"}
     lines = (
         pathlib.Path(__file__)
         .parents[4]
