@@ -49,6 +49,13 @@ def test_top_of_the_fleet_page_shows_all_nodes_without_scrolling(
     expect(page.locator("#links-pairs tbody tr")).to_have_count(0)
 
 
+def test_moves_share_one_line_even_if_blocked_moves_come_in_between(page: Page, site: SiteHarness) -> None:
+    show_scene(page, site, scenes.bad_day)
+    labels = page.locator("#ledger > .history > li > .chip")
+    expect(labels.get_by_text("failover")).to_have_count(1)
+    expect(labels.get_by_text("blocked")).to_have_count(1)
+
+
 def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page, site: SiteHarness) -> None:
     show_scene(page, site, scenes.node_cut)
     expect(page.locator("#headline")).to_contain_text("This is not urgent. On tokyo-1, run")

@@ -128,10 +128,6 @@ def test_fleet_page_lists_open_incidents(page: Page, site: SiteHarness) -> None:
     incidents = page.get_by_role("region", name="Open incidents")
     expect(incidents.get_by_role("link", name=incident.title)).to_have_attribute("href", f"/incidents/{incident.id}")
     expect(incidents).to_contain_text(incident.did, ignore_case=True)
-    # The page calls a problem "related" if it follows from the incident's cause. This incident has none yet.
-    expect(incidents).not_to_contain_text("related")
-    site.publish("fleet", replace(samples.troubled(), incidents=(replace(incident, troubles=incident.causes + 7),)))
-    expect(incidents).to_contain_text("7 related problems.")
 
 
 def test_node_table_shows_load_as_a_sparkline(page: Page) -> None:
@@ -310,7 +306,7 @@ def test_links_of_a_hundred_nodes_without_sites_are_shown_as_a_matrix_of_nodes(p
     assert page.evaluate("window.stays.isConnected")
     page.get_by_label("Find a node or site").fill("austin-07")
     expect(nodes).to_have_count(0)
-    expect(page.locator("#links .count")).to_contain_text("the list below shows 99")
+    expect(page.locator("#links .count")).to_contain_text("99 listed below")
 
 
 @pytest.mark.parametrize("operator", [samples.site_per_node], indirect=True)
@@ -333,7 +329,7 @@ def test_clicking_a_cell_of_the_site_matrix_shows_the_links_between_the_two_site
     expect(rows).to_have_count(30)
     expect(page.locator("#links")).to_contain_text("264 more pairs not shown")
     page.get_by_label("Find a node or site").fill("quito-03")
-    expect(page.locator("#links .count")).to_contain_text("the list below shows 99")
+    expect(page.locator("#links .count")).to_contain_text("99 listed below")
     expect(page.locator("#nodes tbody")).to_have_count(1)
     page.get_by_label("Find a node or site").fill("")
     page.get_by_role("button", name=re.compile("^austin and berlin: needs attention, 17 of 289 pairs")).click()

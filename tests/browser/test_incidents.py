@@ -22,7 +22,7 @@ def test_incident_list_separates_open_and_past_incidents(page: Page, site: SiteH
     now = page.get_by_role("region", name="Open")
     expect(now.get_by_role("listitem")).to_have_count(1)
     expect(now).to_contain_text("Overlay of pi-osaka is dead.")
-    expect(now).to_contain_text("Moved 3 pairs to backup. The incident includes 1 related problem.")
+    expect(now).to_contain_text("Moved 3 pairs to backup.")
     past = page.get_by_role("region", name="Past")
     expect(past.get_by_role("listitem")).to_have_count(1)
     expect(past).to_contain_text("Load spike on pi-berlin.")
@@ -73,7 +73,7 @@ def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(pa
         "href", f"/pairs/{OSAKA}--{VPS}"
     )
     expect(cause.get_by_text("Earlier: one more failure loses it.")).to_be_hidden()
-    cause.get_by_text("1 related problem").click()
+    cause.get_by_text("Show 1 other problem in this incident").click()
     expect(cause.get_by_text("Earlier: one more failure loses it.")).to_be_visible()
     # The expanded list must stay open when the incident is updated.
     site.publish("incident", replace(osaka_overlay_incident(), did="moved 3 pairs to backup and home again"))

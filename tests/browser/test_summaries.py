@@ -94,6 +94,14 @@ def test_node_that_has_never_reported_is_on_the_map_and_in_the_list(visitor: Pag
         expect(visitor.locator("#missing")).to_contain_text("tokyo-1 has not reported yet")
 
 
+def test_nothing_stays_green_after_the_controller_loses_its_broker(visitor: Page) -> None:
+    with three_nodes_in("broker-down") as site:
+        visitor.goto(site.url)
+        expect(visitor.locator("ul.members li")).to_contain_text(["its node is not reporting"] * 3)
+        expect(visitor.locator("#links-pairs tbody tr")).to_have_count(3)
+        expect(visitor.locator("ul.members .icon.ok, #links-pairs .icon.ok")).to_have_count(0)
+
+
 @pytest.mark.parametrize(("situation", "entries"), [("drill", 1), ("node-cut", 0)])
 def test_failover_page_lists_a_drill_once_and_leaves_automatic_moves_to_the_decisions(
     visitor: Page, situation: str, entries: int

@@ -53,7 +53,7 @@ class _FleetCollector(Collector):
         yield _single_gauge(
             "vagus_controller_streams", "Open live streams (web pages, vagusctl watch)", self._subscribers
         )
-        state = _gauge("vagus_controller_state", "1 for the state of the controller itself", "state")
+        state = _gauge("vagus_controller_state", "1 for the controller's current state, which the label names", "state")
         state.add_metric([fleet.observer.state], 1)
         yield state
         certificates = _gauge("vagus_certificates_state", "1 for the state of the MQTT certificates", "state")
@@ -203,8 +203,8 @@ _NODE_GAUGES: Final = {
     "vagus_node_online": "1 while the node is online",
     "vagus_node_report_age_seconds": "Age of the latest report",
     "vagus_node_reports_lost": "Reports lost since the agent connected",
-    "vagus_node_drift": "Differences between desired and observed routes",
-    "vagus_node_generation": "Generation of the path assignments that the node has applied",
+    "vagus_node_drift": "Routes and rules on the node that differ from what vagus set",
+    "vagus_node_generation": "Sequence number of the last path assignments that the node applied",
     "vagus_node_load1": "Load average over 1 minute",
     "vagus_node_cores": "CPU cores",
     "vagus_node_memory_bytes": "Total memory",

@@ -8,7 +8,17 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, print_wrapped, verb, with_stop
+from vagus_controller.ctl.prose import (
+    NO_ACTION,
+    bullets,
+    explain,
+    heading,
+    hint,
+    print_doubts,
+    print_wrapped,
+    verb,
+    with_stop,
+)
 from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_time, table
@@ -63,7 +73,7 @@ def print_incident(
     if view.why:
         heading(console, "Cause" if is_open and not all(each.over for each in view.troubles) else "Cause at the time")
         print_wrapped(console, view.why)
-    bullets(console, "Not known", view.doubts)
+    print_doubts(console, view.doubts)
     if verbose:
         _print_findings(console, view)
         _print_steps(console, view)

@@ -157,7 +157,8 @@ def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
         return
     troubled.sort(key=lambda node: -rank(node_severity(node)))
     if all(node.liveness.state == "unknown" for node in troubled):
-        headline = f"The state of {len(troubled)} of {count(len(nodes), 'node')} is unknown."
+        share = "all" if len(troubled) == len(nodes) > 1 else f"{len(troubled)} of"
+        headline = f"The state of {share} {count(len(nodes), 'node')} is unknown."
         explain(console, headline, node_severity(troubled[0]), "To see why, run `vagusctl status`.")
         return
     share = f"{len(troubled)} of {count(len(nodes), 'node')} {verb(len(troubled), 'has', 'have')}"

@@ -61,6 +61,13 @@ def bullets(console: Console, title: str, items: Sequence[str]) -> None:
         print_wrapped(console, item, first="- ", rest=_INDENT)
 
 
+def print_doubts(console: Console, doubts: Sequence[str]) -> None:
+    """Print an incident's open questions. Each is a clause that starts with a word such as "whether" or "why"."""
+    for doubt in doubts:
+        console.print()
+        print_wrapped(console, with_stop(f"vagus cannot tell {doubt}"))
+
+
 def hint(console: Console, message: str) -> None:
     """Print a closing paragraph, which usually names the command to run next."""
     console.print()

@@ -12,6 +12,7 @@ from vagus_controller.ctl.tables import ABSENT, duration, print_verdicts, table
 from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FaultView, FleetView, MemberView, QuorumView
+from vagus_protocol.messages import Etcd
 
 
 def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
@@ -59,6 +60,12 @@ def _describe_healthy(quorum: QuorumView) -> str:
     return f"{answering}, and would keep it if {quorum.margin} failed."
 
 
+def _answers(etcd: Etcd) -> str:
+    if etcd.answering:
+        return "status only" if etcd.read_error else "yes"
+    return "unknown" if etcd.absence == "unasked" else "no"
+
+
 def _row(member: MemberView, quorum: QuorumView, *, is_silent: bool) -> tuple[str, ...]:
     etcd = member.etcd
     if etcd is None or is_silent:
@@ -73,7 +80,7 @@ def _row(member: MemberView, quorum: QuorumView, *, is_silent: bool) -> tuple[st
     )
     return (
         member.node,
-        "yes" if etcd.answering else "unknown" if etcd.absence == "unasked" else "no",
+        _answers(etcd),
         duration(etcd.read_s),
         *(ABSENT if value is None else str(value) for value in (etcd.term, etcd.applied_index)),
         duration(member.age_s),

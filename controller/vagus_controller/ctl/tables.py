@@ -136,7 +136,7 @@ def print_copies(console: Console, pairs: Sequence[PairView]) -> None:
             if view.state != "ready":
                 unprotected.setdefault(view.text, []).append(name)
         protected = sum(view.state == "ready" for view in copies.values())
-        summary = f"{protected} of {len(copies)} pairs can send over both paths to reduce loss just before a failover."
+        summary = f"{protected} of {len(copies)} pairs reduce loss in a failover by copying packets to the other path."
         lines = [summary] if copies else []
         lines += limit_lines([f"{join_limited(names)}: {reason}" for reason, names in unprotected.items()])
     if rescued := sum(view.rescued for view in copies.values()):

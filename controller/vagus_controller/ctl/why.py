@@ -10,7 +10,7 @@ from rich.console import Console
 
 from vagus_controller.ctl import pairs as pair_text
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, heading, hint, print_wrapped, with_stop
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_doubts, print_wrapped, with_stop
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.ratings import is_stale, node_severity
 from vagus_controller.ctl.status import print_faults, print_overview
@@ -94,14 +94,14 @@ def _print_pair(console: Console, pair: PairView, at: float) -> None:
 
 def _print_incident(console: Console, incident: IncidentView, *, verbose: bool) -> None:
     console.print()
-    headline = with_stop(f"The latest on incident {incident.id}: {incident.title}")
+    headline = with_stop(f"Related incident {incident.id}: {incident.title}")
     if not verbose:
         print_wrapped(console, f"{headline} For details, run `vagusctl incident {incident.id}`.")
         return
     cause = incident.why and with_stop(f"Cause: {incident.why}")
     rescued = sentence(rescued_packets(incident.rescued)) if incident.rescued else ""
     explain(console, headline, incident.severity, cause, rescued)
-    bullets(console, "Not known", incident.doubts)
+    print_doubts(console, incident.doubts)
 
 
 def _print_evidence(console: Console, view: WhyView) -> None:

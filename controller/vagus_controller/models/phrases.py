@@ -47,6 +47,11 @@ def pair_name(pair: Iterable[str]) -> str:
     return " ↔ ".join(pair)
 
 
+def path_of(path: str, place: str) -> str:
+    """Name the path of a node or site. "The backup of tokyo" would read like a copy of tokyo's data."""
+    return f"{path_name(path)}{' path' if path == 'backup' else ''} of {place}"
+
+
 def sentence(clause: str, names: Container[str] = ()) -> str:
     """Turn a clause into a sentence. A first word that is in `names`, or is an identifier, keeps its case."""
     word = _FIRST_WORD.match(clause)

@@ -7,11 +7,10 @@ from typing import Final
 from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
-PROTECTED: Final = "If the path in use fails, packets are sent over both paths, which reduces loss until the failover."
+PROTECTED: Final = "If the path in use fails, packets are copied to the other path until the failover is done."
 RECOMMEND_MODE: Final = 'the failover mode is "recommend"'
 PAUSED: Final = "automatic moves are paused"
 IN_WINDOW: Final = "a maintenance window is active"
-_FEATURE: Final = "Sending packets over both paths, which reduces loss just before a failover,"
 NOT_ALLOWED: Final = "the leading controller has not allowed it"
 
 _REASONS: Final[dict[str, str]] = {
@@ -35,15 +34,15 @@ def describe(end: CopyEnd, other: CopyEnd, error: str) -> str:
     """Explain why `end` does not copy its packets. `error` is the message from its kernel, or ""."""
     if end.state in _UNKNOWN_REASONS:
         reason = _UNKNOWN_REASONS[end.state].format(node=end.node)
-        return f"{_FEATURE} may be off, because {reason}."
+        return f"vagus cannot tell whether packets are copied to the other path during a failover, because {reason}."
     reason = _REASONS[end.state].format(node=end.node, peer=other.node, error=f" ({error})" if error else "")
     if end.state in _ONE_WAY and other.state == CopyState.READY:
-        return f"{_FEATURE} works only for {other.node}, because {reason}."
+        return f"Only {other.node} copies its packets to the other path during a failover, because {reason}."
     return unprotected(reason)
 
 
 def unprotected(reason: str) -> str:
-    return f"{_FEATURE} is off, because {reason}."
+    return f"Packets are not copied to the other path during a failover, because {reason}."
 
 
 def opted_out(node: str) -> str:

@@ -178,19 +178,24 @@ def link(
         outcome = f"{count(pairs, 'pair')} {_inflect(pairs, 'is', 'are')} not protected"
         return FaultText(cause, check, outcome, "Not protected")
     problem = _LINK.get(state, "needs attention")
-    name = _capitalize(phrases.path_name(path))
-    where = f"between {targets[0].replace('--', ' and ')}" if scope == "pair" and len(targets) == 1 else f"of {place}"
-    cause = f"{name} {problem} across the fleet" if scope == "fleet" else f"{name} {where} {problem}"
+    if scope == "fleet":
+        cause = f"{phrases.path_name(path)} {problem} across the fleet"
+    elif scope == "pair" and len(targets) == 1:
+        cause = f"{phrases.path_name(path)} between {targets[0].replace('--', ' and ')} {problem}"
+    else:
+        cause = f"{phrases.path_of(path, place)} {problem}"
+    cause = _capitalize(cause)
     moved = [
         f"{'traffic' if pairs == 1 else count(number, 'pair')} moved to {phrases.path_name(new_path)}"
         for new_path, number in traffic.moved.items()
     ]
     if traffic.stuck:
         subject = "traffic" if pairs == 1 else count(traffic.stuck, "pair")
-        stuck = f"{subject} cannot fail over"
+        cut_off = f"{_inflect(traffic.stuck, 'is', 'are')} cut off" if state == Condition.DOWN else ""
         if traffic.needs_approval:
-            effect = f"{_inflect(traffic.stuck, 'is', 'are')} cut off" if state == Condition.DOWN else "cannot move"
-            stuck = f"{subject} {effect} until you approve the failover"
+            stuck = f"{subject} {cut_off or 'cannot move'} until you approve the failover"
+        else:
+            stuck = f"{subject} {f'{cut_off} and ' if cut_off else ''}cannot fail over"
         advice = f"{traffic.blocker} {check}".lstrip()
         return FaultText(
             cause,
@@ -207,7 +212,8 @@ def link(
         return FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}")
     if state not in _LINK:
         return FaultText(cause, check, label=f"Check {path}")
-    outcome = f"traffic still flows, but {'it has' if pairs == 1 else f'{pairs} pairs have'} no path to fail over to"
+    exposed = "this pair has" if pairs == 1 else f"{pairs} pairs have"
+    outcome = f"traffic still flows, but {exposed} no path to fail over to"
     return FaultText(cause, check, outcome, f"{_capitalize(path)} down" if state == Condition.DOWN else f"Check {path}")
 
 
@@ -263,7 +269,7 @@ def load(verdicts: Sequence[Verdict]) -> FaultText:
     nodes = join_names([verdict.subject for verdict in rising or verdicts])
     if not rising:
         return FaultText(f"The load spike on {nodes} is ending", advice_text.NO_ACTION, label="Load spike")
-    advice = f"{advice_text.load(rising[0].subject)} {rising[0].reason}."
+    advice = f"{advice_text.load(rising[0].subject)} Right now, {rising[0].reason}."
     return FaultText(f"Load spike on {nodes}", advice, label="Load spike")
 
 
@@ -338,11 +344,11 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} {advice_text.QUORUM}"
     if facts.oom_killed:
         stopped = join_names(facts.stopped or facts.oom_killed)
-        check = f"Free memory on {join_names(facts.oom_killed)}, and start etcd on {stopped}."
+        check = f"Free memory on {join_names(facts.oom_killed)}, and {advice_text.start_etcd(stopped)}."
     elif facts.remedy:
         check = f"{_capitalize(facts.brief)}: {facts.remedy}."
     elif facts.stopped:
-        check = f"Start etcd on {join_names(facts.stopped)}."
+        check = f"{_capitalize(advice_text.start_etcd(join_names(facts.stopped)))}."
     elif etcd.missing and verdict.state in ("lost", "at-risk"):
         check = f"Check {join_names(etcd.missing)}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()

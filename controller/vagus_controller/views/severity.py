@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import (
@@ -66,6 +67,8 @@ def rate_pair(pair: PairView) -> PairView:
         status = Severity.CRITICAL
     elif pair.status != "settled":
         status = _STATUS_SEVERITY.get(pair.status, Severity.UNKNOWN)
+    elif pair.paths and all(path.verdict.state == Condition.UNKNOWN for path in pair.paths):
+        status = Severity.UNKNOWN
     elif pair.assigned == primary:
         status = Severity.OK
     else:
@@ -205,7 +208,7 @@ def _member_severity(member: MemberView, node: NodeView | None) -> Severity:
         # An offline node has only stopped its agent, so etcd may still be running there.
         return Severity.UNKNOWN if node.liveness.state == LivenessState.OFFLINE else Severity.CRITICAL
     etcd = member.etcd
-    if etcd is None:
+    if etcd is None or (node is not None and node.stale):
         return Severity.UNKNOWN
     if not etcd.answering:
         return Severity.UNKNOWN if etcd.absence in ("unasked", "never") else Severity.CRITICAL

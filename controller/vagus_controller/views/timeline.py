@@ -224,9 +224,6 @@ def _entry(rows: Sequence[Row], leads: Sequence[Sequence[Row]], nodes: Collectio
     names = {*nodes, who, *(node for pair in pairs for node in pair.split("--"))}
     if isinstance(lead, EventEntry) and lead.kind == "liveness":
         names.add(lead.subject)
-    shown = _text(leads[0], names)
-    if any(_text(each, names) != shown for each in leads):
-        shown = timeline_text.example(shown, _pair(lead))
     if isinstance(lead, LedgerEntry):
         kind, severity = lead.action, Severity.WARNING if lead.action in _WARNING_ACTIONS else Severity.INFO
     else:
@@ -237,7 +234,7 @@ def _entry(rows: Sequence[Row], leads: Sequence[Sequence[Row]], nodes: Collectio
         kind=kind,
         subject=subject,
         title="etcd" if kind == "quorum" else _title(subject, pairs),
-        text=shown,
+        text=_shared_text(leads, names),
         severity=severity,
         who=who,
         pairs=tuple(pairs),
@@ -256,6 +253,18 @@ def _title(subject: str, pairs: Sequence[str]) -> str:
     if len(pairs) == 1:
         return pair_name(pairs[0].split("--"))
     return f"{len(pairs)} pairs" if subject == "fleet" else pair_name((subject, f"{len(pairs)} peers"))
+
+
+def _shared_text(leads: Sequence[Sequence[Row]], names: Container[str]) -> str:
+    """Return one text for all of an entry's episodes. If their texts differ, the first one serves as an example."""
+    texts = [_text(each, names) for each in leads]
+    if len(set(texts)) == 1:
+        return texts[0]
+    # Links that have come up differ only in whether they use a relay.
+    links = [row for row in leads[0] if isinstance(row, EventEntry) and row.kind == "link"]
+    if links and all(row.severity is Severity.OK for row in links):
+        return sentence(timeline_text.paths_up(links))
+    return timeline_text.example(texts[0], _pair(leads[0][0]))
 
 
 def _text(leads: Sequence[Row], names: Container[str]) -> str:

@@ -18,6 +18,11 @@ from vagus_controller.models.views import EventEntry
 _AGENT_MOVES: Final = {"reflex": "{node} moved the traffic on its own", "steering": "{node} updated its route"}
 _ACTIONS: Final = {"adopt": "failover", "revert": "move undone"}
 _QUORUM_STATES: Final = (*STATES, "healthy")
+_PLURAL_CONDITIONS: Final[dict[str, str]] = {
+    Condition.DOWN: "are down",
+    Condition.DIRECT_BUT_DEAD: "are down",
+    Condition.UNKNOWN: "are in an unknown state",
+}
 _LIVENESS: Final[dict[str, str]] = {
     LivenessState.LATE: "is late with its report",
     LivenessState.OFFLINE: "is not reporting",
@@ -34,8 +39,6 @@ def event(row: EventEntry, names: Container[str]) -> str:
         return _leadership(row) if row.kind == "leadership" else _controller_event(row, names)
     if row.kind == "link" and path and row.severity is Severity.OK:
         return f"{path_name(path)} is up"
-    if row.kind == "link" and path:
-        return f"{row.source} reported a change on {path_name(path)}"
     if "--" in pair and row.kind in _AGENT_MOVES:
         return _AGENT_MOVES[row.kind].format(node=row.source)
     return row.text
@@ -44,13 +47,26 @@ def event(row: EventEntry, names: Container[str]) -> str:
 def links(rows: Sequence[EventEntry], names: Container[str]) -> str:
     """Describe several paths of one pair that changed together. `names` keep their case."""
     if all(row.severity is Severity.OK for row in rows):
-        return f"{join_and(path_name(row.subject.partition('/')[2]) for row in rows)} are up"
+        return paths_up(rows)
+    verdicts = [verdict_event.decode(row.text) for row in rows]
+    conditions = {_PLURAL_CONDITIONS.get(state) for state, _ in verdicts}
+    if len(conditions) == 1 and (condition := conditions.pop()):
+        reasons = dict.fromkeys(sentence(reason, names) for _, reason in verdicts)
+        return f"{_paths(rows)} {condition}. {' '.join(reasons)}"
     return " ".join(dict.fromkeys(sentence(event(row, names), names) for row in rows))
+
+
+def paths_up(rows: Sequence[EventEntry]) -> str:
+    return f"{_paths(rows)} {'is' if len(rows) == 1 else 'are'} up"
+
+
+def _paths(rows: Sequence[EventEntry]) -> str:
+    return join_and(sorted(path_name(row.subject.partition("/")[2]) for row in rows))
 
 
 def example(text: str, pair: str) -> str:
     """Mark `text` as the description of only one of an entry's pairs."""
-    return f"{text} The details are for {' ↔ '.join(pair.split('--'))}; the other pairs were affected similarly."
+    return f"{text} This describes {' ↔ '.join(pair.split('--'))}; the other pairs are similar."
 
 
 def _controller_event(row: EventEntry, names: Container[str]) -> str:

@@ -43,12 +43,27 @@ export function ledgerList(entries, about = '') {
 // Decisions within this time, of one kind and by one decider, are one fault's.
 const TOGETHER_S = 15;
 
-// The newest `most` lines, where a run of like decisions is one line.
+const isAboutPair = ({ subject }) => subject.includes('--');
+
+// Return the group that `entry` belongs to, if any. Decisions about other pairs may lie in between, but no decision
+// about the same pair or about the fleet, because the list would then show them in the wrong order.
+function groupOf(groups, entry) {
+  if (!isAboutPair(entry)) return undefined;
+  for (let index = groups.length - 1; index >= 0; index -= 1) {
+    const last = groups[index].at(-1);
+    if (!isAboutPair(last)) return undefined;
+    if (actionLabel(last.action) === actionLabel(entry.action) && last.who === entry.who) return last.at - entry.at < TOGETHER_S ? groups[index] : undefined;
+    if (groups[index].some(({ subject }) => subject === entry.subject)) return undefined;
+  }
+  return undefined;
+}
+
+// Return the newest `most` lines. Similar decisions about several pairs share one line.
 export function foldedLedger(entries, most) {
   const runs = [];
   for (const entry of entries) {
-    const last = runs.at(-1)?.at(-1);
-    if (last && last.action === entry.action && last.who === entry.who && [last, entry].every(({ subject }) => subject.includes('--')) && last.at - entry.at < TOGETHER_S) runs.at(-1).push(entry);
+    const group = groupOf(runs, entry);
+    if (group) group.push(entry);
     else runs.push([entry]);
   }
   const lines = runs.slice(0, most);

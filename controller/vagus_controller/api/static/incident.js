@@ -76,7 +76,7 @@ function standingBody(fleet) {
     h('p', { 'data-key': 'did' }, !incident.why?.includes(did) && did, incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
     whatToDo(open ? advice(faults) : ''),
     open && whatIsNext(pairs, faults),
-    ...(incident.doubts ?? []).map((doubt) => h('p', {}, h('strong', {}, 'Not known: '), withCode(closed(doubt)))),
+    ...(incident.doubts ?? []).map((doubt) => h('p', {}, withCode(closed(`vagus cannot tell ${doubt}`)))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
     h('p.muted', { 'data-key': 'times' }, 'The incident was opened at ', when(incident.at), incident.ended_at ? [', and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
@@ -109,7 +109,7 @@ function drawCause(fleet) {
       h(
         'details.consequences',
         { 'data-key': 'consequences' },
-        h('summary', {}, plural(others.length + left, 'related problem')),
+        h('summary', {}, `Show ${plural(others.length + left, 'other problem')} in this incident`),
         list(others),
         left > 0 && h('p.muted', {}, `${left} more are not listed.`),
       ),

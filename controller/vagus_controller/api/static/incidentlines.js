@@ -36,7 +36,6 @@ export function incidentList(incidents, none, heard) {
 export const causesOf = (one) => one.causes_total ?? one.troubles.filter((trouble) => trouble.is_cause).length;
 
 function line(one, heard) {
-  const consequences = one.troubles_total - causesOf(one);
   const severity = severityOf(one);
   return h(
     'li',
@@ -53,7 +52,6 @@ function line(one, heard) {
         when(one.at),
         '. ',
         one.did ? `${closed(sentence(one.did))} ` : 'vagus moved no traffic. ',
-        consequences > 0 && `The incident includes ${plural(consequences, 'related problem')}. `,
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
       ),
     ),
@@ -74,7 +72,7 @@ function trouble(one, fleet, heard, limit) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has been affected for ', since(one.since_s, heard)])),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has been affected for ', since(one.since_s, heard)])),
       h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Earlier: ${one.reason}` : sentence(one.reason, one.subject)))),
     ),
   );

@@ -95,7 +95,7 @@ function counted(pairs, shown) {
   const parts = [plural(pairs.length, 'pair')];
   parts.push(troubled ? `${troubled} ${troubled === 1 ? 'needs' : 'need'} attention` : 'none needs attention');
   if (away || !troubled) parts.push(away ? `${away} on the backup` : 'all on the primary path');
-  if (shown && shown < pairs.length) parts.push(`the list below shows ${shown}`);
+  if (shown && shown < pairs.length) parts.push(`${shown} listed below`);
   return parts.join(' · ');
 }
 
@@ -141,7 +141,7 @@ function pathCell(pair, path, name) {
       h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
       carries
         ? h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`)
-        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ usable as a fallback' : 'not usable as a fallback'),
+        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ usable as a fallback' : severity === 'unknown' ? 'not known to work' : 'not usable as a fallback'),
     ),
   );
 }

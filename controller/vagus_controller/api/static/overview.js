@@ -24,8 +24,6 @@ export function incidentsBody(fleet) {
 
 function incidentLine(one, fleet) {
   const severity = known(one.severity);
-  const count = Math.max(one.troubles - one.causes, 0);
-  const consequences = count > 0 && `The incident includes ${plural(count, 'related problem')}.`;
   return h(
     'li',
     { 'data-key': one.id },
@@ -34,7 +32,7 @@ function incidentLine(one, fleet) {
       'div',
       {},
       h('p', {}, h('a', { href: `/incidents/${one.id}` }, closed(sentence(one.title))), ' ', h('span.muted', {}, 'Opened ', since(one.age_s, fleet.heard, 'ago'))),
-      h('p.muted', {}, one.did ? `${closed(sentence(one.did))} ` : 'vagus moved no traffic. ', consequences, one.acknowledged_by && ` ${one.acknowledged_by} is on it.`),
+      h('p.muted', {}, one.did ? `${closed(sentence(one.did))} ` : 'vagus moved no traffic. ', one.acknowledged_by && `${one.acknowledged_by} is on it.`),
     ),
   );
 }

@@ -52,7 +52,7 @@ export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 export function standing(pair) {
   const severity = pair.status_severity;
   if (pair.cut_off) return ['down', severity, 'Cut off'];
-  if (pair.status === 'settled') return pair.assigned === home(pair) ? ['up', severity, 'On primary'] : [severity, severity, `On ${pair.assigned}`];
+  if (pair.status === 'settled') return pair.assigned === home(pair) ? [severity === 'ok' ? 'up' : severity, severity, 'On primary'] : [severity, severity, `On ${pair.assigned}`];
   return [severity, severity, STANDINGS[pair.status] ?? pair.status];
 }
 

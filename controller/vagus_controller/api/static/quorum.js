@@ -8,7 +8,7 @@ import { named } from './store.js';
 
 // The margin in words: how many more members may fail.
 export function margin(quorum) {
-  if (quorum.margin === null) return 'It is not known how many members may fail.';
+  if (quorum.margin === null) return 'vagus cannot tell whether etcd would survive a failure.';
   if (quorum.margin < 0 || quorum.verdict.state === 'lost') return 'etcd accepts no writes without a majority.';
   if (quorum.margin === 0) return 'One more failure loses quorum.';
   return `Survives the loss of ${plural(quorum.margin, 'member')}.`;
@@ -37,7 +37,7 @@ function card(fleet, slow) {
       {},
       fact('Leader', text(quorum.leader)),
       fact('Raft term', number(quorum.term)),
-      fact('Members answering', `${quorum.answering} of ${quorum.voters}`),
+      fact(quorum.verdict.state === 'unknown' ? 'Known to answer' : 'Members answering', `${quorum.answering} of ${quorum.voters}`),
       fact('Leader changes', `${quorum.leader_changes_1h} in the last hour`),
     ),
     h('ul.members', { 'aria-label': 'Members' }, quorum.members.map((member) => memberLine(member, fleet))),
@@ -65,8 +65,11 @@ function memberLine(member, fleet) {
   const { etcd } = member;
   const leader = member.node === quorum.leader;
   const [shape, severity] = memberState(member);
-  const facts = isGone(named(fleet.nodes, member.node))
+  const node = named(fleet.nodes, member.node);
+  const facts = isGone(node)
     ? [shape === 'down' ? 'its node is unreachable' : 'its agent is stopped']
+    : node?.stale
+    ? ['its node is not reporting']
     : etcd?.answering
     ? [
         etcd.read_error ? `read failed: ${etcd.read_error}` : `reads take ${duration(etcd.read_s)}`,

@@ -88,7 +88,7 @@ export class Timeline {
  */
 function line(entry, title, expanded) {
   const severity = known(entry.severity);
-  const body = entryBody(title, entry.text, entry.who && `By ${entry.who}.`);
+  const body = entryBody(title, entry.text, entry.who && !entry.text.startsWith(`${entry.who} `) && `By ${entry.who}.`);
   const hasDetails = entry.ledger.length > 0 || entry.events.length > 1;
   return h(
     'li',

@@ -43,7 +43,7 @@ def _trouble(current: LinkStatus, without_quorum: NoQuorum | None) -> Move:
         return link.failure(current)
     quorum, lasted_s = without_quorum
     evidence = (link.describe(current)[0], f"no quorum for {seconds(lasted_s)}: {quorum.reason}")
-    return f"etcd lost quorum while {path_name(current.path)} was not working properly", evidence
+    return f"etcd lost quorum and {path_name(current.path)} was unhealthy", evidence
 
 
 def _proven(path: str) -> str:
@@ -63,7 +63,7 @@ def stuck(current: LinkStatus, others: Iterable[Candidate], without_quorum: NoQu
         f"{path_name(each.link.path)} cannot take over, because {unproven(each)}" for each in others
     )
     return (
-        f"{_trouble(current, without_quorum)[0]}, but {reasons or 'a move would not help: no other path is better'}",
+        f"{_trouble(current, without_quorum)[0]}, but {reasons or 'no other path works better'}",
         f"{path_name(current.path)} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven",
     )
 

@@ -51,7 +51,12 @@ def blocked(waiting: Decision) -> str:
         )
     if waiting.guard is GuardName.PAUSE:
         return "Automatic failover is paused. End the pause on the Failover page to let the traffic move."
-    return f"Failover is blocked: {waiting.brief or waiting.reason}."
+    return f"Failover is blocked, because {waiting.brief or waiting.reason}."
+
+
+def start_etcd(nodes: str) -> str:
+    """Return a clause. k3s has no etcd service, because it runs etcd inside its own process."""
+    return f"start etcd on {nodes} (with k3s, start the k3s service)"
 
 
 def load(node: str) -> str:

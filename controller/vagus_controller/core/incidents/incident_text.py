@@ -24,7 +24,16 @@ from vagus_controller.core.incidents.scopes import (
     own_cause,
     parse_link,
 )
-from vagus_controller.models.phrases import count, format_ms, join_and, join_limited, pair_name, path_name, sentence
+from vagus_controller.models.phrases import (
+    count,
+    format_ms,
+    join_and,
+    join_limited,
+    pair_name,
+    path_name,
+    path_of,
+    sentence,
+)
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Relay
 
@@ -189,7 +198,10 @@ def _location(cause: IncidentCause) -> str:
         return f"{path} between {' and '.join(cause.target.split('--'))}"
     if cause.scope in ("sites", "apart"):
         return f"{path} {between(cause)}"
-    return path if cause.scope == "fleet" else f"{path} of {'site ' if cause.scope == 'site' else ''}{cause.target}"
+    if cause.scope == "fleet":
+        return path
+    place = f"site {cause.target}" if cause.scope == "site" else cause.target
+    return path_of(cause.path, place) if cause.path else f"every path of {place}"
 
 
 def between(cause: IncidentCause) -> str:
@@ -275,7 +287,7 @@ def cause_chain(
             rest.setdefault((kind, link_problem(trouble.state) if kind == "link" else trouble.state), []).append(
                 trouble
             )
-    effects = [_consequence(group) for group in rest.values()]
+    effects = [_dead_links(group, down) if _are_dead_links(group) else _consequence(group) for group in rest.values()]
     # A quorum at risk is described as "etcd has quorum with …", which does not read as a result.
     if roots and effects and next(iter(rest)) != ("quorum", "at-risk"):
         effects[0] = f"as a result, {effects[0]}"
@@ -349,12 +361,27 @@ def _consequence(group: list[Trouble]) -> str:
             return f"{_pair(names[0]) if len(names) == 1 else count(len(names), 'pair')} {problem}"
         case "link" if len(names) == 1:
             return describe_cause(own_cause(first.key), first.state, 1, first)
-        case "link" if first.grade == "down":
-            pairs = len({parse_link(name)[0] for name in names})
-            return f"at least one path is down for {count(pairs, 'pair')} of nodes"
         case "link":
             return f"each of {len(names)} links {link_problem(first.state)}"
     return describe_cause(own_cause(first.key), first.state, 1, first)
+
+
+def _are_dead_links(group: list[Trouble]) -> bool:
+    return len(group) > 1 and (group[0].key[0], group[0].grade) == ("link", "down")
+
+
+def _dead_links(group: list[Trouble], absent: set[str]) -> str:
+    """Describe links that are down, counting the links to the `absent` nodes separately."""
+    pairs = {parse_link(trouble.key[1])[0] for trouble in group}
+    with_absent = {pair for pair in pairs if not absent.isdisjoint(pair)}
+    nodes = {node for pair in with_absent for node in pair}
+    clauses = []
+    if peers := len(nodes - absent):
+        silent = join_limited(sorted(nodes & absent))
+        clauses.append(f"{count(peers, 'other node')} {'gets' if peers == 1 else 'get'} no replies from {silent}")
+    if others := len(pairs - with_absent) if clauses else len(pairs):
+        clauses.append(f"{count(others, 'pair')} of {'other ' * bool(clauses)}nodes lost a path")
+    return ", and ".join(clauses)
 
 
 def _quorum(trouble: Trouble) -> str:

@@ -226,7 +226,7 @@ def remedy(view: IncidentReport) -> str:
     known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
     etcd = _etcd(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
-    stopped = f"start etcd on {join_limited(etcd.stopped)}" if etcd.stopped and not explained else ""
+    stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""
     calm = view.severity is Severity.WARNING and all(item.kind == "link" and not item.in_use for item in faults)
     return _sentences(
         view,

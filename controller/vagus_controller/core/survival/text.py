@@ -21,7 +21,7 @@ NO_PODS: Final = (
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
 BROKER_OUTSIDE: Final = (
-    "The MQTT broker or the controller runs on a machine that is not a node. That machine's failure is not covered."
+    "The MQTT broker or the controller runs on a machine without an agent. This forecast leaves that machine out."
 )
 _DOCTOR: Final = "Run `sudo vagus-agent doctor` on {node}: it names the setting that fixes this."
 _ADDRESSES: Final = "`addresses` in its agent.toml, then run `sudo vagus-agent setup` there"
@@ -63,7 +63,7 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
     names = " or ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))
     return {
         "yes": "Yes. The rest of the fleet would keep working after any one of these failures.",
-        "partly": f"Some traffic would stop with the loss of {names}.",
+        "partly": f"Some traffic would stop if {names} failed.",
         "no": f"No. The fleet would not survive the loss of {names}.",
         "unknown": f"Unknown. vagus cannot tell what would remain after the loss of {names}.",
     }[answer]
@@ -79,7 +79,8 @@ def quorum(prediction: QuorumPrediction) -> str:
 
 
 def silent(names: Sequence[str]) -> str:
-    return f"{_list(names, 8)} {'is' if len(names) == 1 else 'are'} not reporting, and counted as failed in every case."
+    verb, pronoun = ("is", "it has") if len(names) == 1 else ("are", "they have")
+    return f"{_list(names, 8)} {verb} not reporting, so this forecast assumes that {pronoun} already failed."
 
 
 def without_agent(names: Sequence[str]) -> str:
@@ -106,7 +107,7 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advi
             return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
         case LossCause.UNPROVEN:
             suffix = f", because {detail}" if detail else ""
-            text = f"{lost}: {path_name(predicted.subject)} cannot be used even now{suffix}."
+            text = f"{lost}: {path_name(predicted.subject)} is already unusable{suffix}."
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
@@ -167,7 +168,7 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
     if not already:
         text = f"Quorum would be lost: {need}, and {would_fail}."
         return Advice(text, "Run three etcd members in three different sites.")
-    text = f"Quorum would be lost: {need}, and vagus already sees no working member on {_list(already)}."
+    text = f"Quorum would be lost: {need}, and it is already not working on {_list(already)}."
     if failing:
         text += f" In addition, {would_fail}."
     return Advice(text, f"Run `vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")

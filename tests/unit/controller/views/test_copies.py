@@ -19,7 +19,7 @@ from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Copies, CopyState, PeerCopies
 
 SUNDAY_3_AM = 1768100400.0
-FEATURE = "Sending packets over both paths, which reduces loss just before a failover,"
+NOT_COPIED = "Packets are not copied to the other path during a failover"
 
 
 def snapshot(harness: CopiesHarness, at: float = 0.0) -> EngineSnapshot:
@@ -50,7 +50,7 @@ def test_protected_pair_sums_the_rescued_packets_of_both_ends() -> None:
 @pytest.mark.parametrize(
     ("copies", "state", "words"),
     [
-        (None, "old-agent", f"{FEATURE} is off, because the agent on b is older than release 0.4."),
+        (None, "old-agent", f"{NOT_COPIED}, because the agent on b is older than release 0.4."),
         (Copies(support="off"), "off", "because copies.enabled or steering.enabled is false on b."),
         (Copies(support="unavailable", error="No such file"), "unavailable", "b refused the rules (No such file). Run"),
         (Copies(support="unavailable"), "unavailable", "the kernel of b refused the rules. Run"),
@@ -79,10 +79,10 @@ def test_pair_can_be_protected_in_one_direction_only(state: str, reason: str) ->
     harness.run(1)
     view = harness.copies()
     assert view.state == state
-    assert view.text == f"{FEATURE} works only for b, because {reason}."
+    assert view.text == f"Only b copies its packets to the other path during a failover, because {reason}."
     harness.set_peer("b", "a", state=state)
     harness.run(1)
-    assert harness.copies().text == f"{FEATURE} is off, because {reason}."
+    assert harness.copies().text == f"{NOT_COPIED}, because {reason}."
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_values_of_a_later_release_and_missing_peers_are_unknown(copies: Copies)
     harness.set_copies("b", copies)
     harness.run(1)
     assert harness.copies().state == "unknown"
-    assert harness.copies().text.startswith(f"{FEATURE} may be off")
+    assert harness.copies().text.startswith("vagus cannot tell whether packets are copied")
 
 
 def test_agent_that_never_reported_copies_has_no_counters() -> None:
@@ -154,8 +154,8 @@ def test_vagusctl_groups_pairs_by_the_reason_why_they_are_not_protected() -> Non
     print_copies(Console(file=output, width=200), pairs)
     print_copies(Console(file=output, width=200), pairs[1:2])
     assert output.getvalue().splitlines() == [
-        "1 of 3 pairs can send over both paths to reduce loss just before a failover.",
-        f"a--c, b--c: {FEATURE} is off, because the agent on c is older than release 0.4.",
+        "1 of 3 pairs reduce loss in a failover by copying packets to the other path.",
+        f"a--c, b--c: {NOT_COPIED}, because the agent on c is older than release 0.4.",
         "Since the agents started, copies carried 1 packet that would have been lost.",
-        f"{FEATURE} is off, because the agent on c is older than release 0.4.",
+        f"{NOT_COPIED}, because the agent on c is older than release 0.4.",
     ]

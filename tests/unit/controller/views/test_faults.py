@@ -58,7 +58,9 @@ def test_lost_quorum_is_listed_first_with_recovery_advice() -> None:
         ("berlin-1",),
         ("tokyo",),
     )
-    assert lost.advice.startswith("Start etcd on berlin-1. etcd accepts no writes until berlin-1 or tokyo-1 is back.")
+    assert lost.advice.startswith(
+        "Start etcd on berlin-1 (with k3s, start the k3s service). etcd accepts no writes until berlin-1 or tokyo-1"
+    )
 
 
 def test_unrelated_faults_are_listed_separately() -> None:
@@ -73,7 +75,7 @@ def test_unrelated_faults_are_listed_separately() -> None:
         faults[0].text
         == "vps is unreachable; 48 pairs lost a path that was relayed through vps, but etcd kept its leader"
     )
-    assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs cannot fail over")
+    assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs are cut off and cannot fail over")
 
 
 def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
@@ -83,7 +85,10 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.cut_everywhere("overlay")
     fleet.run(7)
     cut, pause = fleet.view().faults
-    assert cut.text == "The overlay is down across the fleet; 3 pairs cannot fail over, and etcd has lost quorum"
+    assert (
+        cut.text
+        == "The overlay is down across the fleet; 3 pairs are cut off and cannot fail over, and etcd has lost quorum"
+    )
     assert (cut.severity, pause.kind) == (Severity.CRITICAL, "pause")
     assert "paused" in cut.advice
     fleet.run(30)

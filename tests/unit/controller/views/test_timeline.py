@@ -126,7 +126,6 @@ def test_a_recovery_that_one_end_sees_first_is_not_shown_as_a_new_outage() -> No
         ),
         (("controller", "link", "a--b/backup", "future-state: a reason", "critical"), "Future-state: a reason."),
         (("controller", "quorum", "home", "lost: etcd has lost quorum", "critical"), "etcd has lost quorum."),
-        (("a", "link", "a--b/overlay", "5 of 5 burst probes lost", "info"), "a reported a change on the overlay."),
         (("a", "link", "a--b/overlay", "5 replies in a row", "ok"), "The overlay is up."),
         (("a", "reflex", "a--b", "b → backup: overlay is down", "warning"), "a moved the traffic on its own."),
         (
@@ -155,6 +154,22 @@ def test_an_entry_names_every_path_that_changed() -> None:
         history.event(200, "controller", "link", f"a--b/{path}", f"the {path} is down", "critical")
     texts = [entry.text for entry in history.timeline()]
     assert texts == ["The backup is down. The overlay is down.", "The backup and the overlay are up."]
+
+
+def test_paths_that_fail_for_the_same_reason_are_described_once() -> None:
+    history = History()
+    for path in ("overlay", "backup"):
+        history.event(100, "controller", "link", f"a--b/{path}", "down: a gets no replies from b", "critical")
+    assert [entry.text for entry in history.timeline()] == [
+        "The backup and the overlay are down. a gets no replies from b."
+    ]
+
+
+def test_a_recovery_of_direct_and_relayed_pairs_is_one_sentence() -> None:
+    history = History()
+    history.event(100, "controller", "link", "a--b/overlay", "relayed: it works through a DERP relay", "ok")
+    history.event(100, "controller", "link", "a--c/overlay", "up: both ends see it up", "ok")
+    assert [entry.text for entry in history.timeline()] == ["The overlay is up."]
 
 
 def test_losing_and_regaining_the_broker_are_one_entry_each() -> None:

@@ -35,7 +35,7 @@ _OUTAGES: Final = {
     Confirmation.SILENT: "{node} gets no replies, and {other} is not reporting",
     Confirmation.NEVER_ANSWERED: "{node} gets no replies, and {other} has never had one",
     Confirmation.AWAITED: "{node} gets no replies, and {other} has not confirmed that yet",
-    Confirmation.NO_REPLY_SINCE: "{node} gets no replies, and {other} has not reported a working link since it failed",
+    Confirmation.NO_REPLY_SINCE: "{node} gets no replies from {other}",
     Confirmation.SUSPECTS: "{node} gets no replies, and {other} has begun to miss them too",
     Confirmation.SEES_LOSS: "{node} gets no replies, and {other} loses packets",
     Confirmation.GETS_REPLIES: "{node} gets no replies although {other} does, so look for a one-sided packet filter",
@@ -205,11 +205,7 @@ def _answering(link: LinkStatus) -> tuple[str, str]:
     figures, relay = link.figures, link.connection.tailscale_relay
     step = figures.step
     slow = f"the round trip rose from {format_ms(step[0])} to {format_ms(step[1])}" if step else ""
-    degraded = join_and(
-        _loss(node, seen.link)
-        for node, seen, state in zip(link.pair, link.ends, link.states, strict=True)
-        if seen is not None and state is LinkState.DEGRADED
-    )
+    degraded = _packet_loss(link)
     causes: list[str] = []
     match link.condition:
         case Condition.UP:
@@ -297,9 +293,21 @@ def _reporting_ends(link: LinkStatus) -> Iterator[tuple[str, str, LinkSeen]]:
     return ((*_names(link, end), seen) for end, seen in enumerate(link.ends) if seen is not None)
 
 
-def _loss(node: str, link: Link) -> str:
+def _packet_loss(link: LinkStatus) -> str:
+    """Describe the packet loss that the degraded ends of the link measure, or return "" if neither is degraded."""
+    losses = {
+        node: _loss(seen.link)
+        for node, seen, state in zip(link.pair, link.ends, link.states, strict=True)
+        if seen is not None and state is LinkState.DEGRADED
+    }
+    if len(losses) == 2 and len(distinct := set(losses.values())) == 1:
+        return f"each end {distinct.pop()}"
+    return join_and(f"{node} {loss}" for node, loss in losses.items())
+
+
+def _loss(link: Link) -> str:
     share = link.loss_60s or link.loss_10s
-    return f"{node} measures {share:.0%} packet loss" if share and share >= 0.005 else f"{node} loses packets"
+    return f"measures {share:.0%} packet loss" if share and share >= 0.005 else "loses packets"
 
 
 def _report(node: str, seen: LinkSeen | None, now: float) -> str:

@@ -53,7 +53,7 @@ def describe(cause: SpikeCause) -> str:
             shares = zip(cause.processes, cause.cores, strict=True)
             return "CPU use by " + join_and(f"{name} ({cores:.1f} cores)" for name, cores in shares)
         case "cpu":
-            return "CPU use by processes that vagus does not monitor" if value else "CPU use"
+            return "CPU use by processes that vagus does not monitor" if value else "heavy CPU use"
 
 
 def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:

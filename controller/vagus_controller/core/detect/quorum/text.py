@@ -72,7 +72,7 @@ _MEMBER_PROBLEMS: Final[dict[VoterStatus | Absence, str]] = {
     VoterStatus.STALE: "etcd or the agent on {} is frozen",
     VoterStatus.OTHER_MEMBER: "a different etcd member runs on {}",
     VoterStatus.NODE_DOWN: "etcd on {} is unreachable",
-    VoterStatus.NO_AGENT: "no agent reports on the member {}",
+    VoterStatus.NO_AGENT: "no agent monitors the etcd member {}",
     VoterStatus.AGENT_STOPPED: "the agent on {} is stopped",
     VoterStatus.AGENT_STARTING: "the agent on {} does not report etcd yet",
     VoterStatus.AGENT_SILENT: "the agent on {} is not reporting",
@@ -80,7 +80,7 @@ _MEMBER_PROBLEMS: Final[dict[VoterStatus | Absence, str]] = {
 }
 # The plural of each template above that needs one.
 _PLURALS: Final = {
-    _MEMBER_PROBLEMS[VoterStatus.NO_AGENT]: "no agent reports on the members {}",
+    _MEMBER_PROBLEMS[VoterStatus.NO_AGENT]: "no agent monitors the etcd members {}",
     _MEMBER_PROBLEMS[VoterStatus.AGENT_STOPPED]: "the agents on {} are stopped",
     _MEMBER_PROBLEMS[VoterStatus.AGENT_STARTING]: "the agents on {} do not report etcd yet",
     _MEMBER_PROBLEMS[VoterStatus.AGENT_SILENT]: "the agents on {} are not reporting",

@@ -183,7 +183,7 @@ def test_dead_node_incident_states_what_is_unknown_and_how_to_check() -> None:
     harness.run(40.0)
     incident = harness.only_incident()
     assert incident.why.startswith("tokyo is unreachable. This began at ")
-    assert "at least one path is down for 2 pairs" in incident.why
+    assert "2 other nodes get no replies from tokyo." in incident.why
     assert "quorum with 2 of 3 members" in incident.why
     assert any("no power" in doubt and "boot time" in doubt for doubt in incident.doubts)
 

@@ -27,7 +27,7 @@ CONFIRMATIONS = {
     Confirmation.SILENT: "a gets no replies, and b is not reporting",
     Confirmation.NEVER_ANSWERED: "a gets no replies, and b has never had one",
     Confirmation.AWAITED: "a gets no replies, and b has not confirmed that yet",
-    Confirmation.NO_REPLY_SINCE: "a gets no replies, and b has not reported a working link since it failed",
+    Confirmation.NO_REPLY_SINCE: "a gets no replies from b",
     Confirmation.SUSPECTS: "a gets no replies, and b has begun to miss them too",
     Confirmation.SEES_LOSS: "a gets no replies, and b loses packets",
     Confirmation.GETS_REPLIES: "a gets no replies although b does, so look for a one-sided packet filter",

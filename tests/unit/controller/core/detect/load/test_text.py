@@ -15,4 +15,4 @@ def test_spike_reason_lists_its_causes_in_order() -> None:
 
 
 def test_spike_without_a_specific_cause_is_blamed_on_the_cpu() -> None:
-    assert text.describe(SpikeCause("cpu", 0)) == "CPU use"
+    assert text.describe(SpikeCause("cpu", 0)) == "heavy CPU use"
