@@ -225,7 +225,7 @@ def test_traffic_moves_back_and_the_incident_ends_when_tailscale_returns(user: N
     user.hosts.restore_links()
     user.wait_until_proven()
     user.until(lambda: user.devices_between_homes() == {"tailscale0"})
-    user.wait_for_notification("resolved after [^:]+: the overlay is down")
+    user.wait_for_notification("resolved after [^:]+: the overlay has recovered")
 
 
 def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) -> None:

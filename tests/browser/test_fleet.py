@@ -45,7 +45,9 @@ def test_fleet_page_shows_the_nodes_their_links_and_recent_decisions(page: Page)
     nodes = page.get_by_role("table", name="Nodes")
     for name in (BERLIN, LISBON, OSAKA, VPS):
         expect(nodes.get_by_role("rowheader", name=name)).to_be_visible()
-    expect(page.locator("#ledger > .history > li")).to_contain_text([f"{OSAKA} ↔ 3 peers", "blocked", "Router swap"])
+    expect(page.locator("#ledger > .history > li")).to_contain_text(
+        [f"{OSAKA} ↔ 3 peers", "blocked", "Reason: router swap"]
+    )
     for landmark in ("banner", "main"):
         expect(page.get_by_role(landmark)).to_be_visible()  # type: ignore[arg-type]
 
@@ -306,7 +308,7 @@ def test_links_of_a_hundred_nodes_without_sites_are_shown_as_a_matrix_of_nodes(p
     assert page.evaluate("window.stays.isConnected")
     page.get_by_label("Find a node or site").fill("austin-07")
     expect(nodes).to_have_count(0)
-    expect(page.locator("#links .count")).to_contain_text("99 listed below")
+    expect(page.locator("#links .count")).to_contain_text("99 selected")
 
 
 @pytest.mark.parametrize("operator", [samples.site_per_node], indirect=True)
@@ -329,7 +331,7 @@ def test_clicking_a_cell_of_the_site_matrix_shows_the_links_between_the_two_site
     expect(rows).to_have_count(30)
     expect(page.locator("#links")).to_contain_text("264 more pairs not shown")
     page.get_by_label("Find a node or site").fill("quito-03")
-    expect(page.locator("#links .count")).to_contain_text("99 listed below")
+    expect(page.locator("#links .count")).to_contain_text("99 selected")
     expect(page.locator("#nodes tbody")).to_have_count(1)
     page.get_by_label("Find a node or site").fill("")
     page.get_by_role("button", name=re.compile("^austin and berlin: needs attention, 17 of 289 pairs")).click()

@@ -72,13 +72,13 @@ def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(pa
     expect(cause.get_by_role("link", name=f"{OSAKA} ↔ {VPS} (overlay)")).to_have_attribute(
         "href", f"/pairs/{OSAKA}--{VPS}"
     )
-    expect(cause.get_by_text("Earlier: one more failure loses it.")).to_be_hidden()
-    cause.get_by_text("Show 1 other problem in this incident").click()
-    expect(cause.get_by_text("Earlier: one more failure loses it.")).to_be_visible()
+    expect(cause.get_by_text("Before that, vagus reported “one more failure loses it”.")).to_be_hidden()
+    cause.get_by_text("Show 1 resulting problem").click()
+    expect(cause.get_by_text("Before that, vagus reported “one more failure loses it”.")).to_be_visible()
     # The expanded list must stay open when the incident is updated.
     site.publish("incident", replace(osaka_overlay_incident(), did="moved 3 pairs to backup and home again"))
     expect(page.locator("#standing")).to_contain_text("home again")
-    expect(cause.get_by_text("Earlier: one more failure loses it.")).to_be_visible()
+    expect(cause.get_by_text("Before that, vagus reported “one more failure loses it”.")).to_be_visible()
     expect(page.get_by_role("region", name="What happened").get_by_role("listitem").first).to_contain_text("Failover")
 
 

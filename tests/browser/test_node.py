@@ -69,7 +69,7 @@ def query_params(url: str) -> dict[str, str]:
 def test_node_page_shows_status_and_advice(osaka_page: Page, site: SiteHarness) -> None:
     status = osaka_page.locator("#standing")
     expect(status.locator(".state-line")).to_have_text("Needs attention")
-    expect(status).to_contain_text("pi-osaka is reporting. Traffic to all 3 peers is on the backup.")
+    expect(status).to_contain_text("pi-osaka is online. Traffic to all 3 peers is on the backup.")
     expect(status).to_contain_text("What to do: Not urgent. Check Tailscale on pi-osaka.")
     expect(status).to_contain_text("mmcblk0 is busy 97 %")
     expect(osaka_page.locator("#who")).to_contain_text("10.70.0.1, fd70::1")
@@ -369,7 +369,7 @@ def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> 
 def test_page_of_a_healthy_node_names_the_peer_whose_overlay_is_down(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/nodes/{VPS}")
-    expect(page.locator("#standing")).to_contain_text("All well")
+    expect(page.locator("#standing")).to_contain_text("This node is healthy")
     expect(page.locator("#standing")).to_contain_text("Traffic to 1 of 3 peers is on the backup.")
     expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down")
     expect(page.locator("#standing")).to_contain_text("What to do: Not urgent.")

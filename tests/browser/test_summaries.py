@@ -97,7 +97,7 @@ def test_node_that_has_never_reported_is_on_the_map_and_in_the_list(visitor: Pag
 def test_nothing_stays_green_after_the_controller_loses_its_broker(visitor: Page) -> None:
     with three_nodes_in("broker-down") as site:
         visitor.goto(site.url)
-        expect(visitor.locator("ul.members li")).to_contain_text(["its node is not reporting"] * 3)
+        expect(visitor.locator("ul.members li")).to_contain_text(["the node is not reporting"] * 3)
         expect(visitor.locator("#links-pairs tbody tr")).to_have_count(3)
         expect(visitor.locator("ul.members .icon.ok, #links-pairs .icon.ok")).to_have_count(0)
 

@@ -66,7 +66,7 @@ class SimEtcd:
             member_id=f"{node}-id",
             term=self._term,
             members=self._member_list,
-            read_error="context deadline exceeded",
+            read_error="no answer from 127.0.0.1:2379 in 2 s",
         )
 
     @property

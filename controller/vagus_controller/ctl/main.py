@@ -395,10 +395,11 @@ def switchover(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")] = False,
     json: Json = False,
 ) -> None:
-    """Move pairs, a node, a site or the fleet to another path.
+    """Move traffic to another path by hand.
 
-    The traffic stays there until you move it back with `failback` or --home. If you select several pairs, one moves
-    first, and the others follow when its new path works. Pairs whose current path is down move at once.
+    The traffic stays there until you move it back with `vagusctl failback` or `vagusctl switchover --home`. If you
+    select several pairs, one moves first, and the others follow when its new path works. Pairs whose current path is
+    down move at once.
     """
     if bool(to) == home:
         raise CtlError("specify a destination: --to PATH or --home", 2)

@@ -107,6 +107,7 @@ def _describe_paths(pairs: Sequence[PairView]) -> str:
     if len(used) == 1 and not cut_off:
         where = f"All {total} pairs are on {path_name(next(iter(used)))}."
     if len(ready) == 1:
-        return f"{where} Only {ready[0]} has a working second path."
-    protected = {0: "No pair has", total: "Each has"}.get(len(ready), f"{len(ready)} have")
-    return f"{where} {protected} a working second path."
+        return f"{where} Only {ready[0]} also has another working path."
+    protected = {0: "No pair has", total: "Each also has"}.get(len(ready), f"{len(ready)} of the {total} also have")
+    unused = " The pairs that are cut off have not moved to it." if cut_off and len(ready) == total else ""
+    return f"{where} {protected} another working path.{unused}"

@@ -62,7 +62,7 @@ def _describe_healthy(quorum: QuorumView) -> str:
 
 def _answers(etcd: Etcd) -> str:
     if etcd.answering:
-        return "status only" if etcd.read_error else "yes"
+        return "reads fail" if etcd.read_error else "yes"
     return "unknown" if etcd.absence == "unasked" else "no"
 
 
@@ -75,7 +75,7 @@ def _row(member: MemberView, quorum: QuorumView, *, is_silent: bool) -> tuple[st
         "leader" if member.node == quorum.leader else "",
         "learner" if etcd.learner else "",
         etcd.reason,
-        etcd.read_error and f"reads fail with '{etcd.read_error}'",
+        etcd.read_error and f"the last read failed: {etcd.read_error}",
         *(f"alarm {alarm}" for alarm in etcd.alarms),
     )
     return (

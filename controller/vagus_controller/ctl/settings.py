@@ -218,7 +218,7 @@ def settings_versions(context: typer.Context, json: Json = False) -> None:
 
 @settings.command("export")
 def settings_export(context: typer.Context) -> None:
-    """Print the settings made here or on the page as TOML, for the settings file."""
+    """Print your changes to the settings as TOML, for controller.toml."""
     typer.echo(decode(_client(context).request("GET", "/settings/toml"), TomlExport).toml, nl=False)
 
 

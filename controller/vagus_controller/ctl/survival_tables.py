@@ -22,9 +22,9 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     columns = [
         TableColumn("if"),
         TableColumn("result"),
-        TableColumn("connected pairs"),
+        TableColumn("pairs left"),
         TableColumn("pod pairs", 1),
-        TableColumn("quorum"),
+        TableColumn("etcd quorum"),
     ]
     rows = [
         [
@@ -37,8 +37,8 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     table(console, columns, rows, "")
     print_wrapped(
         console,
-        "The figures count the connected pairs among the surviving nodes, and the working etcd members. A loss of "
-        "quorum is an outage even if every pair stays connected.",
+        "PAIRS LEFT counts the pairs of surviving nodes that would stay connected. A loss of quorum is an outage even "
+        "if every pair stays connected.",
     )
     for scenario in view.scenarios:
         if scenario.risks:

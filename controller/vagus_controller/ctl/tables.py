@@ -136,13 +136,17 @@ def print_copies(console: Console, pairs: Sequence[PairView]) -> None:
             if view.state != "ready":
                 unprotected.setdefault(view.text, []).append(name)
         protected = sum(view.state == "ready" for view in copies.values())
-        summary = f"{protected} of {len(copies)} pairs reduce loss in a failover by copying packets to the other path."
+        summary = f"Packet copies, which reduce loss during a failover, are on for {protected} of {len(copies)} pairs."
         lines = [summary] if copies else []
-        lines += limit_lines([f"{join_limited(names)}: {reason}" for reason, names in unprotected.items()])
+        lines += limit_lines([f"- {reason} {_affected(names, len(copies))}" for reason, names in unprotected.items()])
     if rescued := sum(view.rescued for view in copies.values()):
         lines.append(f"Since the agents started, {rescued_packets(rescued)}.")
     for line in lines:
-        print_wrapped(console, line)
+        print_wrapped(console, line, rest="  " if line.startswith("- ") else "")
+
+
+def _affected(pairs: Sequence[str], total: int) -> str:
+    return "This affects every pair." if len(pairs) == total else f"This affects {join_limited(pairs, 2)}."
 
 
 def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
@@ -165,7 +169,8 @@ def _role(pair: PairView, path: PathView) -> Text:
             return text("cut off", Severity.CRITICAL)
         return text("in use" if senders == 2 else "used by one end")
     if path.proven:
-        return text("proven standby")
+        is_lossy = path.verdict.state in ("degraded", "one-way-loss")
+        return text("proven but lossy", Severity.WARNING) if is_lossy else text("proven standby")
     return text("not usable" if state_label(path.verdict.state) == "down" else "not proven", Severity.WARNING)
 
 

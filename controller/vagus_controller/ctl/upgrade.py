@@ -38,7 +38,7 @@ def upgrade(
         str, typer.Option("--force", metavar="REASON", help="Start although the fleet is not healthy.")
     ] = "",
     steady: Annotated[
-        str, typer.Option("--steady", metavar="DURATION", help="How long each node must stay healthy.")
+        str, typer.Option("--steady", metavar="DURATION", help="How long to watch each node before the next one.")
     ] = "30s",
     timeout: Annotated[
         str, typer.Option("--timeout", metavar="DURATION", help="How long to wait for a node to become healthy.")

@@ -7,8 +7,8 @@ from typing import Final
 from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
-PROTECTED: Final = "If the path in use fails, packets are copied to the other path until the failover is done."
-RECOMMEND_MODE: Final = 'the failover mode is "recommend"'
+PROTECTED: Final = "Packet copies are on: if the path in use fails, packets also take the standby path."
+RECOMMEND_MODE: Final = "each move needs your approval"
 PAUSED: Final = "automatic moves are paused"
 IN_WINDOW: Final = "a maintenance window is active"
 NOT_ALLOWED: Final = "the leading controller has not allowed it"
@@ -18,7 +18,7 @@ _REASONS: Final[dict[str, str]] = {
     "old-agent": "the agent on {node} is older than release 0.4",
     CopySupport.OFF: "copies.enabled or steering.enabled is false on {node}",
     CopySupport.UNAVAILABLE: "the kernel of {node} refused the rules{error}. Run `sudo vagus-agent doctor` there",
-    CopyState.NO_STANDBY: "{node} has no other working path to {peer}",
+    CopyState.NO_STANDBY: "{node} has no working standby path to {peer}",
     CopyState.METERED: "every other working path from {node} to {peer} is metered",
     CopyState.PEER_UNSUPPORTED: "{node} has not heard from {peer} that it accepts copies",
 }
@@ -34,15 +34,15 @@ def describe(end: CopyEnd, other: CopyEnd, error: str) -> str:
     """Explain why `end` does not copy its packets. `error` is the message from its kernel, or ""."""
     if end.state in _UNKNOWN_REASONS:
         reason = _UNKNOWN_REASONS[end.state].format(node=end.node)
-        return f"vagus cannot tell whether packets are copied to the other path during a failover, because {reason}."
+        return f"The state of packet copies is unknown, because {reason}."
     reason = _REASONS[end.state].format(node=end.node, peer=other.node, error=f" ({error})" if error else "")
     if end.state in _ONE_WAY and other.state == CopyState.READY:
-        return f"Only {other.node} copies its packets to the other path during a failover, because {reason}."
+        return f"Packet copies are on only for {other.node}, because {reason}."
     return unprotected(reason)
 
 
 def unprotected(reason: str) -> str:
-    return f"Packets are not copied to the other path during a failover, because {reason}."
+    return f"Packet copies are off, because {reason}."
 
 
 def opted_out(node: str) -> str:

@@ -158,7 +158,7 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
-    outcome = f"{count(unprotected, 'pair')} lost a path that was relayed through {place}" if unprotected else ""
+    outcome = f"{count(unprotected, 'pair')} lost the fallback path that {place} relayed" if unprotected else ""
     return FaultText(cause, advice, outcome, label)
 
 
@@ -221,7 +221,8 @@ def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
     """Describe nodes that no path reaches, and whose agents have never reported."""
     names = join_names(nodes)
     cause = f"{names} {_inflect(len(nodes), 'is unreachable and has', 'are unreachable and have')} not reported yet"
-    advice = f"Install and start the agent on {names}. If it is running, run `sudo vagus-agent doctor` there."
+    has = _inflect(len(nodes), "has", "have")
+    advice = f"If {names} {has} no agent yet, install it. Otherwise, run `sudo vagus-agent doctor` there."
     return FaultText(cause, advice, f"{count(pairs, 'pair')} {_inflect(pairs, 'is', 'are')} cut off", "No report yet")
 
 
@@ -286,13 +287,14 @@ def drift(nodes: Sequence[str], first: str) -> FaultText:
 
 def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]) -> FaultText:
     """Describe where automatic failover is off. Each pause and maintenance window is a (scope, target) tuple."""
-    places = [
-        f"{'the fleet' if scope == 'fleet' else f'{scope} {target}'} ({reason})"
-        for reason, scopes in (("paused", pauses), ("maintenance", windows))
-        for scope, target in scopes
-    ]
-    advice = "Resume automatic failover when the work is done." if pauses else ""
-    return FaultText(f"Automatic failover is off for {join_names(list(dict.fromkeys(places)))}", advice)
+
+    def places(scopes: Sequence[tuple[str, str]]) -> str:
+        names = ("the fleet" if scope == "fleet" else f"{scope} {target}" for scope, target in scopes)
+        return join_names(list(dict.fromkeys(names)))
+
+    states = (pauses and f"paused for {places(pauses)}", windows and f"off for {places(windows)} during maintenance")
+    advice = "To turn it on again, end the pause." if pauses else ""
+    return FaultText(f"Automatic failover is {', and '.join(state for state in states if state)}", advice)
 
 
 def incident(brief: IncidentBrief, pairs: Sequence[Pair], nodes: Container[str]) -> FaultText:
@@ -332,7 +334,10 @@ def etcd_advice(etcd: EtcdSummary) -> str:
 
 
 def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
-    silent = f"etcd on {join_names(etcd.missing)} does not answer" if etcd.missing else ""
+    missing = join_names(etcd.missing)
+    silent = missing and _inflect(
+        len(etcd.missing), f"etcd on {missing} does not answer", f"the members on {missing} do not answer"
+    )
     facts = verdict.facts if isinstance(verdict.facts, QuorumFacts) else QuorumFacts()
     if facts.finding_leads:
         advice = f"{_capitalize(facts.remedy)}. {etcd_advice(etcd)}".rstrip()
@@ -350,7 +355,7 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     elif facts.stopped:
         check = f"{_capitalize(advice_text.start_etcd(join_names(facts.stopped)))}."
     elif etcd.missing and verdict.state in ("lost", "at-risk"):
-        check = f"Check {join_names(etcd.missing)}."
+        check = f"Check that etcd is running on {missing}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
     cause = STATES.get(verdict.state, "etcd needs attention")
     detail = {"unknown": "", "healthy": silent or facts.brief}.get(verdict.state, silent)

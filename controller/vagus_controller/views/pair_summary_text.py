@@ -117,13 +117,13 @@ def unreachable(pair: Pair, node: str) -> SummaryView:
         state="cut-off",
         text=f"{node} is unreachable from {pair[1] if node == pair[0] else pair[0]}, and is not reporting.",
         advice=f"Check the power, the internet connection and the agent of {node}.",
-        next="Traffic resumes over the first path that works again.",
+        next="Traffic will resume as soon as any path works again.",
         brief=f"{node} is unreachable",
     )
 
 
 def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, held: bool) -> SummaryView:
-    following = "Traffic resumes over the first path that works again."
+    following = "Traffic will resume as soon as any path works again."
     target = next((each.link for each in others if each.can_replace(current)), None)
     if current.usability is Usability.DIVERTED:
         rest = following = ""

@@ -256,14 +256,18 @@ def _title(subject: str, pairs: Sequence[str]) -> str:
 
 
 def _shared_text(leads: Sequence[Sequence[Row]], names: Container[str]) -> str:
-    """Return one text for all of an entry's episodes. If their texts differ, the first one serves as an example."""
+    """Return one text for all of an entry's episodes.
+
+    If links differ only in the reason for their state, the reason is left out. Any other difference makes the first
+    episode an example.
+    """
     texts = [_text(each, names) for each in leads]
     if len(set(texts)) == 1:
         return texts[0]
-    # Links that have come up differ only in whether they use a relay.
-    links = [row for row in leads[0] if isinstance(row, EventEntry) and row.kind == "link"]
-    if links and all(row.severity is Severity.OK for row in links):
-        return sentence(timeline_text.paths_up(links))
+    links = [[row for row in each if isinstance(row, EventEntry) and row.kind == "link"] for each in leads]
+    conditions = {timeline_text.conditions(rows) if rows else "" for rows in links}
+    if len(conditions) == 1 and (shared := conditions.pop()):
+        return sentence(shared)
     return timeline_text.example(texts[0], _pair(leads[0][0]))
 
 

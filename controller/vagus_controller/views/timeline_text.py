@@ -46,27 +46,34 @@ def event(row: EventEntry, names: Container[str]) -> str:
 
 def links(rows: Sequence[EventEntry], names: Container[str]) -> str:
     """Describe several paths of one pair that changed together. `names` keep their case."""
-    if all(row.severity is Severity.OK for row in rows):
-        return paths_up(rows)
-    verdicts = [verdict_event.decode(row.text) for row in rows]
-    conditions = {_PLURAL_CONDITIONS.get(state) for state, _ in verdicts}
-    if len(conditions) == 1 and (condition := conditions.pop()):
-        reasons = dict.fromkeys(sentence(reason, names) for _, reason in verdicts)
-        return f"{_paths(rows)} {condition}. {' '.join(reasons)}"
+    if states := conditions(rows):
+        reasons = (verdict_event.decode(row.text)[1] for row in rows if row.severity is not Severity.OK)
+        return " ".join(dict.fromkeys(sentence(clause, names) for clause in (states, *reasons)))
     return " ".join(dict.fromkeys(sentence(event(row, names), names) for row in rows))
-
-
-def paths_up(rows: Sequence[EventEntry]) -> str:
-    return f"{_paths(rows)} {'is' if len(rows) == 1 else 'are'} up"
 
 
 def _paths(rows: Sequence[EventEntry]) -> str:
     return join_and(sorted(path_name(row.subject.partition("/")[2]) for row in rows))
 
 
+def conditions(rows: Sequence[EventEntry]) -> str:
+    """Describe the state of one pair's paths without the reasons. Return "" unless all rows are link verdicts."""
+    if all(row.severity is Severity.OK for row in rows):
+        return f"{_paths(rows)} {'is' if len(rows) == 1 else 'are'} up"
+    states = [verdict_event.decode(row.text)[0] for row in rows]
+    if not all(state in CONDITIONS for state in states):
+        return ""
+    plural = {_PLURAL_CONDITIONS.get(state) for state in states}
+    if len(rows) > 1 and len(plural) == 1 and (shared := plural.pop()):
+        return f"{_paths(rows)} {shared}"
+    return ", and ".join(
+        sorted(f"{_paths([row])} {CONDITIONS[state]}" for row, state in zip(rows, states, strict=True))
+    )
+
+
 def example(text: str, pair: str) -> str:
     """Mark `text` as the description of only one of an entry's pairs."""
-    return f"{text} This describes {' ↔ '.join(pair.split('--'))}; the other pairs are similar."
+    return f"An example, from {' ↔ '.join(pair.split('--'))}: {text}"
 
 
 def _controller_event(row: EventEntry, names: Container[str]) -> str:
@@ -99,7 +106,7 @@ def decision(row: LedgerEntry) -> str:
     if row.action in ("recommend", "refuse"):
         return row.reason
     if row.action == "pause":
-        return f"{row.who} paused automatic moves for {row.subject} ({row.reason})"
+        return f"{row.who} paused automatic moves for {row.subject}. Reason: {row.reason}"
     if row.action == "resume":
         return "automatic moves resumed" if row.who == "vagus" else f"{row.who} resumed automatic moves"
     text = f"{_ACTIONS.get(row.action, row.action)}: {row.reason}"

@@ -85,14 +85,19 @@ const assignments = new Table(place('assignments'), {
     },
     { title: 'Path that vagus chose', value: (pair) => pair.assigned, cell: (pair) => text(pair.assigned) },
     { title: 'Path in use', cell: (pair) => actualPath(store.fleet, pair) },
-    { title: 'Chosen', value: (pair) => pair.since_s, cell: (pair) => [`by ${ORIGINS[pair.origin] ?? pair.origin}, `, since(pair.since_s, pair.heard, 'ago')] },
+    { title: 'Last move', value: (pair) => pair.since_s, cell: lastMove },
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
   key: (pair) => pair.name,
   below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, `${summaryOf(pair).text} ${summaryOf(pair).next}`)),
 });
 
-const ORIGINS = { __proto__: null, default: 'default', auto: 'vagus', operator: 'an operator', reflex: 'the agents' };
+const ORIGINS = { __proto__: null, auto: 'vagus', operator: 'an operator', reflex: 'the agents' };
+
+function lastMove(pair) {
+  if (pair.origin === 'default') return ['none in the last ', since(pair.since_s, pair.heard)];
+  return [`by ${ORIGINS[pair.origin] ?? pair.origin}, `, since(pair.since_s, pair.heard, 'ago')];
+}
 
 const restless = (pair) => moved(pair) || pair.observed.includes('') || pair.status !== 'settled';
 

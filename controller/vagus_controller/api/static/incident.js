@@ -98,18 +98,25 @@ function drawCause(fleet) {
   const causes = incident.troubles.filter((one) => one.is_cause);
   const others = incident.troubles.filter((one) => !one.is_cause);
   const causesLeft = causesOf(incident) - causes.length;
+  const similar = Math.max(causes.length - CAUSES_SHOWN, 0) + causesLeft;
   const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst));
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
   replaceChildren(
     place('cause'),
     causes.length ? list(causes.slice(0, CAUSES_SHOWN)) : h('p.empty', {}, 'The details are no longer stored.'),
-    causes.length > CAUSES_SHOWN && h('details.consequences', { 'data-key': 'more' }, h('summary', {}, `${causes.length - CAUSES_SHOWN} more with the same cause`), list(causes.slice(CAUSES_SHOWN))),
-    causesLeft > 0 && h('p.muted', { 'data-key': 'causes' }, `Another ${plural(causesLeft, 'problem')} with the same cause, not listed here.`),
+    similar > 0 &&
+      h(
+        'details.consequences',
+        { 'data-key': 'more' },
+        h('summary', {}, `Show ${similar} more like these`),
+        list(causes.slice(CAUSES_SHOWN)),
+        causesLeft > 0 && h('p.muted', {}, `${causesLeft} more are not listed.`),
+      ),
     others.length + left > 0 &&
       h(
         'details.consequences',
         { 'data-key': 'consequences' },
-        h('summary', {}, `Show ${plural(others.length + left, 'other problem')} in this incident`),
+        h('summary', {}, `Show ${plural(others.length + left, 'resulting problem')}`),
         list(others),
         left > 0 && h('p.muted', {}, `${left} more are not listed.`),
       ),

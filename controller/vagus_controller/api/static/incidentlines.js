@@ -44,7 +44,7 @@ function line(one, heard) {
     h(
       'div',
       {},
-      h('p', {}, h('a.title', { href: incidentUrl(one.id) }, closed(sentence(one.title, one.subject))), ' ', h('span.muted', {}, `#${one.id} · ${known(one.worst)} · `, ...standing(one, heard))),
+      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, closed(sentence(one.title, one.subject))), ' ', h('span.muted', {}, `#${one.id} · ${known(one.worst)} · `, ...standing(one, heard))),
       h(
         'p.muted',
         {},
@@ -72,8 +72,8 @@ function trouble(one, fleet, heard, limit) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has been affected for ', since(one.since_s, heard)])),
-      h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Earlier: ${one.reason}` : sentence(one.reason, one.subject)))),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has had this problem for ', since(one.since_s, heard), ':'])),
+      h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Before that, vagus reported “${one.reason}”` : sentence(one.reason, one.subject)))),
     ),
   );
 }

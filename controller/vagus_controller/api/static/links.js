@@ -31,7 +31,7 @@ export function drawLinks(place, fleet, ui) {
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
       (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),
   );
-  const words = fleet.pairs.length ? counted(fleet.pairs, wanted.length) : 'There are no pairs yet. Links appear here once the fleet has two nodes.';
+  const words = fleet.pairs.length ? counted(fleet.pairs, ui.filter || ui.sites ? wanted.length : 0) : 'There are no pairs yet. Links appear here once the fleet has two nodes.';
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
   replaceChildren(place('links-transports'), transportLines(fleet));
   const cells = many ? siteCells(fleet.pairs) : null;
@@ -95,7 +95,7 @@ function counted(pairs, shown) {
   const parts = [plural(pairs.length, 'pair')];
   parts.push(troubled ? `${troubled} ${troubled === 1 ? 'needs' : 'need'} attention` : 'none needs attention');
   if (away || !troubled) parts.push(away ? `${away} on the backup` : 'all on the primary path');
-  if (shown && shown < pairs.length) parts.push(`${shown} listed below`);
+  if (shown && shown < pairs.length) parts.push(`${shown} selected`);
   return parts.join(' · ');
 }
 
@@ -131,7 +131,7 @@ function pathCell(pair, path, name) {
   const severity = path.severity;
   const carriers = senders(pair, path.path);
   const carries = carriers.length > 0;
-  const facts = [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
+  const facts = path.verdict.state === 'unknown' ? [] : [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
   return h(
     'td',
     { role: 'cell', 'data-label': name, 'data-path': name, 'data-carries': carries ? 'yes' : 'no' },
@@ -141,7 +141,7 @@ function pathCell(pair, path, name) {
       h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
       carries
         ? h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`)
-        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ usable as a fallback' : severity === 'unknown' ? 'not known to work' : 'not usable as a fallback'),
+        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ usable as a fallback' : severity === 'unknown' ? 'state unknown' : 'not usable as a fallback'),
     ),
   );
 }

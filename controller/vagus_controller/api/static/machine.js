@@ -134,7 +134,7 @@ export function overlayBody(fleet, node) {
 }
 
 function etcdBody(fleet, node, etcd) {
-  if (!etcd) return [none('The agent reports no etcd member.')];
+  if (!etcd) return [none('The agent monitors no etcd member on this node.')];
   if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, 'The state of the etcd member is unknown. ', closed(sentence(etcd.reason ?? ''))))];
   const severity = known(fleet.quorum.members.find((member) => member.node === node.name)?.severity);
   if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, 'The etcd member does not answer. ', closed(sentence(etcd.reason ?? ''))))];
@@ -166,7 +166,7 @@ function tailscaleBody(tailscale, node) {
       'dl.facts',
       {},
       fact('State', text(tailscale.backend_state)),
-      fact('Key', left == null ? 'no expiry date reported' : left < 0 ? h('span.text-critical', {}, 'expired') : `expires in ${duration(left - (performance.now() - node.heard) / 1000)}`),
+      fact('Key', left == null ? 'Tailscale reports no expiry date' : left < 0 ? h('span.text-critical', {}, 'expired') : `expires in ${duration(left - (performance.now() - node.heard) / 1000)}`),
       fact('Health', tailscale.health?.length ? h('span.text-warning', {}, tailscale.health.join('; ')) : 'no warnings'),
     ),
   ];

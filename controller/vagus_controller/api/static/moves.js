@@ -14,13 +14,14 @@ import { toast } from './toast.js';
 // What an operator may do now: switch over to each other path, or fail back. The buttons are for `onMoveClick`.
 export function moveButtons(pair) {
   if (allPathsDown(pair)) return [];
+  const approve = h('button.primary', { type: 'button', 'data-command': true, 'data-action': 'approve', 'data-pair': pair.name, 'data-key': 'approve' }, 'Approve the move');
+  // With two paths, any other button would offer the same move.
+  if (pair.status === 'recommended' && pair.paths.length === 2) return [approve];
   const buttons = pair.paths
     .filter((path) => path.path !== pair.assigned && path.path !== home(pair))
     .map((path) => button(pair, path.path, `Switch over to ${path.path}`));
   if (pair.assigned !== home(pair)) buttons.push(button(pair, home(pair), `Fail back to ${home(pair)}`));
-  if (pair.status === 'recommended') {
-    buttons.unshift(h('button.primary', { type: 'button', 'data-command': true, 'data-action': 'approve', 'data-pair': pair.name, 'data-key': 'approve' }, 'Approve the move'));
-  }
+  if (pair.status === 'recommended') buttons.unshift(approve);
   return buttons;
 }
 

@@ -118,7 +118,7 @@ function standing(fleet, node, pairs) {
   // Advice quotes the verdict of a fault's first node.
   const quoted = own.filter(({ nodes, kind, advice }) => advice && nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, MOODS[severity])),
+    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, severity === 'ok' && pairs.some(needsAttention) ? 'This node is healthy' : MOODS[severity])),
     h('p', {}, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : [describeNode(node), node.liveness.state !== 'node down' && ` ${describeTraffic(pairs)}`]),
     ...faultLines(faults),
     whatIsNext(pairs, faults),
@@ -135,7 +135,7 @@ const LIVENESS = {
   unknown: 'is not reporting',
 };
 
-const describeNode = ({ liveness }) => `${name} ${LIVENESS[liveness.state] ?? 'is reporting'}.`;
+const describeNode = ({ liveness }) => `${name} ${LIVENESS[liveness.state] ?? 'is online'}.`;
 
 function describeTraffic(pairs) {
   if (!pairs.length) return 'It has no peers.';

@@ -18,7 +18,7 @@ const MACHINE = [
   ['CPU by state', { ...SHARE, stack: true }, [['cpu', 'user and system'], ['iowait', 'I/O wait'], ['steal', 'steal']], 'The agent reports no CPU states.'],
   ['Memory', { ...SHARE, top: 1 }, [['memory_used', 'memory in use'], ['swap_used', 'swap in use']], 'The agent reports no memory.'],
   ['Disks', { ...SHARE, top: 1 }, [['disk_used', 'space used'], ['disk_busy', 'busy']], 'The agent reports no disk.'],
-  ['Network traffic per second', { unit: 'B/s', format: bytes }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
+  ['Network traffic per second', { unit: 'B/s', format: (value) => (value == null ? bytes(value) : `${bytes(value)}/s`) }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
   ['Temperature', { unit: '°C', format: celsius, floor: null }, [['temperature', 'processor']], 'This machine reports no temperature.'],
   ...SENSORS.map((sensor) => [sensor.title, { unit: sensor.symbol, format: (value) => reading(sensor, value), floor: null }, [[sensor.name, sensor.title]], '']),
   ['etcd read latency', { unit: 's', format: duration }, [['etcd_read', 'latency']], ''],

@@ -49,7 +49,7 @@ function row(node, pair, agent) {
 function pathLine(node, path, end) {
   // The last report of a silent node says nothing about its links now.
   const { link, severity } = node.stale ? { link: null, severity: 'unknown' } : path.ends[end];
-  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), link.state !== 'down' && link.loss_10s != null && `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'has no current report';
+  const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), link.state !== 'down' && link.loss_10s != null && `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'is in an unknown state';
   return h(
     'li',
     { 'data-key': path.path },

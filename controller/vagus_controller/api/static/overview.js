@@ -115,7 +115,7 @@ function deeds(fleet, ledger, moving, blocked, asked) {
   if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
   if (!fleet.leads) return ['deeds', 'Failover', severity, 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
   if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even if a path goes down.'];
-  if (fleet.observer.state === 'blind') return ['deeds', 'Failover', 'unknown', 'Left to the agents', 'The controller cannot move traffic.'];
+  if (fleet.observer.state === 'blind') return ['deeds', 'Failover', 'unknown', 'Left to the agents', 'They still fail over on their own.'];
   if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'See why on the Failover page'), '.', paused];
   if (asked.length) return ['deeds', 'Failover', worstStatus(asked), `${plural(asked.length, 'move needs', 'moves need')} approval`, h('a', { href: '/failover' }, 'Approve on the Failover page'), '.', paused];
   const word = fleet.mode === 'auto' ? 'Automatic' : 'Needs approval';

@@ -168,7 +168,7 @@ function pathFacts(path) {
   const { rtt, loss } = figures(path);
   if (rtt === null) return null;
   const facts = [`${duration(rtt)} round trip`, loss !== null && `${share(loss)} loss`, path.transport && transport(path)];
-  return h('p.muted', { 'data-key': 'facts' }, facts.filter(Boolean).join(' · '));
+  return h('p.muted', { 'data-key': 'facts' }, path.verdict.state === 'unknown' && 'Last measured: ', facts.filter(Boolean).join(' · '));
 }
 
 function drawTime(pair) {

@@ -60,7 +60,7 @@ function frame(kind, one, ...content) {
   return h(
     'details.progress',
     { 'data-key': `${kind} ${one.id}`, open },
-    h('summary', {}, icon(shape, severity, 18), h('span', {}, h('strong', {}, sentence(withPairs(one.what))), `: ${one.state}`), h('span.muted', {}, `started by ${one.who}, `, since(one.age_s, one.heard, 'ago'))),
+    h('summary', {}, icon(shape, severity, 18), h('span', {}, h('strong', {}, sentence(withPairs(one.what))), `: ${kind === 'drill' && one.state === 'done' ? 'passed' : one.state}`), h('span.muted', {}, `started by ${one.who}, `, since(one.age_s, one.heard, 'ago'))),
     one.reason && h('p.muted', {}, closed(sentence(one.reason))),
     one.outcome && h('p.note.warning', {}, closed(sentence(one.outcome))),
     content,

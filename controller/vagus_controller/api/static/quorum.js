@@ -67,9 +67,9 @@ function memberLine(member, fleet) {
   const [shape, severity] = memberState(member);
   const node = named(fleet.nodes, member.node);
   const facts = isGone(node)
-    ? [shape === 'down' ? 'its node is unreachable' : 'its agent is stopped']
+    ? [shape === 'down' ? 'the node is unreachable' : 'its agent is stopped']
     : node?.stale
-    ? ['its node is not reporting']
+    ? ['the node is not reporting']
     : etcd?.answering
     ? [
         etcd.read_error ? `read failed: ${etcd.read_error}` : `reads take ${duration(etcd.read_s)}`,

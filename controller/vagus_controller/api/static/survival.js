@@ -47,9 +47,9 @@ function riskList(risks) {
 }
 
 /** @param {string} name @param {Api.RemainingView | null} left @param {string} unit */
-function fact(name, left, unit = '') {
+function fact(name, left) {
   const marked = left && left.severity !== 'ok';
-  return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left ? left.text + unit : ABSENT));
+  return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left ? left.text : ABSENT));
 }
 
 /** @param {Api.ScenarioView} scenario */
@@ -59,7 +59,7 @@ function card(scenario) {
     'section.card',
     { 'data-key': `${scenario.kind} ${scenario.name}`, 'aria-label': scenario.title },
     h('div.card-head', {}, h('h2', {}, scenario.title), h(`p.status-line.text-${severity}`, {}, icon(severity, severity), scenario.verdict)),
-    h('dl.facts', {}, fact('Pairs still connected', scenario.pairs), scenario.pods && fact('Pairs whose pods connect', scenario.pods), fact('etcd quorum', scenario.quorum, ' members')),
+    h('dl.facts', {}, fact('Pairs still connected', scenario.pairs), scenario.pods && fact('Pairs whose pods connect', scenario.pods), fact('etcd quorum', scenario.quorum)),
     riskList(scenario.risks),
   );
 }

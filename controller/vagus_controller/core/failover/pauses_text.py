@@ -23,11 +23,11 @@ def describe(pause: Pause) -> str:
 
 
 def _note(pause: Pause) -> str:
-    return f" ({pause.reason})" if pause.reason else ""
+    return f" (reason: {pause.reason})" if pause.reason else ""
 
 
 def started(pause: Pause, for_s: float) -> str:
-    return f"{pause.reason or 'no reason given'}, for {seconds(for_s)}"
+    return f"{pause.reason or 'no reason given'}. The pause lasts {seconds(for_s)}"
 
 
 def ended(pause: Pause) -> str:

@@ -43,7 +43,7 @@ def _trouble(current: LinkStatus, without_quorum: NoQuorum | None) -> Move:
         return link.failure(current)
     quorum, lasted_s = without_quorum
     evidence = (link.describe(current)[0], f"no quorum for {seconds(lasted_s)}: {quorum.reason}")
-    return f"etcd lost quorum and {path_name(current.path)} was unhealthy", evidence
+    return f"etcd lost quorum while {path_name(current.path)} had a problem", evidence
 
 
 def _proven(path: str) -> str:
@@ -59,13 +59,20 @@ def escape(current: LinkStatus, target: LinkStatus, without_quorum: NoQuorum | N
 
 
 def stuck(current: LinkStatus, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
-    reasons = ". Also, ".join(
-        f"{path_name(each.link.path)} cannot take over, because {unproven(each)}" for each in others
-    )
-    return (
-        f"{_trouble(current, without_quorum)[0]}, but {reasons or 'no other path works better'}",
-        f"{path_name(current.path)} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven",
-    )
+    name = path_name(current.path)
+    if reasons := ". Also, ".join(map(_cannot_take_over, others)):
+        reason = f"{_trouble(current, without_quorum)[0]}, but {reasons}"
+    else:
+        problem = "etcd lost quorum" if without_quorum else link.failure(current)[0]
+        reason = f"{problem}, but a move would not help, because no path is better than {name}"
+    return reason, f"{name} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven"
+
+
+def _cannot_take_over(candidate: Candidate) -> str:
+    name = path_name(candidate.link.path)
+    if candidate.link.usability is Usability.DEAD and not candidate.backs_off:
+        return ". ".join(filter(None, (f"{name} cannot take over, because it is down", link.obstacles(candidate.link))))
+    return f"{name} cannot take over, because {unproven(candidate)}"
 
 
 def relief(current: LinkStatus, troubles: Iterable[Impairment], target: LinkStatus) -> Move:

@@ -20,7 +20,7 @@ _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why
 _LIVENESS: Final[dict[str, str]] = {
     # A machine whose agent has crashed answers no probes either, so it looks the same as one without power.
     LivenessState.DOWN: (
-        "Check the power and network of {place}. If {node} is up, run `systemctl status vagus-agent` there."
+        "Check the power and network of {place}. If {any_node} is up, run `systemctl status vagus-agent` there."
     ),
     LivenessState.OFFLINE: "On {node}, run `sudo systemctl start vagus-agent`, unless you stopped it on purpose.",
     LivenessState.CUT_OFF: _AGENT_LOG,
@@ -31,7 +31,8 @@ _LIVENESS: Final[dict[str, str]] = {
 
 def liveness(state: str, place: str, node: str) -> str:
     """Return advice about absent nodes, or "" if there is none. `place` names them all, and `node` is one of them."""
-    return _LIVENESS.get(state, "").format(place=place, node=node)
+    any_node = node if place == node else "one of the nodes"
+    return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node)
 
 
 def link(pairs: Iterable[Pair], *, tailscale: bool) -> str:
@@ -46,11 +47,11 @@ def link(pairs: Iterable[Pair], *, tailscale: bool) -> str:
 def blocked(waiting: Decision) -> str:
     """Return why a pair does not fail over, and how to let it."""
     if waiting.kind == "recommend":
-        return (
-            "Approve the move on the Failover page, or run `vagusctl approve PAIR` for each pair in `vagusctl links`."
-        )
+        return "Approve the failover on the Failover page, or run `vagusctl approve PAIR` for each waiting pair."
     if waiting.guard is GuardName.PAUSE:
         return "Automatic failover is paused. End the pause on the Failover page to let the traffic move."
+    if not waiting.guard:
+        return "Traffic cannot fail over until another path works."
     return f"Failover is blocked, because {waiting.brief or waiting.reason}."
 
 

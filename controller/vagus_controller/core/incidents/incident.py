@@ -261,7 +261,7 @@ class Incident:
                 self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
-                self.record.title, self.record.doubts = text.recovered(self.cause), ()
+                self.record.title, self.record.doubts = text.closing(self.cause), ()
             return
         self._choose_title_state(active)
         stopped = self.cause.kind == "liveness" and any(trouble.state == "offline" for trouble in active)

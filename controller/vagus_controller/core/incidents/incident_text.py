@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from typing import Final
 
-from vagus_controller.core.detect.link.status import Condition, condition_rank
+from vagus_controller.core.detect.link.status import DEAD, Condition, condition_rank
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
@@ -115,11 +115,17 @@ def title(
     stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in active)
     # Do not add "cannot fail over" where that is obvious: a node is dead, or every path of the pair is down.
     if stuck and cause.kind not in ("stuck", "liveness") and (cause.scope, cause.path) != ("pair", ""):
-        clauses.append(f"{count(stuck, 'pair')} cannot fail over")
+        clauses.append(_stuck_pairs(stuck, cut_off=cause.kind == "link" and state in DEAD))
     cut_off = [trouble.key[1] for trouble in active if trouble.state == "cut off"]
     if cut_off and cause.kind != "liveness":
         clauses.append(f"{join_limited(cut_off)} {_be(cut_off)} not reporting")
     return ", and ".join(filter(None, (", ".join(clauses[:-1]), clauses[-1])))
+
+
+def _stuck_pairs(number: int, *, cut_off: bool) -> str:
+    """Describe pairs that stay on a failing path. They may be unable to move, be paused, or wait for approval."""
+    be, have = ("is", "has") if number == 1 else ("are", "have")
+    return f"{count(number, 'pair')} {f'{be} cut off' if cut_off else f'{have} not failed over'}"
 
 
 def _with_quorum(text: str, cause: IncidentCause, quorum: Trouble) -> list[str]:
@@ -171,7 +177,7 @@ def _describe_active(
 
 
 def recovered(cause: IncidentCause) -> str:
-    """Return the title for an incident that is still open although its cause has ended."""
+    """Return a clause that says that the cause has ended."""
     place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
@@ -190,6 +196,11 @@ def recovered(cause: IncidentCause) -> str:
             return "the controller has contact with the fleet again"
         case "quorum":
             return "etcd has recovered"
+
+
+def closing(cause: IncidentCause) -> str:
+    """Return the title for an incident that is still open although all its problems have ended."""
+    return f"{recovered(cause)}, so this incident will close soon"
 
 
 def _location(cause: IncidentCause) -> str:
@@ -288,8 +299,8 @@ def cause_chain(
                 trouble
             )
     effects = [_dead_links(group, down) if _are_dead_links(group) else _consequence(group) for group in rest.values()]
-    # A quorum at risk is described as "etcd has quorum with …", which does not read as a result.
-    if roots and effects and next(iter(rest)) != ("quorum", "at-risk"):
+    # Dead links and stuck pairs obviously follow from the cause, and "etcd has quorum with …" is not a result.
+    if roots and effects and (first := next(iter(rest))) != ("quorum", "at-risk") and first[0] not in ("link", "stuck"):
         effects[0] = f"as a result, {effects[0]}"
     names = down | {node for trouble in troubles for node in trouble.nodes}
     return " ".join(sentence(clause, names) for clause in (*clauses, *effects) if clause)
@@ -357,8 +368,10 @@ def _consequence(group: list[Trouble]) -> str:
         case "machine":
             return f"{join_limited(names)} reported {first.state.replace('-', ' ')}"
         case "stuck":
-            problem = "failed a drill" if first.state == "unfit" else "cannot fail over"
-            return f"{_pair(names[0]) if len(names) == 1 else count(len(names), 'pair')} {problem}"
+            pairs = _pair(names[0]) if len(names) == 1 else count(len(names), "pair")
+            if first.state == "unfit":
+                return f"{pairs} failed a drill"
+            return f"the traffic of {pairs} has not failed over"
         case "link" if len(names) == 1:
             return describe_cause(own_cause(first.key), first.state, 1, first)
         case "link":
@@ -372,15 +385,19 @@ def _are_dead_links(group: list[Trouble]) -> bool:
 
 def _dead_links(group: list[Trouble], absent: set[str]) -> str:
     """Describe links that are down, counting the links to the `absent` nodes separately."""
-    pairs = {parse_link(trouble.key[1])[0] for trouble in group}
+    links = [parse_link(trouble.key[1]) for trouble in group]
+    pairs = {pair for pair, _ in links}
     with_absent = {pair for pair in pairs if not absent.isdisjoint(pair)}
     nodes = {node for pair in with_absent for node in pair}
     clauses = []
     if peers := len(nodes - absent):
         silent = join_limited(sorted(nodes & absent))
         clauses.append(f"{count(peers, 'other node')} {'gets' if peers == 1 else 'get'} no replies from {silent}")
-    if others := len(pairs - with_absent) if clauses else len(pairs):
-        clauses.append(f"{count(others, 'pair')} of {'other ' * bool(clauses)}nodes lost a path")
+    if others := pairs - with_absent if clauses else pairs:
+        paths = sorted({path_name(path) for pair, path in links if pair in others})
+        relays = sorted(absent & {relay for trouble in group for relay in trouble.relays})
+        relayed = f" that {join_limited(relays)} relayed" if relays else ""
+        clauses.append(f"{' or '.join(paths)} is down for {count(len(others), 'pair')}{relayed}")
     return ", and ".join(clauses)
 
 
@@ -399,7 +416,9 @@ def _load(group: list[Trouble]) -> str:
         return f"the load on {nodes} is high"
     if facts.subsiding:
         return f"the load on {nodes} was high, and has dropped"
-    return f"the load on {nodes} is {facts.load:.0f}, caused by {join_and(facts.takers[:_MAX_NAMED]) or facts.brief}"
+    return (
+        f"the load on {nodes} is {facts.load:.0f} tasks, caused by {join_and(facts.takers[:_MAX_NAMED]) or facts.brief}"
+    )
 
 
 def _rtt_jump(facts: LinkFacts) -> tuple[float, float] | None:
@@ -451,8 +470,8 @@ def doubts(
     elif cause.kind == "liveness" and first.state == "node down":
         subject = "the nodes have" if cause.scope == "site" else f"{first.key[1]} has"
         questions.append(
-            f"whether {subject} no power, no network, or a frozen system. To find out, check the console, or the boot "
-            "time after recovery"
+            f"whether {subject} no power, no network, or a frozen system. To find out, look at the machine. Once it "
+            "is back, `uptime` shows whether it restarted"
         )
     elif cause.kind == "controller":
         questions.append(
@@ -460,8 +479,8 @@ def doubts(
         )
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
         questions.append(
-            f"which process is responsible for the load. To find out, run `top` on {first.key[1]}, or add the likely "
-            "ones to `report.processes` in its agent.toml"
+            f"which process is responsible for the load. To find out, run `top` on {first.key[1]}. vagus can name "
+            "the process next time if you list it under `report.processes` in agent.toml"
         )
     elif isinstance(first.facts, QuorumFacts) and first.facts.unexplained:
         questions.append(

@@ -10,8 +10,9 @@ from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
 from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.incidents import advice_text as advice
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, quorum_name
+from vagus_controller.core.incidents.incident_text import recovered as recovered_cause
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import own_cause, parse_link
+from vagus_controller.core.incidents.scopes import IncidentCause, own_cause, parse_link
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import (
     count,
@@ -39,7 +40,9 @@ _SUBJECTS: Final = {
     "load": "the load on {subject}",
     "machine": "the hardware of {subject}",
 }
-_RECURRING_SPIKE: Final = "If this spike recurs, you are notified only if it does harm or lasts much longer."
+_RECURRING_SPIKE: Final = (
+    "If this spike recurs, you are notified only if it affects etcd or a link, or lasts much longer."
+)
 
 
 def describe(
@@ -53,11 +56,14 @@ def describe(
     response = _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
     if kind == "over":
         by_hand = view.state == "resolved"
-        title = f"resolved{f' by {view.resolved_by}' * by_hand} after {duration}: {view.title}"
+        cause = IncidentCause(view.cause.kind, view.cause.scope, view.cause.target, view.cause.path)
+        what = view.title if by_hand else recovered_cause(cause)
+        title = f"resolved{f' by {view.resolved_by}' * by_hand} after {duration}: {what}"
         lines = [
             f"{view.resolved_by} closed this incident." if by_hand else f"This problem is over. {advice.NO_ACTION}"
         ]
-        parts = {"Note": view.resolution, "Failover": response}
+        problem = "" if by_hand else _sentences(view, view.title)
+        parts = {"Reported as": problem, "Note": view.resolution, "During the incident": response}
     else:
         title, lines = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}", []
         parts = {
@@ -208,7 +214,7 @@ def _impact_of_move(links: Sequence[IncidentFault]) -> str:
         {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
     )
     if not nodes:
-        return "no traffic is lost, but there is no other path to fail over to"
+        return "no traffic is lost, but only one working path is left"
     return (
         f"the nodes reach each other, but there is no other path to fail over to. Some connections of "
         f"{join_limited(nodes)} may not have survived the move; the Survival page lists them"

@@ -28,10 +28,12 @@ _HEADINGS: Final = {
     "spike": "load spike",
 }
 _ACTIONS: Final = {
-    "adopt": "failover",
+    "failover": "traffic failed over",
+    "adopt": "traffic failed over",
+    "failback": "traffic moved back",
     "revert": "move undone",
     "hold": "failover was blocked",
-    "recommend": "a move needs approval",
+    "recommend": "approval is needed to move the traffic",
     "refuse": "move refused",
 }
 _NO_MOVE: Final = ("hold", "recommend", "refuse")
@@ -60,7 +62,7 @@ def problem(trouble: Trouble) -> tuple[str, str]:
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
     elif kind == "stuck":
-        heading = "the standby failed its drill" if trouble.state == "unfit" else "traffic cannot fail over"
+        heading = "the standby failed its drill" if trouble.state == "unfit" else "traffic stays on the failing path"
     else:
         heading = _HEADINGS.get(trouble.state, trouble.state.replace("-", " "))
     if kind == "quorum" and reason:
@@ -104,8 +106,8 @@ def response(counts: ResponseCounts) -> str:
     parts = [f"{count(number, 'pair')} moved to {path_name(path)}" for path, number in sorted(counts.moved.items())]
     rest = (
         (counts.on_trial, "pair", "is moving", "are moving"),
-        (counts.back, "pair", "moved back", "moved back"),
-        (counts.stuck, "pair", "cannot fail over", "cannot fail over"),
+        (counts.back, "pair", "failed over and moved back", "failed over and moved back"),
+        (counts.stuck, "pair", "did not fail over", "did not fail over"),
         (counts.awaiting_approval, "move", "needs approval", "need approval"),
     )
     parts += [f"{count(number, noun)} {one if number == 1 else many}" for number, noun, one, many in rest if number]
@@ -118,7 +120,7 @@ def not_open(incident: int, state: str, merged_into: int | None) -> str:
 
 
 def notified(channel: str, title: str) -> str:
-    return f'sent "{title}" to the notification channel {channel}'
+    return f'sent the notification "{title}" to the channel "{channel}"'
 
 
 def ledger_reason(incident_id: int, title: str, note: str) -> str:

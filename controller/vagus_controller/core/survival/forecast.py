@@ -41,11 +41,13 @@ class Forecast:
         self._monitors_etcd = bool(engine.quorum.findings.voters)
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
         self._details: dict[tuple[Pair, Loss], str] = {}
+        self._blockers: dict[Pair, str] = {}
         situation = engine.situation(now)
         for pair, connection in self._evidence.pairs.items():
             if connection.held:
                 guard = failover.blocking_guard(fleet, situation, pair, now)
                 self._details[pair, Loss(LossCause.HELD)] = guards_text.brief(guard) if guard else text.RECOMMEND
+                self._blockers[pair] = guard.name if guard else ""
             if not all(link.proven for link in connection.links):
                 for path, candidate in failover.candidates(fleet, pair, now).items():
                     self._details[pair, Loss(LossCause.UNPROVEN, path)] = unproven(candidate)
@@ -80,7 +82,7 @@ class Forecast:
         if not self._monitors_etcd:
             yield text.LABELLED_ETCD if snapshot.members else text.NO_ETCD
         if "" in (snapshot.broker, *snapshot.controllers):
-            yield text.BROKER_OUTSIDE
+            yield text.outside(broker=not snapshot.broker, controller="" in snapshot.controllers)
 
     def _scenario(self, outcome: Prediction) -> ScenarioView:
         failure, quorum = outcome.failure, outcome.quorum
@@ -121,7 +123,8 @@ class Forecast:
             by_loss.setdefault(loss, []).append(pair)
         for loss, pairs in by_loss.items():
             detail, node = self._details.get((pairs[0], loss), ""), self._node_with_risk(pairs[0], loss.subject)
-            yield _risk(loss.cause, Severity.WARNING, text.loss(loss, pairs, detail, node), pairs)
+            advice = text.loss(loss, pairs, detail, node, self._blockers.get(pairs[0], ""))
+            yield _risk(loss.cause, Severity.WARNING, advice, pairs)
         if reset := outcome.pods_reset:
             node = self._node_with_risk(reset[0], prediction.RESETS_PODS)
             yield _risk("pods-reset", Severity.WARNING, text.pods_reset(reset, node), reset)

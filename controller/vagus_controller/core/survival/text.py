@@ -5,31 +5,35 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents import advice_text
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
-from vagus_controller.models.phrases import count, join_and, join_limited, path_name
+from vagus_controller.models.phrases import count, join_and, join_limited, path_name, sentence
 
 VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
 BLIND: Final = "Unknown: the controller has lost contact with the fleet."
 RECOMMEND: Final = "each move needs approval"
 NO_PODS: Final = (
-    "Pods are not counted, because vagus has found no pod network that it can check. It can check flannel with "
+    "This forecast does not cover pods, because vagus has found no supported pod network. It supports flannel with "
     "vxlan or WireGuard, and k3s with --vpn-auth."
 )
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
-BROKER_OUTSIDE: Final = (
-    "The MQTT broker or the controller runs on a machine without an agent. This forecast leaves that machine out."
-)
 _DOCTOR: Final = "Run `sudo vagus-agent doctor` on {node}: it names the setting that fixes this."
 _ADDRESSES: Final = "`addresses` in its agent.toml, then run `sudo vagus-agent setup` there"
 _RELOAD_AGENT: Final = "sudo systemctl reload vagus-agent"
 _SECOND_RELAY: Final = (
     "Add a second relay: another node with a public address. A node behind a router also works if you forward its "
-    "WireGuard port and configure the public address as its `endpoint`."
+    "WireGuard port, and set its `endpoint` to the router's public address."
 )
+_UNBLOCK: Final[dict[str, str]] = {
+    "": 'To fail over without approval, set `failover.mode = "auto"` in controller.toml.',
+    GuardName.PAUSE: "End the pause on the Failover page, or with `vagusctl resume`.",
+    GuardName.WINDOW: "Wait for the maintenance window to end, or remove the window.",
+    GuardName.OPT_OUT: "Set `automatic = true` in that node's agent.toml.",
+}
 _POD_RISKS: Final = {
     "vxlan-bound": "flannel's device is deleted when tailscaled stops",
     "pods-not-routed": "only Tailscale routes their networks",
@@ -62,25 +66,32 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
     shown = subjects if len(subjects) <= 5 else (*subjects[:4], f"any of {len(subjects) - 4} others")
     names = " or ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))
     return {
-        "yes": "Yes. The rest of the fleet would keep working after any one of these failures.",
+        "yes": "After any one of the failures below, the remaining nodes would keep working.",
         "partly": f"Some traffic would stop if {names} failed.",
-        "no": f"No. The fleet would not survive the loss of {names}.",
-        "unknown": f"Unknown. vagus cannot tell what would remain after the loss of {names}.",
+        "no": f"The cluster would have an outage if {names} failed.",
+        "unknown": f"vagus cannot tell whether the cluster would keep working if {names} failed.",
     }[answer]
 
 
 def remaining(left: int, total: int) -> str:
-    return f"{left} of {total}" if total else "no pairs"
+    return f"{left} of {total}" if total else "-"
 
 
 def quorum(prediction: QuorumPrediction) -> str:
-    state = {True: "kept", False: "lost", None: "unknown"}[prediction.survives]
-    return f"{state}, with {prediction.left} of {prediction.voters}"
+    if prediction.survives is None:
+        return "unknown"
+    return f"{'kept' if prediction.survives else 'lost'}, {prediction.left} of {count(prediction.voters, 'member')}"
 
 
 def silent(names: Sequence[str]) -> str:
     verb, pronoun = ("is", "it has") if len(names) == 1 else ("are", "they have")
     return f"{_list(names, 8)} {verb} not reporting, so this forecast assumes that {pronoun} already failed."
+
+
+def outside(*, broker: bool, controller: bool) -> str:
+    """Return a note about a broker or controller whose machine is not a node."""
+    what = join_and(("the MQTT broker",) * broker + ("the controller",) * controller)
+    return f"This forecast does not cover the machine that runs {what}, because it has no agent."
 
 
 def without_agent(names: Sequence[str]) -> str:
@@ -95,11 +106,11 @@ def _names(pairs: Sequence[Pair]) -> str:
     return _list([f"{a} ↔ {b}" for a, b in pairs])
 
 
-def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advice:
+def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker: str) -> Advice:
     """Describe the pairs that would be cut off, and suggest a fix.
 
     `detail` is about the first pair: why its path is not proven, or what blocks its move. `node` is the node that the
-    operator should check first.
+    operator should check first. `blocker` is the check that blocks the move, or "" if the move only needs approval.
     """
     lost, pods = f"{_names(pairs)} would be cut off", f"The pods of {_names(pairs)} would be cut off"
     match predicted.cause:
@@ -107,16 +118,14 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str) -> Advi
             return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
         case LossCause.UNPROVEN:
             suffix = f", because {detail}" if detail else ""
-            text = f"{lost}: {path_name(predicted.subject)} is already unusable{suffix}."
+            unusable = sentence(f"{path_name(predicted.subject)} is already unusable{suffix}")
+            text = f"{_names(pairs)} would have no working path. {unusable}"
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
         case LossCause.HELD:
-            remedy = (
-                'Automatic moves need `failover.mode = "auto"` in controller.toml, `automatic = true` in agent.toml, '
-                "and no active pause or maintenance window."
-            )
-            return Advice(f"{lost}: failover is blocked, because {detail}.", remedy)
+            why = f"For details, run `vagusctl why {'--'.join(pairs[0])}`."
+            return Advice(f"{lost}, because {detail}.", _UNBLOCK.get(blocker, why))
         case LossCause.LIMIT:
             text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
             return Advice(
@@ -146,7 +155,7 @@ def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
 
 
 def exposed(pairs: Sequence[Pair]) -> Advice:
-    text = f"{_names(pairs)} would keep working, but lose the backup, because the node that relays it would be down."
+    text = f"{_names(pairs)} would keep working, but lose the backup, because it goes through the node that would fail."
     return Advice(text, _SECOND_RELAY)
 
 
@@ -160,17 +169,18 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
         text = f"Quorum would be lost: the etcd addresses of {_list(prediction.pinned)} do not fail over."
         return Advice(text, f"Add each member's peer address to {_ADDRESSES}.")
     if prediction.voters - len(prediction.failed) >= prediction.needed:
-        text = "Quorum would be lost: the etcd members could not reach each other."
-        return Advice(text, "Repair the paths between the etcd members first.")
+        text = "Quorum would be lost, because the etcd members would be cut off from each other."
+        return Advice(text, "The items below explain why, and what to do.")
     failing = [name for name in prediction.failed if name in outcome.failure.nodes]
     already = [name for name in prediction.failed if name not in failing]
     would_fail = f"{_list(failing)} would be down"
     if not already:
         text = f"Quorum would be lost: {need}, and {would_fail}."
         return Advice(text, "Run three etcd members in three different sites.")
-    text = f"Quorum would be lost: {need}, and it is already not working on {_list(already)}."
-    if failing:
-        text += f" In addition, {would_fail}."
+    if prediction.voters - len(already) < prediction.needed:
+        text = f"Quorum is already lost: {need}, and is not working on {_list(already)}."
+    else:
+        text = f"Quorum would be lost: {need}. It is already down on {_list(already)}, and {would_fail} too."
     return Advice(text, f"Run `vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
 
 

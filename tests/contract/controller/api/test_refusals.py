@@ -215,7 +215,11 @@ def test_drill_is_refused_while_fleet_is_unhealthy_or_paused(harness: RefusalHar
     controller.run(60)
     assert harness.ctl("pause", "--site", "a", "--for", "1h", "--reason", "new switch").returncode == 0
     harness.assert_refused(
-        "drill b--c", "/drills", {"scope": "pair", "target": "b--c"}, "for site a (new switch)", "vagusctl resume 1"
+        "drill b--c",
+        "/drills",
+        {"scope": "pair", "target": "b--c"},
+        "for site a (reason: new switch)",
+        "vagusctl resume 1",
     )
     assert harness.ctl("resume", "--all").returncode == 0
     controller.now += 60

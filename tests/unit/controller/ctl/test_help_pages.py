@@ -29,7 +29,7 @@ def help_page(name: str, capsys: pytest.CaptureFixture[str]) -> str:
 
 def test_main_page_lists_every_command_once(capsys: pytest.CaptureFixture[str]) -> None:
     assert sorted(name for names in COMMAND_GROUPS.values() for name in names) == sorted(ROOT.commands)
-    assert re.search(r"^Move traffic:\n  switchover  Move pairs", help_page("", capsys), re.MULTILINE)
+    assert re.search(r"^Move traffic:\n  switchover  Move traffic", help_page("", capsys), re.MULTILINE)
 
 
 def test_pages_fit_80_columns_and_show_no_python_types(

@@ -19,7 +19,7 @@ from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Copies, CopyState, PeerCopies
 
 SUNDAY_3_AM = 1768100400.0
-NOT_COPIED = "Packets are not copied to the other path during a failover"
+NOT_COPIED = "Packet copies are off"
 
 
 def snapshot(harness: CopiesHarness, at: float = 0.0) -> EngineSnapshot:
@@ -68,7 +68,7 @@ def test_end_without_support_is_named_instead_of_its_peer(copies: Copies | None,
 @pytest.mark.parametrize(
     ("state", "reason"),
     [
-        ("no-standby", "a has no other working path to b"),
+        ("no-standby", "a has no working standby path to b"),
         ("metered", "every other working path from a to b is metered"),
         ("peer-unsupported", "a has not heard from b that it accepts copies"),
     ],
@@ -79,7 +79,7 @@ def test_pair_can_be_protected_in_one_direction_only(state: str, reason: str) ->
     harness.run(1)
     view = harness.copies()
     assert view.state == state
-    assert view.text == f"Only b copies its packets to the other path during a failover, because {reason}."
+    assert view.text == f"Packet copies are on only for b, because {reason}."
     harness.set_peer("b", "a", state=state)
     harness.run(1)
     assert harness.copies().text == f"{NOT_COPIED}, because {reason}."
@@ -93,7 +93,7 @@ def test_values_of_a_later_release_and_missing_peers_are_unknown(copies: Copies)
     harness.set_copies("b", copies)
     harness.run(1)
     assert harness.copies().state == "unknown"
-    assert harness.copies().text.startswith("vagus cannot tell whether packets are copied")
+    assert harness.copies().text.startswith("The state of packet copies is unknown")
 
 
 def test_agent_that_never_reported_copies_has_no_counters() -> None:
@@ -131,7 +131,7 @@ def test_controller_explains_why_it_does_not_allow_copies() -> None:
     harness = CopiesHarness(mode="recommend")
     harness.set_peer("a", "b", state="not-allowed")
     harness.run(1)
-    assert '"recommend"' in sentence()
+    assert "needs your approval" in sentence()
 
 
 def test_stream_sends_new_counts_with_the_pair_and_not_with_the_node() -> None:
@@ -154,8 +154,8 @@ def test_vagusctl_groups_pairs_by_the_reason_why_they_are_not_protected() -> Non
     print_copies(Console(file=output, width=200), pairs)
     print_copies(Console(file=output, width=200), pairs[1:2])
     assert output.getvalue().splitlines() == [
-        "1 of 3 pairs reduce loss in a failover by copying packets to the other path.",
-        f"a--c, b--c: {NOT_COPIED}, because the agent on c is older than release 0.4.",
+        "Packet copies, which reduce loss during a failover, are on for 1 of 3 pairs.",
+        f"- {NOT_COPIED}, because the agent on c is older than release 0.4. This affects a--c, b--c.",
         "Since the agents started, copies carried 1 packet that would have been lost.",
         f"{NOT_COPIED}, because the agent on c is older than release 0.4.",
     ]

@@ -58,7 +58,7 @@ def test_explanation_gives_the_reason_for_each_rule_that_blocks_a_move() -> None
     expected = {
         "controller": "lost contact",
         "opt-out": "b has `automatic = false`",
-        "pause": "ann paused automatic moves for the fleet (works)",
+        "pause": "ann paused automatic moves for the fleet (reason: works)",
         "maintenance window": "new routers",
         "limit of moves": "the limit",
     }

@@ -73,7 +73,7 @@ def test_unrelated_faults_are_listed_separately() -> None:
     ]
     assert (
         faults[0].text
-        == "vps is unreachable; 48 pairs lost a path that was relayed through vps, but etcd kept its leader"
+        == "vps is unreachable; 48 pairs lost the fallback path that vps relayed, but etcd kept its leader"
     )
     assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs are cut off and cannot fail over")
 
@@ -127,7 +127,7 @@ def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader
     [
         (("backup",), "auto", Severity.WARNING, "On austin-1, run `sudo vagus-agent doctor`.", False),
         (("overlay", "backup"), "auto", Severity.CRITICAL, "On austin-1, run `sudo vagus-agent doctor`.", True),
-        (("overlay",), "recommend", Severity.CRITICAL, "Approve the move on the Failover page, or run", True),
+        (("overlay",), "recommend", Severity.CRITICAL, "Approve the failover on the Failover page, or run", True),
     ],
 )
 def test_severity_and_advice_for_an_outage_of_one_pair_depend_on_whether_it_can_fail_over(

@@ -43,14 +43,14 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
     last = "it has not reported yet"
     if overdue.silent_s is not None:
         last = f"its last report came {seconds(overdue.silent_s)} ago"
-    lost = ". The broker has lost the connection to its agent" * overdue.lost_connection
+    lost = ". Its agent is disconnected from the MQTT broker" * overdue.lost_connection
     match state, overdue.waiting:
         case _, "agent":
             return "its agent has just started"
         case _, "session":
             return "it has not reported since the controller connected to the broker"
         case _, "controller":
-            return f"{last}, but the controller itself has lost contact with the fleet"
+            return "the node may be fine, because it is the controller that has lost contact with the fleet"
         case LivenessState.CUT_OFF, _:
             return f"its peers still reach it, but {last}{lost}"
         case LivenessState.DOWN, _:

@@ -19,8 +19,9 @@ def normal(level: float, usual: float) -> str:
 
 def spike(level: float, usual: float, cores: int, causes: Iterable[SpikeCause]) -> str:
     # Avoid the word "load": the load average is shown next to this text, and lags a minute behind.
-    tasks = f"{level * cores:.0f} tasks (usually {usual * cores:.1f}) are running or waiting on {count(cores, 'core')}"
-    return f"{tasks}. Likely cause: {join_and(map(describe, causes))}"
+    normally = f"{usual * cores:.0f}" if usual * cores >= 1 else "at most 1"
+    tasks = f"{level * cores:.0f} tasks are running or waiting (normally {normally})"
+    return f"{tasks}, and the node has {count(cores, 'core')}. Likely cause: {join_and(map(describe, causes))}"
 
 
 def subsiding(level: float, cores: int) -> str:

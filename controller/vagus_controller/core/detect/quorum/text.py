@@ -284,7 +284,7 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
             every = seconds((churn[-1] - churn[0]) / (len(churn) - 1))
             state = [f"etcd had {len(churn)} leader changes in 5 min (one every {every})", *leader]
         case QuorumOutcome.LOST:
-            state = [f"{STATES['lost']}, which needs {total // 2 + 1} of its {count(total, 'member')}"]
+            state = [f"{STATES['lost']}. It needs {total // 2 + 1} of its {count(total, 'member')}"]
         case QuorumOutcome.NONE_HEARD | QuorumOutcome.FEW_HEARD:
             state = [f"{STATES['unknown']}, because {problems.pop(0) if problems else 'too few members report'}"]
         case QuorumOutcome.FEW_READ:

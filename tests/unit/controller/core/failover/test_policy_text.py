@@ -22,7 +22,7 @@ PROPOSAL = Decision(
         (
             GuardName.PAUSE,
             Pause(1, "node", "a", "new disk", "ann", 60.0),
-            "ann paused automatic moves for node a (new disk)",
+            "ann paused automatic moves for node a (reason: new disk)",
         ),
         (GuardName.LIMIT, MoveCount(2, 2, 30.0), "vagus has made 2 automatic moves in 30 s, which is the limit"),
         (

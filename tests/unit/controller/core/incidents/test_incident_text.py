@@ -37,7 +37,7 @@ def test_incident_explanation_runs_from_cause_to_consequence() -> None:
     assert text == (
         "The overlay between austin and tokyo goes through a relay. This began at 03:12:04 UTC. "
         "It goes through a DERP relay, and the round trip rose from 38 ms to 210 ms. "
-        "As a result, etcd keeps changing its leader. The load on tokyo is 25, caused by etcd and tailscaled."
+        "As a result, etcd keeps changing its leader. The load on tokyo is 25 tasks, caused by etcd and tailscaled."
     )
 
 
@@ -185,7 +185,7 @@ def test_dead_node_incident_states_what_is_unknown_and_how_to_check() -> None:
     assert incident.why.startswith("tokyo is unreachable. This began at ")
     assert "2 other nodes get no replies from tokyo." in incident.why
     assert "quorum with 2 of 3 members" in incident.why
-    assert any("no power" in doubt and "boot time" in doubt for doubt in incident.doubts)
+    assert any("no power" in doubt and "`uptime`" in doubt for doubt in incident.doubts)
 
 
 def test_dead_link_incident_notes_that_both_ends_reach_other_nodes() -> None:

@@ -109,8 +109,8 @@ def test_fleet_wide_overlay_outage_is_one_incident(sites: dict[str, tuple[str, .
     harness.run(200)
     assert [view.state for view in harness.published if view.id == incident.id][-1] == "over"
     last = harness.incidents.find(incident.id, harness.now)
-    assert last.did == f"{len(harness.pairs)} pairs moved back"
-    assert any("failback" in step.text for step in last.timeline)
+    assert last.did == f"{len(harness.pairs)} pairs failed over and moved back"
+    assert any("moved back" in step.text for step in last.timeline)
     assert {view.id for view in harness.published} == {incident.id}
 
 
@@ -141,7 +141,7 @@ def test_node_that_still_reports_but_has_all_paths_down_is_one_incident() -> Non
     harness.run(30)
     incident = harness.only_incident()
     assert incident_code(incident) == "link tokyo-1 down + 5 stuck"
-    assert incident.did == "5 pairs cannot fail over"
+    assert incident.did == "5 pairs did not fail over"
 
 
 def test_pair_with_both_paths_down_is_one_incident() -> None:

@@ -44,7 +44,8 @@ def test_dead_node_and_its_recovery_are_each_notified_once() -> None:
     [recovery] = harness.run(120)
     assert recovery.what == "over"
     assert recovery.title.startswith("[harbour] resolved after ")
-    assert recovery.title.endswith(": tokyo-1 is unreachable")
+    assert recovery.title.endswith(": tokyo-1 is back")
+    assert "Reported as: tokyo-1 is unreachable." in recovery.text
     assert recovery.severity is Severity.OK
 
 
@@ -77,7 +78,7 @@ def test_notification_of_a_successful_failover_waits_for_quiet_hours_to_end() ->
     assert {(notification.channel, notification.severity) for notification in notifications} == {
         ("day", Severity.WARNING)
     }
-    impact = "Impact: No traffic is lost, but there is no other path to fail over to."
+    impact = "Impact: No traffic is lost, but only one working path is left."
     assert [notification.text.splitlines()[0] for notification in notifications] == [impact] * 2
     harness.incident_harness.cut("backup", "tokyo-1")
     lost = [notification for notification in harness.run(60) if notification.channel == "ops"]
@@ -133,7 +134,7 @@ def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> Non
         harness.incident_harness.heal()
         recovery = harness.run(200)[-1]
         assert recovery.what == "over"
-    assert recovery.title == "[harbour] resolved after 50 s: tokyo-1 is unreachable"
+    assert recovery.title == "[harbour] resolved after 50 s: tokyo-1 is back"
 
 
 def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves() -> None:

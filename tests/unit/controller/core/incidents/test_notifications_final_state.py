@@ -65,7 +65,7 @@ def test_incident_title_follows_the_current_link_states() -> None:
         ("down", "degraded", "the overlay between a and c is down, and the backup is degraded"),
         ("degraded", "degraded", "every path between a and c is degraded"),
         ("up", "down", "the backup between a and c is down"),
-        ("up", "up", "every path between a and c has recovered"),
+        ("up", "up", "every path between a and c has recovered, so this incident will close soon"),
     ):
         harness.link_states = {(("a", "c"), "overlay"): overlay, (("a", "c"), "backup"): backup}
         harness.run(15)

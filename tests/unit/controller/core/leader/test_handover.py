@@ -347,7 +347,7 @@ def test_resumed_plan_starts_no_new_moves_during_a_pause(takeover: str) -> None:
     harness.run(RESUME_TIMEOUT_S)
     assert harness.plan_result() == ("stopped", ["a--b"]), "only the running trial finishes"
     assert (
-        "eva paused automatic moves for the fleet (work). Request the remaining moves again"
+        "eva paused automatic moves for the fleet (reason: work). Request the remaining moves again"
         in harness.last_plan().outcome
     )
 

@@ -86,7 +86,7 @@ def test_losing_a_site_with_two_of_three_members_loses_quorum() -> None:
     harness.members = ("a1", "a2", "b1")
     view = harness.run().survival()
     assert [scenario.name for scenario in view.scenarios if scenario.answer == "no"] == ["a"]
-    assert view.summary == "No. The fleet would not survive the loss of site a."
+    assert view.summary == "The cluster would have an outage if site a failed."
 
 
 def test_with_one_member_down_losing_another_site_is_not_survivable() -> None:
@@ -343,7 +343,7 @@ def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
     survival_tables.print_kubernetes(console, harness.kubernetes())
     lines = output.getvalue().splitlines()
     assert max(map(len, lines)) <= 80
-    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, with 3 of 3" in [
+    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, 3 of 3 members" in [
         " ".join(line.split()) for line in lines
     ]
     assert "Node [bold]\ufffd[2J{node} has no agent" in output.getvalue()

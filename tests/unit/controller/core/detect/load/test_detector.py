@@ -41,7 +41,8 @@ def test_spike_reason_compares_the_load_with_the_usual_load() -> None:
     machine.run(6.0, runnable=25, processes=(Process(name="tailscaled", count=1, cpu=1.8, rss_bytes=1),))
     assert machine.verdict is not None
     assert machine.verdict.reason == (
-        "25 tasks (usually 1.1) are running or waiting on 4 cores. Likely cause: CPU use by tailscaled (1.8 cores)"
+        "25 tasks are running or waiting (normally 1), and the node has 4 cores. "
+        "Likely cause: CPU use by tailscaled (1.8 cores)"
     )
 
 

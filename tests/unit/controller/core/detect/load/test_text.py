@@ -9,7 +9,7 @@ from vagus_controller.core.detect.load.facts import SpikeCause
 def test_spike_reason_lists_its_causes_in_order() -> None:
     causes = (SpikeCause("process", processes=("k3s",), cores=(3.5,)), SpikeCause("throttled"))
     assert text.spike(8.0, 0.5, 1, causes) == (
-        "8 tasks (usually 0.5) are running or waiting on 1 core. "
+        "8 tasks are running or waiting (normally at most 1), and the node has 1 core. "
         "Likely cause: CPU use by k3s (3.5 cores) and CPU throttling"
     )
 
