@@ -69,7 +69,9 @@ def query_params(url: str) -> dict[str, str]:
 def test_node_page_shows_status_and_advice(osaka_page: Page, site: SiteHarness) -> None:
     status = osaka_page.locator("#standing")
     expect(status.locator(".state-line")).to_have_text("Needs attention")
-    expect(status).to_contain_text("pi-osaka is online. Traffic to all 3 peers is on the backup.")
+    expect(status).to_contain_text(
+        "pi-osaka is running and reports to the controller. Traffic to all 3 peers is on the backup."
+    )
     expect(status).to_contain_text("What to do: Not urgent. Check Tailscale on pi-osaka.")
     expect(status).to_contain_text("mmcblk0 is busy 97 %")
     expect(osaka_page.locator("#who")).to_contain_text("10.70.0.1, fd70::1")

@@ -17,7 +17,7 @@ def test_survival_page_lists_possible_failures_and_what_to_do_about_them(
     site.open(page, "/survival")
     expect(page.locator("#answer")).to_contain_text("Some traffic would stop")
     tailscale = page.get_by_role("region", name="Tailscale fails")
-    expect(tailscale.locator("dd")).to_have_text(["9 of 10", "4 of 10", "kept, 3 of 3 members"])
+    expect(tailscale.locator("dd")).to_have_text(["9 of 10", "4 of 10", "kept, 3 of 3 left"])
     expect(tailscale.locator("code").first).to_have_text("sudo vagus-agent doctor")
     expect(page.locator("#cluster tbody", has_text="nas")).to_contain_text("no agent")
     assert serious_violations(page) == []

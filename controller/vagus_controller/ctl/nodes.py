@@ -51,7 +51,7 @@ def nodes_add(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Print the command line that installs vagus on a new node.
+    """Add a node, and print the command that installs vagus on it.
 
     Run the line on the new node to install vagus there. It works once, and expires after an hour.
     """

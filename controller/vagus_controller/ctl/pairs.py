@@ -99,15 +99,25 @@ def _describe_paths(pairs: Sequence[PairView]) -> str:
     if all(path.verdict.state == "unknown" for pair in pairs for path in pair.paths):
         return f"The state of all {len(pairs)} pairs is unknown."
     total, used = len(pairs), Counter(pair.assigned for pair in pairs if pair.assigned and not pair.cut_off)
-    ready = [pair.name for pair in pairs if any(path.proven and path.path != pair.assigned for path in pair.paths)]
     parts = [f"{number} {verb(number, 'is', 'are')} on {path_name(path)}" for path, number in used.most_common()]
     if cut_off := total - used.total():
         parts.append(f"{cut_off} {verb(cut_off, 'is', 'are')} cut off")
     where = f"Of {total} pairs, {join_and(parts)}."
     if len(used) == 1 and not cut_off:
         where = f"All {total} pairs are on {path_name(next(iter(used)))}."
-    if len(ready) == 1:
-        return f"{where} Only {ready[0]} also has another working path."
-    protected = {0: "No pair has", total: "Each also has"}.get(len(ready), f"{len(ready)} of the {total} also have")
-    unused = " The pairs that are cut off have not moved to it." if cut_off and len(ready) == total else ""
-    return f"{where} {protected} another working path.{unused}"
+    return f"{where} {_describe_spare_paths(pairs)}"
+
+
+def _describe_spare_paths(pairs: Sequence[PairView]) -> str:
+    connected = [pair for pair in pairs if not pair.cut_off]
+    ready = [pair.name for pair in connected if any(path.proven and path.path != pair.assigned for path in pair.paths)]
+    noun = "pair" if len(connected) == len(pairs) else "connected pair"
+    if not ready:
+        subject = "No pair has"
+    elif len(ready) == 1:
+        subject = f"Only {ready[0]} has"
+    elif len(ready) == len(connected):
+        subject = f"Every {noun} has"
+    else:
+        subject = f"{len(ready)} of the {len(connected)} {noun}s have"
+    return f"{subject} more than one working path."

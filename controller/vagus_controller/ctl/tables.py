@@ -170,7 +170,7 @@ def _role(pair: PairView, path: PathView) -> Text:
         return text("in use" if senders == 2 else "used by one end")
     if path.proven:
         is_lossy = path.verdict.state in ("degraded", "one-way-loss")
-        return text("proven but lossy", Severity.WARNING) if is_lossy else text("proven standby")
+        return text("usable but lossy", Severity.WARNING) if is_lossy else text("proven standby")
     return text("not usable" if state_label(path.verdict.state) == "down" else "not proven", Severity.WARNING)
 
 

@@ -20,6 +20,7 @@ from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents import advice_text
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
@@ -382,6 +383,7 @@ class _LinkFaults:
             blocker=advice_text.blocked(holds[0]) if holds else "",
             failback=failback,
             needs_approval=0 < stuck == sum(hold.kind == "recommend" for hold in holds),
+            paused=0 < stuck == sum(hold.guard is GuardName.PAUSE for hold in holds),
         )
 
     def _is_paused(self, nodes: set[str]) -> bool:

@@ -38,7 +38,8 @@ class TrafficSummary(NamedTuple):
     `moved` maps each path to the number of pairs that have moved to that path. `stuck` is the number of pairs that
     cannot leave the failing path. `blocker` says why the first stuck pair cannot move. `failback` is how the
     moved pairs will return to the primary path: automatically ("auto"), by an operator's command ("operator"), or when
-    a pause ends ("resume"). `needs_approval` is true if all stuck pairs only wait for an operator's approval.
+    a pause ends ("resume"). `needs_approval` is true if all stuck pairs only wait for an operator's approval, and
+    `paused` is true if they only wait for a pause to end.
     """
 
     moved: Mapping[str, int]
@@ -47,6 +48,7 @@ class TrafficSummary(NamedTuple):
     blocker: str
     failback: Literal["auto", "operator", "resume"]
     needs_approval: bool
+    paused: bool
 
 
 class EtcdSummary(NamedTuple):
@@ -158,7 +160,7 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
-    outcome = f"{count(unprotected, 'pair')} lost the fallback path that {place} relayed" if unprotected else ""
+    outcome = f"{count(unprotected, 'connected pair')} lost the backup that {place} relayed" if unprotected else ""
     return FaultText(cause, advice, outcome, label)
 
 
@@ -194,6 +196,8 @@ def link(
         cut_off = f"{_inflect(traffic.stuck, 'is', 'are')} cut off" if state == Condition.DOWN else ""
         if traffic.needs_approval:
             stuck = f"{subject} {cut_off or 'cannot move'} until you approve the failover"
+        elif traffic.paused:
+            stuck = f"{subject} {cut_off or 'cannot move'} while automatic failover is paused"
         else:
             stuck = f"{subject} {f'{cut_off} and ' if cut_off else ''}cannot fail over"
         advice = f"{traffic.blocker} {check}".lstrip()

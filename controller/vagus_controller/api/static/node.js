@@ -118,12 +118,18 @@ function standing(fleet, node, pairs) {
   // Advice quotes the verdict of a fault's first node.
   const quoted = own.filter(({ nodes, kind, advice }) => advice && nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, severity === 'ok' && pairs.some(needsAttention) ? 'This node is healthy' : MOODS[severity])),
+    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs))),
     h('p', {}, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : [describeNode(node), node.liveness.state !== 'node down' && ` ${describeTraffic(pairs)}`]),
     ...faultLines(faults),
     whatIsNext(pairs, faults),
     h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withCode(words))))),
   ];
+}
+
+// A healthy node may still have a peer with a problem, so "All well" would be misleading.
+function heading(severity, pairs) {
+  if (severity !== 'ok' || !pairs.some(needsAttention)) return MOODS[severity];
+  return pairs.some((pair) => pair.cut_off) ? 'Healthy, but cannot reach every peer' : 'This node is healthy';
 }
 
 const LIVENESS = {
@@ -135,7 +141,7 @@ const LIVENESS = {
   unknown: 'is not reporting',
 };
 
-const describeNode = ({ liveness }) => `${name} ${LIVENESS[liveness.state] ?? 'is online'}.`;
+const describeNode = ({ liveness }) => `${name} ${LIVENESS[liveness.state] ?? 'is running and reports to the controller'}.`;
 
 function describeTraffic(pairs) {
   if (!pairs.length) return 'It has no peers.';

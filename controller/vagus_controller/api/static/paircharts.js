@@ -6,9 +6,9 @@ import { duration, joinAnd, share } from './format.js';
 
 const NONE = 'This pair was not measured in this period.';
 const WAYS = [
-  ['direct', 'time on primary, directly'],
-  ['relayed', 'time on primary, through a relay'],
-  ['backup', 'time on backup'],
+  ['direct', 'share on the primary path, direct'],
+  ['relayed', 'share on the primary path, relayed'],
+  ['backup', 'share on the backup'],
 ];
 
 export class PairCharts {

@@ -59,19 +59,23 @@ def escape(current: LinkStatus, target: LinkStatus, without_quorum: NoQuorum | N
 
 
 def stuck(current: LinkStatus, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
-    name = path_name(current.path)
-    if reasons := ". Also, ".join(map(_cannot_take_over, others)):
+    name, is_dead = path_name(current.path), current.usability is Usability.DEAD
+    if reasons := ". Also, ".join(_cannot_take_over(each, also=is_dead) for each in others):
         reason = f"{_trouble(current, without_quorum)[0]}, but {reasons}"
+    elif without_quorum is None:
+        reason = f"{link.failure(current)[0]}, and there is no other path"
     else:
-        problem = "etcd lost quorum" if without_quorum else link.failure(current)[0]
-        reason = f"{problem}, but a move would not help, because no path is better than {name}"
+        why = "every path of this pair is down" if is_dead else f"the other paths are no better than {name}"
+        reason = f"etcd lost quorum, but moving the traffic would not help, because {why}"
     return reason, f"{name} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven"
 
 
-def _cannot_take_over(candidate: Candidate) -> str:
+def _cannot_take_over(candidate: Candidate, *, also: bool) -> str:
+    """Explain why traffic cannot move to a path. `also` is true if the path in use is down."""
     name = path_name(candidate.link.path)
     if candidate.link.usability is Usability.DEAD and not candidate.backs_off:
-        return ". ".join(filter(None, (f"{name} cannot take over, because it is down", link.obstacles(candidate.link))))
+        down = f"{name} is {'also ' * also}down and cannot take over"
+        return ". ".join(filter(None, (down, link.obstacles(candidate.link))))
     return f"{name} cannot take over, because {unproven(candidate)}"
 
 

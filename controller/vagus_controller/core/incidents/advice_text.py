@@ -14,7 +14,7 @@ from vagus_controller.core.fleet.fleet import Pair
 NO_ACTION: Final = "No action is needed."
 NOT_URGENT: Final = "This is not urgent."
 CONTROLLER: Final = "Check that the MQTT broker is running, and that the controller can reach it."
-KEEP_MEMBERS: Final = "Leave the working etcd members running."
+KEEP_MEMBERS: Final = "Do not restart the etcd members that are still running."
 QUORUM: Final = "On the controller, `vagusctl why quorum` shows the state of each member."
 _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why the agent is not reporting."
 _LIVENESS: Final[dict[str, str]] = {

@@ -416,9 +416,8 @@ def _load(group: list[Trouble]) -> str:
         return f"the load on {nodes} is high"
     if facts.subsiding:
         return f"the load on {nodes} was high, and has dropped"
-    return (
-        f"the load on {nodes} is {facts.load:.0f} tasks, caused by {join_and(facts.takers[:_MAX_NAMED]) or facts.brief}"
-    )
+    cause = join_and(facts.takers[:_MAX_NAMED]) or facts.brief
+    return f"the load on {nodes} is high, with {facts.load:.0f} tasks running or waiting. Likely cause: {cause}"
 
 
 def _rtt_jump(facts: LinkFacts) -> tuple[float, float] | None:
@@ -470,8 +469,8 @@ def doubts(
     elif cause.kind == "liveness" and first.state == "node down":
         subject = "the nodes have" if cause.scope == "site" else f"{first.key[1]} has"
         questions.append(
-            f"whether {subject} no power, no network, or a frozen system. To find out, look at the machine. Once it "
-            "is back, `uptime` shows whether it restarted"
+            f"whether {subject} no power, no network, or a frozen system. To find out, check the hardware, or "
+            "the provider's console for a VPS. Once a machine is back, `uptime` shows whether it restarted"
         )
     elif cause.kind == "controller":
         questions.append(

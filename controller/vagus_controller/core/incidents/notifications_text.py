@@ -233,6 +233,7 @@ def remedy(view: IncidentReport) -> str:
     etcd = _etcd(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
     stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""
+    at_risk = bool(_subjects(faults, "quorum", "at-risk"))
     calm = view.severity is Severity.WARNING and all(item.kind == "link" and not item.in_use for item in faults)
     return _sentences(
         view,
@@ -240,7 +241,7 @@ def remedy(view: IncidentReport) -> str:
         blocked,
         stopped,
         *(limit_lines(known, 3) or [_check(view, faults)]),
-        advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum")),
+        advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum" or at_risk)),
     )
 
 

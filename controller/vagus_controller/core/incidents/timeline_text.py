@@ -32,7 +32,7 @@ _ACTIONS: Final = {
     "adopt": "traffic failed over",
     "failback": "traffic moved back",
     "revert": "move undone",
-    "hold": "failover was blocked",
+    "hold": "vagus could not move the traffic",
     "recommend": "approval is needed to move the traffic",
     "refuse": "move refused",
 }
@@ -62,7 +62,7 @@ def problem(trouble: Trouble) -> tuple[str, str]:
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
     elif kind == "stuck":
-        heading = "the standby failed its drill" if trouble.state == "unfit" else "traffic stays on the failing path"
+        heading = "the standby failed its drill" if trouble.state == "unfit" else "traffic did not fail over"
     else:
         heading = _HEADINGS.get(trouble.state, trouble.state.replace("-", " "))
     if kind == "quorum" and reason:

@@ -43,7 +43,7 @@ def outcome(step: Decision, facts: TrialOutcome | None) -> str:
             after = f"after {after_s * 1000:.0f} ms"
             if silent := [node for node in step.pair if node not in nodes]:
                 return f"done at {nodes[0]} {after}; {silent[0]} is not reporting, and will move when it reconnects"
-            return f"done at both ends: the move took {after_s * 1000:.0f} ms"
+            return f"done at both ends: traffic switched within {after_s * 1000:.0f} ms"
         case TrialTolerated(failure, after_s):
             return (
                 f"confirmed after {after_s * 1000:.0f} ms because {_is_down(step)}, although {outcome(step, failure)}"

@@ -39,6 +39,7 @@ class Forecast:
         self._blind = not fleet.connected or engine.observer.state != "connected"
         self._tailscale = any(each.report is not None and each.report.tailscale for each in fleet.nodes.values())
         self._monitors_etcd = bool(engine.quorum.findings.voters)
+        self._quorum_lost = engine.quorum_verdict.state == "lost"
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
         self._details: dict[tuple[Pair, Loss], str] = {}
         self._blockers: dict[Pair, str] = {}
@@ -64,7 +65,7 @@ class Forecast:
         return SurvivalView(
             answer=answer,
             severity=_SEVERITY[answer],
-            summary=text.summary(answer, worst),
+            summary=text.NO_QUORUM if self._quorum_lost and answer == "no" else text.summary(answer, worst),
             scenarios=tuple(map(self._scenario, outcomes)),
             notes=tuple(self._notes()),
         )

@@ -14,6 +14,7 @@ from vagus_controller.models.phrases import count, join_and, join_limited, path_
 VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
 BLIND: Final = "Unknown: the controller has lost contact with the fleet."
+NO_QUORUM: Final = "The cluster already has an outage, because etcd has lost quorum."
 RECOMMEND: Final = "each move needs approval"
 NO_PODS: Final = (
     "This forecast does not cover pods, because vagus has found no supported pod network. It supports flannel with "
@@ -80,7 +81,7 @@ def remaining(left: int, total: int) -> str:
 def quorum(prediction: QuorumPrediction) -> str:
     if prediction.survives is None:
         return "unknown"
-    return f"{'kept' if prediction.survives else 'lost'}, {prediction.left} of {count(prediction.voters, 'member')}"
+    return f"{'kept' if prediction.survives else 'lost'}, {prediction.left} of {prediction.voters} left"
 
 
 def silent(names: Sequence[str]) -> str:
@@ -178,9 +179,8 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
         text = f"Quorum would be lost: {need}, and {would_fail}."
         return Advice(text, "Run three etcd members in three different sites.")
     if prediction.voters - len(already) < prediction.needed:
-        text = f"Quorum is already lost: {need}, and is not working on {_list(already)}."
-    else:
-        text = f"Quorum would be lost: {need}. It is already down on {_list(already)}, and {would_fail} too."
+        return Advice("etcd has already lost quorum.", "Run `vagusctl quorum` to see the state of each member.")
+    text = f"Quorum would be lost: {need}, etcd on {_list(already)} is already down, and {would_fail} too."
     return Advice(text, f"Run `vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
 
 

@@ -53,7 +53,7 @@ def test_failover_starts_immediately_and_is_confirmed_by_both_ends() -> None:
     assert (harness.assignment("a", "b").path, harness.assignment("a", "b").trial) == ("backup", False)
     assert harness.pair("a--b").status == "settled"
     (entry,) = harness.entries("failover")
-    assert entry.outcome == f"{wording.MOVE_DONE} after 100 ms"
+    assert entry.outcome == f"{wording.MOVE_DONE}: traffic switched within 100 ms"
     assert entry.reason == f"the overlay {wording.WENT_DOWN}"
 
 

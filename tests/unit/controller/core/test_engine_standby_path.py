@@ -70,7 +70,7 @@ def test_pair_is_not_moved_to_a_blocked_backup_and_the_reason_is_recorded() -> N
     assert harness.pair(PAIR_NAME).assigned == "overlay"
     assert not harness.entries("failover")
     reason = harness.entries("hold", PAIR_NAME)[-1].reason
-    assert reason.endswith(f"backup {wording.CANNOT_TAKE_OVER}, because it is down. a reports: {DROP_OBSTACLE}")
+    assert reason.endswith(f"backup is also down and {wording.CANNOT_TAKE_OVER}. a reports: {DROP_OBSTACLE}")
 
 
 def test_working_backup_is_used_despite_a_reported_obstacle() -> None:

@@ -60,7 +60,8 @@ def test_status_and_why_begin_with_the_fault_and_its_advice(cut: FleetView) -> N
 def test_links_describes_a_problem_once_and_lists_its_pairs_first(cut: FleetView) -> None:
     lines = shown(print_pairs, cut.pairs)
     assert lines[0] == (
-        "Of 3 pairs, 2 are on the backup and 1 is on the overlay. Only austin-1--berlin-1 also has another working path."
+        "Of 3 pairs, 2 are on the backup and 1 is on the overlay. "
+        "Only austin-1--berlin-1 has more than one working path."
     )
     assert lines[2] == cut.pairs[1].summary.text
     assert "  The same applies to berlin-1--tokyo-1." in lines

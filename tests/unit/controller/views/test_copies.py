@@ -125,13 +125,13 @@ def test_controller_explains_why_it_does_not_allow_copies() -> None:
     assert "has not allowed" in sentence()
     assert "a maintenance window is active" in sentence(SUNDAY_3_AM)
     harness.commands.pause("node", "b", harness.now, who="operator", reason="new disk", for_s=60)
-    assert "automatic moves are paused" in sentence()
+    assert "which is paused" in sentence()
     harness.receive("a", "presence", build.presence("a", "b", "c", automatic=False))
     assert "a has automatic = false" in sentence()
     harness = CopiesHarness(mode="recommend")
     harness.set_peer("a", "b", state="not-allowed")
     harness.run(1)
-    assert "needs your approval" in sentence()
+    assert "your approval" in sentence()
 
 
 def test_stream_sends_new_counts_with_the_pair_and_not_with_the_node() -> None:

@@ -73,7 +73,7 @@ def test_unrelated_faults_are_listed_separately() -> None:
     ]
     assert (
         faults[0].text
-        == "vps is unreachable; 48 pairs lost the fallback path that vps relayed, but etcd kept its leader"
+        == "vps is unreachable; 48 connected pairs lost the backup that vps relayed, but etcd kept its leader"
     )
     assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs are cut off and cannot fail over")
 
@@ -86,8 +86,8 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.run(7)
     cut, pause = fleet.view().faults
     assert (
-        cut.text
-        == "The overlay is down across the fleet; 3 pairs are cut off and cannot fail over, and etcd has lost quorum"
+        cut.text == "The overlay is down across the fleet; 3 pairs are cut off while automatic failover is paused, "
+        "and etcd has lost quorum"
     )
     assert (cut.severity, pause.kind) == (Severity.CRITICAL, "pause")
     assert "paused" in cut.advice

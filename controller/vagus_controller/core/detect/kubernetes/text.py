@@ -10,8 +10,9 @@ from vagus_controller.models.phrases import count, join_limited
 from vagus_controller.models.records import Severity
 
 NOT_READ: Final = (
-    "vagus is not connected to Kubernetes, which is optional. To connect it, run `vagus-agent example k3s.conf` or "
-    "`vagus-agent example kubeadm.conf` on a server. Install the systemd drop-in that it prints, and restart the agent."
+    "vagus is not connected to Kubernetes, which is optional. To connect it, log in to a k3s server node. "
+    "`vagus-agent example k3s.conf` prints a systemd drop-in there: install it, and restart the agent. With kubeadm, "
+    "use `vagus-agent example kubeadm.conf`."
 )
 # Maps each kind of disagreement with Kubernetes to text templates for its description and its remedy.
 _TEMPLATES: Final = {

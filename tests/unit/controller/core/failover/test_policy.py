@@ -63,7 +63,7 @@ def test_pair_does_not_fail_over_to_a_backup_that_is_not_known_to_work(backup: L
     harness.report_both(DOWN, backup)
     (decision,) = harness.decide()
     assert decision.kind == "hold"
-    assert f"backup {wording.CANNOT_TAKE_OVER}" in decision.reason
+    assert wording.CANNOT_TAKE_OVER in decision.reason
     assert harness.path == "overlay"
     harness.now += 0.5
     assert harness.decide() == []  # A blocked failover is reported only once.
@@ -225,7 +225,7 @@ def test_lost_quorum_moves_members_only_to_a_better_path(backup: LinkState) -> N
     harness.report_both(DEGRADED, backup)
     (hold,) = harness.proposals()
     assert hold.kind == "hold"
-    assert "no path is better than the overlay" in hold.reason
+    assert "moving the traffic would not help" in hold.reason
     harness.link_fields["backup"] = {"relay": Relay.DERP}
     (decision,) = harness.run(1, DEGRADED)
     assert (decision.kind, decision.urgent) == ("failover", False)

@@ -75,8 +75,8 @@ def test_pair_does_not_move_when_all_of_its_paths_are_dead() -> None:
     harness = ThreePathHarness()
     (decision,) = harness.run_with(2, overlay=DOWN, backup=DOWN, lte=DOWN)
     assert decision.kind == "hold"
-    assert f"backup {wording.CANNOT_TAKE_OVER}" in decision.reason
-    assert f"lte {wording.CANNOT_TAKE_OVER}" in decision.reason
+    assert f"backup is also down and {wording.CANNOT_TAKE_OVER}" in decision.reason
+    assert f"lte is also down and {wording.CANNOT_TAKE_OVER}" in decision.reason
     assert harness.path == "overlay"
 
 

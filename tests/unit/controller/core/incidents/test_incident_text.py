@@ -37,7 +37,8 @@ def test_incident_explanation_runs_from_cause_to_consequence() -> None:
     assert text == (
         "The overlay between austin and tokyo goes through a relay. This began at 03:12:04 UTC. "
         "It goes through a DERP relay, and the round trip rose from 38 ms to 210 ms. "
-        "As a result, etcd keeps changing its leader. The load on tokyo is 25 tasks, caused by etcd and tailscaled."
+        "As a result, etcd keeps changing its leader. The load on tokyo is high, with 25 tasks running or waiting. "
+        "Likely cause: etcd and tailscaled."
     )
 
 
@@ -103,7 +104,7 @@ def test_relayed_link_and_the_etcd_elections_and_load_it_causes_are_one_incident
     assert (
         explanation.index("relay")
         < explanation.index("leader changes")
-        < explanation.index("caused by etcd and tailscaled")
+        < explanation.index("Likely cause: etcd and tailscaled")
     )
 
 
@@ -173,7 +174,7 @@ def test_cpu_hog_on_etcd_member_is_root_cause_of_later_elections() -> None:
     incident = harness.only_incident()
     assert incident.cause.kind == "load"
     assert incident.why.startswith("The load on berlin ")
-    assert "caused by stress" in incident.why
+    assert "Likely cause: stress" in incident.why
     assert "leader changes" in incident.why
 
 

@@ -120,7 +120,7 @@ def test_a_trial_that_both_ends_verify_is_confirmed_at_once() -> None:
     harness.now += 0.03
     confirmed, finished = harness.report_result("b", AB, "verified")
     assert isinstance(confirmed, Confirm)
-    assert confirmed.outcome == f"{wording.MOVE_DONE} after 50 ms"
+    assert confirmed.outcome == f"{wording.MOVE_DONE}: traffic switched within 50 ms"
     assert isinstance(finished, Finished)
     assert finished.stopped == ""
     assert harness.executor.on_trial(AB) is None

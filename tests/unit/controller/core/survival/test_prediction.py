@@ -103,6 +103,15 @@ def test_with_one_member_down_losing_another_site_is_not_survivable() -> None:
     assert "c1" in view.notes[0]
 
 
+def test_forecast_says_so_if_quorum_is_already_lost() -> None:
+    harness = SurvivalHarness().run()
+    harness.power_off("b1")
+    harness.power_off("c1")
+    view = harness.run(30).survival()
+    assert view.summary == "The cluster already has an outage, because etcd has lost quorum."
+    assert "etcd has already lost quorum." in [risk.text for risk in view.scenarios[0].risks]
+
+
 def test_member_without_an_agent_makes_the_quorum_forecast_unknown() -> None:
     harness = SurvivalHarness()
     harness.members = ("a1", "b1", "elsewhere")
@@ -343,7 +352,7 @@ def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
     survival_tables.print_kubernetes(console, harness.kubernetes())
     lines = output.getvalue().splitlines()
     assert max(map(len, lines)) <= 80
-    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, 3 of 3 members" in [
+    assert "Tailscale fails Partial outage 9 of 10 4 of 10 kept, 3 of 3 left" in [
         " ".join(line.split()) for line in lines
     ]
     assert "Node [bold]\ufffd[2J{node} has no agent" in output.getvalue()
