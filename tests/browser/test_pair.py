@@ -66,7 +66,7 @@ def test_pair_charts_show_how_long_each_path_carried_the_traffic(page: Page, sit
     charts = page.locator("#charts")
     for title in ("Round trip", "Packet loss", "Path in use"):
         expect(charts).to_contain_text(title)
-    for expected in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on primary, directly"):
+    for expected in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on the primary path, direct"):
         expect(charts).to_contain_text(expected)
     expect(charts.locator("canvas")).to_have_count(3)
     lines = page.locator("#ways p")

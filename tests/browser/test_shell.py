@@ -154,7 +154,7 @@ def test_page_warns_while_the_controller_is_not_connected_to_a_broker(page: Page
     site.publish("fleet", samples.broker_lost())
     alert = page.get_by_role("alert")
     expect(alert).to_contain_text(re.compile(r"Controller lost its MQTT broker 4\d s ago\. It cannot move traffic\."))
-    expect(alert).to_contain_text("No broker session for 40 s")
+    expect(alert).to_contain_text("no broker session for 40 s")
     site.publish("fleet", samples.healthy())
     expect(alert).to_have_count(0)
 

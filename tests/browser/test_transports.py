@@ -18,7 +18,8 @@ def test_page_links_to_a_relay_node_and_from_there_to_the_relayed_pairs(page: Pa
         expect(page.locator(f'#links tr[data-key="{pair}"] td[data-path]')).to_contain_text(expected)
     summary = page.locator("#links-transports")
     expect(summary).to_contain_text(
-        "The backup connects 1 pair over a LAN, 6 directly and 3 through a relay. vps relays 3 pairs at 2.0 KiB/s."
+        "The backup is up for 10 pairs: 1 over a LAN, 6 over a direct connection and 3 through a relay. "
+        "vps relays 3 pairs at 2.0 KiB/s."
     )
     summary.get_by_role("link", name="vps").click()
     relay = page.get_by_role("region", name="Relayed by this node")
@@ -35,7 +36,7 @@ def test_page_links_to_a_relay_node_and_from_there_to_the_relayed_pairs(page: Pa
 def test_page_of_a_large_fleet_counts_how_many_links_of_each_site_are_relayed(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-transports")).to_contain_text(
-        "The overlay connects 28 pairs over a LAN, 73 directly and 52 through a relay."
+        "The overlay is up for 153 pairs: 28 over a LAN, 73 over a direct connection and 52 through a relay."
     )
     expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")
     page.locator('#links-sites button[data-a="lima"][data-b="tokyo"]').click()

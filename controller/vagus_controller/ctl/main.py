@@ -173,7 +173,7 @@ PairArgument = Annotated[
     str,
     typer.Argument(
         metavar="PAIR",
-        help="Two nodes, such as berlin--tokyo.",
+        help="Two node names, joined by --.",
         callback=_check_pair,
         autocompletion=_completions.pairs,
     ),
@@ -288,7 +288,8 @@ def status(
 def links(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
     """Show each pair's path, and whether it can fail over.
 
-    A standby is proven if recent tests from both nodes show that it can carry the traffic.
+    The path that a pair is not using is its standby. It is proven if recent tests from both nodes show that it can
+    carry the traffic.
     """
     client = _client(context)
 
@@ -376,7 +377,7 @@ def switchover(
     context: typer.Context,
     pairs: Annotated[
         list[str] | None,
-        typer.Argument(metavar="PAIR", help="Two nodes, such as berlin--tokyo.", autocompletion=_completions.pairs),
+        typer.Argument(metavar="PAIR", help="Two node names, joined by --.", autocompletion=_completions.pairs),
     ] = None,
     to: Annotated[
         str,
@@ -434,7 +435,7 @@ def drill(
     context: typer.Context,
     pair: Annotated[
         str | None,
-        typer.Argument(metavar="PAIR", help="Two nodes, such as berlin--tokyo.", autocompletion=_completions.pairs),
+        typer.Argument(metavar="PAIR", help="Two node names, joined by --.", autocompletion=_completions.pairs),
     ] = None,
     site: SiteOption = None,
     fleet: FleetOption = False,

@@ -79,7 +79,7 @@ def nodes_export(
     context: typer.Context,
     name: Annotated[str, typer.Argument(metavar="NAME", help="A node that was added with `nodes add`.")],
 ) -> None:
-    """Print a node as an Ansible inventory."""
+    """Print one node's settings for an Ansible inventory."""
     added = decode(_client(context).request("GET", "/joining"), JoiningView).nodes
     node = next((entry for entry in added if entry.name == name and entry.joined_at is not None), None)
     if node is None:

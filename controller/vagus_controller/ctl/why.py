@@ -79,7 +79,9 @@ def _print_pair(console: Console, pair: PairView, at: float) -> None:
     console.print()
     for path in pair.paths:
         problem = path.unproven if path.verdict.severity is Severity.OK else path.verdict.reason
-        if problem:
+        if path.verdict.state == "unknown":
+            print_wrapped(console, with_stop(f"The state of {path_name(path.path)} is unknown, because {problem}"))
+        elif problem:
             print_wrapped(console, with_stop(f"On {path_name(path.path)}, {problem}"))
     print_copies(console, [pair])
     if pair.drill is None:

@@ -8,7 +8,7 @@ from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
 PROTECTED: Final = "Packet copies are on: if the path in use fails, packets also take the standby path."
-RECOMMEND_MODE: Final = "they need automatic failover, and this fleet waits for your approval"
+RECOMMEND_MODE: Final = 'they work only with `failover.mode = "auto"`'
 PAUSED: Final = "they need automatic failover, which is paused"
 IN_WINDOW: Final = "a maintenance window is active"
 NOT_ALLOWED: Final = "the leading controller has not allowed it"

@@ -160,8 +160,9 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
-    outcome = f"{count(unprotected, 'connected pair')} lost the backup that {place} relayed" if unprotected else ""
-    return FaultText(cause, advice, outcome, label)
+    still_work = f"{count(unprotected, 'pair')} still {_inflect(unprotected, 'works', 'work')}"
+    detail = f"{still_work} but without a backup, because it went through {place}" if unprotected else ""
+    return FaultText(cause, advice, label=label, detail=detail)
 
 
 def link(
@@ -350,7 +351,7 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     if facts.oom_killed and silent:
         whole = set(facts.oom_killed) == set(etcd.missing)
         silent += f", {OOM_KILLED}" if whole else f" ({join_names(facts.oom_killed)} {OOM_KILLED})"
-    check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} {advice_text.QUORUM}"
+    check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} Check the state of each member."
     if facts.oom_killed:
         stopped = join_names(facts.stopped or facts.oom_killed)
         check = f"Free memory on {join_names(facts.oom_killed)}, and {advice_text.start_etcd(stopped)}."

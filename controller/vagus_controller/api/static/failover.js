@@ -95,7 +95,7 @@ const assignments = new Table(place('assignments'), {
 const ORIGINS = { __proto__: null, auto: 'vagus', operator: 'an operator', reflex: 'the agents' };
 
 function lastMove(pair) {
-  if (pair.origin === 'default') return ['none in the last ', since(pair.since_s, pair.heard)];
+  if (pair.origin === 'default') return ['no move in the last ', since(pair.since_s, pair.heard)];
   return [`by ${ORIGINS[pair.origin] ?? pair.origin}, `, since(pair.since_s, pair.heard, 'ago')];
 }
 

@@ -2,7 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
-import { atMost, closed, duration, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, closed, duration, known, sentence, subjectWords } from './format.js';
 import { when } from './history.js';
 import { named } from './store.js';
 

@@ -21,7 +21,7 @@ const MACHINE = [
   ['Network traffic per second', { unit: 'B/s', format: (value) => (value == null ? bytes(value) : `${bytes(value)}/s`) }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
   ['Temperature', { unit: '°C', format: celsius, floor: null }, [['temperature', 'processor']], 'This machine reports no temperature.'],
   ...SENSORS.map((sensor) => [sensor.title, { unit: sensor.symbol, format: (value) => reading(sensor, value), floor: null }, [[sensor.name, sensor.title]], '']),
-  ['etcd read latency', { unit: 's', format: duration }, [['etcd_read', 'latency']], ''],
+  ['etcd read latency', { unit: 's', format: duration }, [['etcd_read', 'etcd read']], ''],
   ['CPU cores used, by program', { format: (value) => number(value, 2) }, [['process', 'cores']], ''],
 ];
 

@@ -88,7 +88,7 @@ function network({ nodes, pairs: all }) {
   if (ill) parts.push(`${plural(ill, 'pair needs', 'pairs need')} attention.`);
   if (bare) parts.push(`${plural(bare, 'pair has', 'pairs have')} no working backup.`);
   if (single) parts.push(`${plural(single, 'pair has', 'pairs have')} no backup path.`);
-  if (absent) parts.push(`${plural(absent, 'pair has', 'pairs have')} ${unreachable ? 'an unreachable node' : 'a stopped agent'}.`);
+  if (absent) parts.push(`${lost ? 'Another ' : ''}${plural(absent, 'pair has', 'pairs have')} ${unreachable ? 'an unreachable node' : 'a stopped agent'}.`);
   const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : 'Each one has a working backup.';
   // A stopped agent answers no probes, but its routes may still carry traffic.
   const absentSeverity = !absent ? 'ok' : unreachable ? 'critical' : 'unknown';

@@ -6,9 +6,9 @@ import { duration, joinAnd, share } from './format.js';
 
 const NONE = 'This pair was not measured in this period.';
 const WAYS = [
-  ['direct', 'share on the primary path, direct'],
-  ['relayed', 'share on the primary path, relayed'],
-  ['backup', 'share on the backup'],
+  ['direct', 'share of time on the primary path, direct'],
+  ['relayed', 'share of time on the primary path, relayed'],
+  ['backup', 'share of time on the backup'],
 ];
 
 export class PairCharts {

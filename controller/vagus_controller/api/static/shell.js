@@ -120,7 +120,7 @@ function drawBanners() {
     const lost = fleet.broker
       ? 'Too few nodes reach the controller, so it cannot move traffic.'
       : ['Controller lost its MQTT broker', aside(since(observer.since_s, fleet.heard, 'ago')), '. It cannot move traffic.'];
-    const words = `Agents still move their own traffic if a path goes down. The data below is out of date. ${closed(sentence(observer.reason))}`;
+    const words = `Agents still move their own traffic if a path goes down. The data below is out of date. Details: ${closed(observer.reason)}`;
     banners.push(banner('blind', 'critical', lost, words));
   } else if (fleet && !fleet.leads) {
     banners.push(banner('standby', 'info', 'This controller is on standby.', `${closed(sentence(fleet.standing))} Use the page of the leading controller for commands.`));

@@ -71,7 +71,7 @@ export class Strip {
       ];
       const span = data.step_s * data.slots.length;
       const { observed_s: observed, pairs_moved: moved } = data.total;
-      const partly = observed < span - 2 * data.step_s ? `. History so far: ${duration(Math.round(observed))}` : '';
+      const partly = observed < span - 2 * data.step_s ? ' since recording began' : '';
       return [
         ...rows.flatMap((row) => [h('span.strip-name', {}, row.name), beats(data, row), h('strong.strip-total', { 'data-field': row.field }, observed ? duration(data.total[row.field]) : '—')]),
         h('p.strip-axis.muted', {}, h('span', {}, span > 86400 ? `${duration(span)} ago` : '24 h ago'), h('span', {}, `${moved ? `${plural(moved, 'pair')} failed over` : 'No failovers'}${partly}`), h('span', {}, 'now')),

@@ -46,7 +46,7 @@ function riskList(risks) {
   return h('ul.risks', {}, lines);
 }
 
-/** @param {string} name @param {Api.RemainingView | null} left @param {string} unit */
+/** @param {string} name @param {Api.RemainingView | null} left */
 function fact(name, left) {
   const marked = left && left.severity !== 'ok';
   return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left ? left.text : ABSENT));

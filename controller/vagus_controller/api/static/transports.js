@@ -6,7 +6,7 @@ import { nodeUrl } from './nodes.js';
 import { pairUrl } from './pairs.js';
 
 const WORDS = { __proto__: null, lan: 'LAN', direct: 'direct', relayed: 'relayed' };
-const HOW = { __proto__: null, lan: 'over a LAN', direct: 'directly', relayed: 'through a relay' };
+const HOW = { __proto__: null, lan: 'over a LAN', direct: 'over a direct connection', relayed: 'through a relay' };
 // A longer list of pairs is folded.
 const MOST_PAIRS = 12;
 
@@ -26,11 +26,13 @@ export function transportLines(fleet) {
     }
   }
   return [...counts].map(([path, count]) => {
-    const parts = Object.keys(WORDS).filter((how) => count[how]).map((how, index) => `${index ? count[how] : plural(count[how], 'pair')} ${HOW[how]}`);
+    const kinds = Object.keys(WORDS).filter((how) => count[how]);
+    const parts = kinds.map((how) => `${count[how]} ${HOW[how]}`);
+    const total = kinds.reduce((sum, how) => sum + count[how], 0);
     const relays = fleet.nodes.flatMap(({ name, relaying }) =>
       relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}.`]),
     );
-    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, sentence(pathName(path))), ` connects ${joinAnd(parts)}.`, relays);
+    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, sentence(pathName(path))), ` is up for ${plural(total, 'pair')}${parts.length > 1 ? `: ${joinAnd(parts)}` : `, ${HOW[kinds[0]]}`}.`, relays);
   });
 }
 

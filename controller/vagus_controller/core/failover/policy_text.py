@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from vagus_controller.core.detect.link import text as link
 from vagus_controller.core.detect.link.impairments import Impairment
-from vagus_controller.core.detect.link.status import LinkStatus
+from vagus_controller.core.detect.link.status import DEAD, LinkStatus
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
 from vagus_controller.core.failover.guards import Guard
@@ -59,14 +59,14 @@ def escape(current: LinkStatus, target: LinkStatus, without_quorum: NoQuorum | N
 
 
 def stuck(current: LinkStatus, others: Iterable[Candidate], without_quorum: NoQuorum | None) -> Hold:
-    name, is_dead = path_name(current.path), current.usability is Usability.DEAD
+    name, is_dead = path_name(current.path), current.condition in DEAD
     if reasons := ". Also, ".join(_cannot_take_over(each, also=is_dead) for each in others):
         reason = f"{_trouble(current, without_quorum)[0]}, but {reasons}"
     elif without_quorum is None:
         reason = f"{link.failure(current)[0]}, and there is no other path"
     else:
-        why = "every path of this pair is down" if is_dead else f"the other paths are no better than {name}"
-        reason = f"etcd lost quorum, but moving the traffic would not help, because {why}"
+        why = "every path is down" if is_dead else "every path has a problem"
+        reason = f"etcd lost quorum. vagus cannot restore it by moving traffic, because {why}"
     return reason, f"{name} {link.FAILURE.get(current.usability, 'is impaired')} and no other path is proven"
 
 

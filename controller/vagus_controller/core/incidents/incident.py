@@ -261,7 +261,7 @@ class Incident:
                 self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
-                self.record.title, self.record.doubts = text.closing(self.cause), ()
+                self.record.title, self.record.doubts = text.closing(self._ending()), ()
             return
         self._choose_title_state(active)
         stopped = self.cause.kind == "liveness" and any(trouble.state == "offline" for trouble in active)
@@ -550,7 +550,11 @@ class Incident:
             for trouble in active
         }
         return IncidentReport(
-            **msgspec.structs.asdict(self.view(now)), faults=faults, harmless=self.is_harmless, moved=bool(self.moved)
+            **msgspec.structs.asdict(self.view(now)),
+            faults=faults,
+            harmless=self.is_harmless,
+            moved=bool(self.moved),
+            ending="" if active else self._ending(),
         )
 
     def brief(self, now: float) -> IncidentBrief:
@@ -583,6 +587,9 @@ class Incident:
             is_cause=self.is_cause(trouble),
             because="" if self.is_cause(trouble) else trouble.because,
         )
+
+    def _ending(self) -> str:
+        return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))

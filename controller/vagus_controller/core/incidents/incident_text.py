@@ -198,9 +198,18 @@ def recovered(cause: IncidentCause) -> str:
             return "etcd has recovered"
 
 
-def closing(cause: IncidentCause) -> str:
-    """Return the title for an incident that is still open although all its problems have ended."""
-    return f"{recovered(cause)}, so this incident will close soon"
+def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
+    """Say how an incident's cause ended. `causes` holds the problems that make up the cause."""
+    removed = [trouble for trouble in causes if trouble.removed]
+    if not removed:
+        return recovered(cause)
+    names = [_link(trouble.key[1]) for trouble in removed]
+    return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
+
+
+def closing(ended: str) -> str:
+    """Return the title for an incident that is still open. `ended` is the result of `ending`."""
+    return f"{ended}, so this incident will close soon"
 
 
 def _location(cause: IncidentCause) -> str:
@@ -395,8 +404,8 @@ def _dead_links(group: list[Trouble], absent: set[str]) -> str:
         clauses.append(f"{count(peers, 'other node')} {'gets' if peers == 1 else 'get'} no replies from {silent}")
     if others := pairs - with_absent if clauses else pairs:
         paths = sorted({path_name(path) for pair, path in links if pair in others})
-        relays = sorted(absent & {relay for trouble in group for relay in trouble.relays})
-        relayed = f" that {join_limited(relays)} relayed" if relays else ""
+        relays = [absent & set(trouble.relays) for trouble in group if parse_link(trouble.key[1])[0] in others]
+        relayed = f" that {join_limited(sorted(set().union(*relays)))} relayed" if all(relays) else ""
         clauses.append(f"{' or '.join(paths)} is down for {count(len(others), 'pair')}{relayed}")
     return ", and ".join(clauses)
 

@@ -283,7 +283,7 @@ class Incidents:
     def _end_trouble(self, key: Key, ending: Verdict | Ending, now: float, at: float) -> None:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
         if trouble is not None and incident is not None:
-            trouble.ended_at = now
+            trouble.ended_at, trouble.removed = now, ending is Ending.UNCONFIGURED
             self._correlation.on_ended(trouble, at)
             heading, line = timeline_text.recovery(key[0], ending)
             incident.add_step("verdict", heading, key[1], line, Severity.OK, at)

@@ -10,9 +10,8 @@ from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
 from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts
 from vagus_controller.core.incidents import advice_text as advice
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, quorum_name
-from vagus_controller.core.incidents.incident_text import recovered as recovered_cause
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import IncidentCause, own_cause, parse_link
+from vagus_controller.core.incidents.scopes import own_cause, parse_link
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import (
     count,
@@ -56,13 +55,12 @@ def describe(
     response = _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
     if kind == "over":
         by_hand = view.state == "resolved"
-        cause = IncidentCause(view.cause.kind, view.cause.scope, view.cause.target, view.cause.path)
-        what = view.title if by_hand else recovered_cause(cause)
+        what = view.title if by_hand else view.ending or view.title
         title = f"resolved{f' by {view.resolved_by}' * by_hand} after {duration}: {what}"
         lines = [
             f"{view.resolved_by} closed this incident." if by_hand else f"This problem is over. {advice.NO_ACTION}"
         ]
-        problem = "" if by_hand else _sentences(view, view.title)
+        problem = "" if what == view.title else _sentences(view, view.title)
         parts = {"Reported as": problem, "Note": view.resolution, "During the incident": response}
     else:
         title, lines = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}", []

@@ -40,12 +40,13 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
     `faults` holds all ongoing problems, with keys of the form "kind:subject". An `IncidentView` lists only the first
     few problems. `harmless` is true for a load spike that has affected neither etcd nor a link. `moved` is true if
-    traffic left its primary path during the incident.
+    traffic left its primary path during the incident. `ending` says how the cause ended, once no problem is left.
     """
 
     faults: dict[str, IncidentFault]
     harmless: bool
     moved: bool = False
+    ending: str = ""
 
     def view(self) -> IncidentView:
         """Return the plain `IncidentView` that is stored and displayed."""

@@ -111,6 +111,7 @@ class Trouble:
             "counted",
             "key",
             "ended_at",
+            "removed",
             "scopes",
             "detected_at",
             "severity",
@@ -129,6 +130,8 @@ class Trouble:
         self.detected_at = now
         self.started_at = verdict.since
         self.ended_at: float | None = None
+        # True if the problem ended because its node or link was removed from the fleet, and not because it recovered.
+        self.removed = False
         self.previous_detected_at = -math.inf
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()

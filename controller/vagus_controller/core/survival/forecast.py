@@ -90,7 +90,7 @@ class Forecast:
         with_pods = [pair for pair in outcome.lost if self._evidence.pairs[pair].pods is not None]
         members = None
         if quorum is not None:
-            severity, label = _QUORUM[quorum.survives], text.quorum(quorum)
+            severity, label = _QUORUM[quorum.survives], text.quorum(quorum, already_lost=self._quorum_lost)
             members = RemainingView(left=quorum.left, total=quorum.voters, severity=severity, text=label)
         return ScenarioView(
             kind=failure.kind,
@@ -119,12 +119,12 @@ class Forecast:
             yield _risk(code, _QUORUM[quorum.survives], text.no_quorum(outcome, quorum))
         if outcome.api_server_lost:
             yield _risk("api-server-lost", Severity.CRITICAL, text.no_api_server())
-        by_loss: dict[Loss, list[Pair]] = {}
+        by_loss: dict[tuple[Loss, bool], list[Pair]] = {}
         for pair, loss in (*outcome.lost.items(), *outcome.pods_lost.items()):
-            by_loss.setdefault(loss, []).append(pair)
-        for loss, pairs in by_loss.items():
+            by_loss.setdefault((loss, self._is_cut_off(pair)), []).append(pair)
+        for (loss, already), pairs in by_loss.items():
             detail, node = self._details.get((pairs[0], loss), ""), self._node_with_risk(pairs[0], loss.subject)
-            advice = text.loss(loss, pairs, detail, node, self._blockers.get(pairs[0], ""))
+            advice = text.loss(loss, pairs, detail, node, self._blockers.get(pairs[0], ""), already=already)
             yield _risk(loss.cause, Severity.WARNING, advice, pairs)
         if reset := outcome.pods_reset:
             node = self._node_with_risk(reset[0], prediction.RESETS_PODS)
@@ -135,6 +135,10 @@ class Forecast:
         if not outcome.controlled:
             broker = self._evidence.broker in outcome.failure.nodes
             yield _risk("controller-lost", Severity.INFO, text.uncontrolled(broker=broker))
+
+    def _is_cut_off(self, pair: Pair) -> bool:
+        connection = self._evidence.pairs[pair]
+        return any(link.unusable and link.path == connection.in_use for link in connection.links)
 
     def _node_with_risk(self, pair: Pair, pod_risk: str) -> str:
         return max(pair, key=lambda name: pod_risk in self._evidence.nodes[name].pod_risks)

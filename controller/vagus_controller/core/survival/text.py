@@ -78,7 +78,9 @@ def remaining(left: int, total: int) -> str:
     return f"{left} of {total}" if total else "-"
 
 
-def quorum(prediction: QuorumPrediction) -> str:
+def quorum(prediction: QuorumPrediction, *, already_lost: bool) -> str:
+    if already_lost and not prediction.survives:
+        return "already lost"
     if prediction.survives is None:
         return "unknown"
     return f"{'kept' if prediction.survives else 'lost'}, {prediction.left} of {prediction.voters} left"
@@ -107,21 +109,28 @@ def _names(pairs: Sequence[Pair]) -> str:
     return _list([f"{a} ↔ {b}" for a, b in pairs])
 
 
-def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker: str) -> Advice:
+def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker: str, *, already: bool) -> Advice:
     """Describe the pairs that would be cut off, and suggest a fix.
 
     `detail` is about the first pair: why its path is not proven, or what blocks its move. `node` is the node that the
     operator should check first. `blocker` is the check that blocks the move, or "" if the move only needs approval.
+    `already` is true if the pairs are cut off even without the failure.
     """
     lost, pods = f"{_names(pairs)} would be cut off", f"The pods of {_names(pairs)} would be cut off"
+    cut_off = f"{_names(pairs)} {'is' if len(pairs) == 1 else 'are'} cut off right now"
+    if already:
+        lost = f"{cut_off}, and would stay so"
     match predicted.cause:
         case LossCause.NO_BACKUP:
             return Advice(f"{lost}: there is no backup path.", "Set up a backup network for these nodes.")
         case LossCause.UNPROVEN:
             suffix = f", because {detail}" if detail else ""
             unusable = sentence(f"{path_name(predicted.subject)} is already unusable{suffix}")
-            text = f"{_names(pairs)} would have no working path. {unusable}"
+            text = f"{lost}. {unusable}"
             return Advice(text, advice_text.link(pairs, tailscale=False))
+        case LossCause.RELAY if already:
+            text = f"{cut_off}. Without {predicted.subject} as a relay, no path would be left to move to."
+            return Advice(text, _SECOND_RELAY)
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
         case LossCause.HELD:

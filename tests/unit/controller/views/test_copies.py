@@ -131,7 +131,7 @@ def test_controller_explains_why_it_does_not_allow_copies() -> None:
     harness = CopiesHarness(mode="recommend")
     harness.set_peer("a", "b", state="not-allowed")
     harness.run(1)
-    assert "your approval" in sentence()
+    assert "failover.mode" in sentence()
 
 
 def test_stream_sends_new_counts_with_the_pair_and_not_with_the_node() -> None:

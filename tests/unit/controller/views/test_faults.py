@@ -72,8 +72,8 @@ def test_unrelated_faults_are_listed_separately() -> None:
         ("load", ("berlin-4",), 0),
     ]
     assert (
-        faults[0].text
-        == "vps is unreachable; 48 connected pairs lost the backup that vps relayed, but etcd kept its leader"
+        faults[0].text == "vps is unreachable; etcd kept its leader. "
+        "48 pairs still work but without a backup, because it went through vps"
     )
     assert faults[1].text.endswith("12 pairs moved to the backup, but 4 pairs are cut off and cannot fail over")
 

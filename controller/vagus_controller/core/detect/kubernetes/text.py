@@ -10,9 +10,9 @@ from vagus_controller.models.phrases import count, join_limited
 from vagus_controller.models.records import Severity
 
 NOT_READ: Final = (
-    "vagus is not connected to Kubernetes, which is optional. To connect it, log in to a k3s server node. "
-    "`vagus-agent example k3s.conf` prints a systemd drop-in there: install it, and restart the agent. With kubeadm, "
-    "use `vagus-agent example kubeadm.conf`."
+    "vagus is not connected to Kubernetes, which is optional. To connect it, run `vagus-agent example k3s.conf` "
+    "(or `kubeadm.conf`) on a Kubernetes server node. Save the output in /etc/systemd/system/vagus-agent.service.d/, "
+    "then reload systemd and restart the agent."
 )
 # Maps each kind of disagreement with Kubernetes to text templates for its description and its remedy.
 _TEMPLATES: Final = {

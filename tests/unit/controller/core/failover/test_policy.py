@@ -225,7 +225,7 @@ def test_lost_quorum_moves_members_only_to_a_better_path(backup: LinkState) -> N
     harness.report_both(DEGRADED, backup)
     (hold,) = harness.proposals()
     assert hold.kind == "hold"
-    assert "moving the traffic would not help" in hold.reason
+    assert "cannot restore it by moving traffic" in hold.reason
     harness.link_fields["backup"] = {"relay": Relay.DERP}
     (decision,) = harness.run(1, DEGRADED)
     assert (decision.kind, decision.urgent) == ("failover", False)

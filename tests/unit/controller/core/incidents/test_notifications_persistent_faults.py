@@ -88,6 +88,7 @@ def test_offline_incident_ends_when_the_node_is_removed() -> None:
     harness.restart()
     harness.run(400)
     assert [notification.what for notification in harness.notifications] == ["began", "over"]
+    assert harness.notifications[-1].title.endswith(": a is no longer part of the fleet")
 
 
 def test_a_silent_node_that_no_peer_probes_is_notified() -> None:

@@ -103,8 +103,17 @@ def test_with_one_member_down_losing_another_site_is_not_survivable() -> None:
     assert "c1" in view.notes[0]
 
 
-def test_forecast_says_so_if_quorum_is_already_lost() -> None:
+def test_forecast_does_not_blame_a_failure_for_pairs_that_are_already_cut_off() -> None:
+    harness = SurvivalHarness()
+    for path in ("overlay", "backup"):
+        harness.links["a1--b1", path] = {"state": "down"}
+    texts = [risk.text for risk in harness.run().scenario("vps").risks]
+    assert any(text.startswith("a1 ↔ b1 is cut off right now, and would stay so.") for text in texts)
+
+
+def test_forecast_reports_a_quorum_that_is_already_lost() -> None:
     harness = SurvivalHarness().run()
+    harness.reports["a1"] = {"etcd": build.member("a1", "b1", "c1", read_s=None, read_error="timed out", leader_id="")}
     harness.power_off("b1")
     harness.power_off("c1")
     view = harness.run(30).survival()
