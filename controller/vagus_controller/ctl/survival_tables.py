@@ -37,9 +37,8 @@ def print_survival(console: Console, view: SurvivalView) -> None:
     table(console, columns, rows, "")
     print_wrapped(
         console,
-        "PAIRS LEFT counts the pairs of surviving nodes that would stay connected, and POD PAIRS those whose pods "
-        "would. A loss of quorum is an outage even "
-        "if every pair stays connected.",
+        "PAIRS LEFT counts the pairs of surviving nodes that would stay connected. POD PAIRS counts the same for the "
+        "pods on those nodes. A loss of quorum is an outage even if every pair stays connected.",
     )
     for scenario in view.scenarios:
         if scenario.risks:

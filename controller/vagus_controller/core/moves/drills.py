@@ -91,6 +91,8 @@ class _DrillRun:
     entry: LedgerEntry | None = None
     outcome: str = ""
     finished: bool = False
+    # False if `reason` is only the placeholder for a missing reason.
+    has_reason: bool = True
 
     @property
     def current(self) -> Pair | None:
@@ -143,6 +145,7 @@ class Drills:
             raise Refused(text.refused(unfit))
         wall = self._situation(now).wall
         drill = _DrillRun(self._next_id, who, subject, reason or DEFAULT_REASON, automatic, now, wall or 0.0)
+        drill.has_reason = bool(reason)
         self._next_id += 1
         drill.pairs = {pair: _PairProgress() for pair in pairs}
         self._drills.appendleft(drill)
@@ -190,7 +193,7 @@ class Drills:
         progress.primary, progress.path, progress.origin = intent.path, self._standby(pair, now), intent.origin
         progress.state, progress.sessions = "out", open_sessions(self._fleet, pair)
         name = "--".join(pair)
-        reason, assigned = text.way_out(progress.path, drill.reason)
+        reason, assigned = text.way_out(progress.path, drill.reason if drill.has_reason else "")
         progress.entry = self._outbox.decision(drill.who, "drill", name, reason, outcome=UNDER_WAY)
         step = Decision(
             kind="drill", pair=pair, path=progress.path, origin="auto", reason=assigned, was=progress.primary

@@ -26,7 +26,6 @@ from vagus_controller.core.moves.facts import (
     Unproven,
     WeakQuorum,
 )
-from vagus_controller.core.moves.plans_text import DEFAULT_REASON
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name
 from vagus_controller.models.records import Refused
@@ -95,7 +94,7 @@ def way_out(path: str, reason: str) -> tuple[str, str]:
 
     The first text is for the ledger. The second text is stored as the reason for the pair's new path.
     """
-    note = "" if reason == DEFAULT_REASON else f" ({reason})"
+    note = f" ({reason})" if reason else ""
     return f"a test move to {path_name(path)} for {HOLD_S:.0f} s, and back{note}", f"a drill{note}"
 
 

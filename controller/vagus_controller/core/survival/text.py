@@ -129,7 +129,7 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
             text = f"{lost}. {unusable}"
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.RELAY if already:
-            text = f"{cut_off}. Without {predicted.subject} as a relay, no path would be left to move to."
+            text = f"{cut_off}. If {predicted.subject} failed too, traffic could not move to the path that it relays."
             return Advice(text, _SECOND_RELAY)
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
