@@ -94,6 +94,20 @@ def kill_on_trial(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
 
 
 @contextlib.contextmanager
+def frozen_agents(lab: Lab) -> Iterator[None]:
+    """Suspend all agents, so that no move can be verified.
+
+    A whole plan takes only a fraction of a second. On a busy machine, it could otherwise end before the kill arrives.
+    """
+    with contextlib.ExitStack() as stack:
+        for name in lab.hosts:
+            agent = lab.process(name, "agent")
+            agent.freeze()
+            stack.callback(agent.thaw)
+        yield
+
+
+@contextlib.contextmanager
 def next_leader(lab: Lab, mode: str, epoch: int) -> Iterator[None]:
     """Replace the controller that was killed, and wait until its successor leads.
 
@@ -139,9 +153,9 @@ def test_new_controller_finishes_a_fleet_wide_move_that_a_crash_interrupted(
     until_healthy(lab)
     all_pairs, epoch = pairs(lab), fleet(lab)["epoch"]
     with standby_if_needed(lab, mode):
-        assert kill_on_trial(lab, stage == "rest", lambda: start_operation(lab, "plans", PLAN)), (
-            f"no trial started: {describe_state(lab)}"
-        )
+        with frozen_agents(lab) if stage == "canary" else contextlib.nullcontext():
+            killed = kill_on_trial(lab, stage == "rest", lambda: start_operation(lab, "plans", PLAN))
+        assert killed, f"no trial started: {describe_state(lab)}"
         with next_leader(lab, mode, epoch):
             until_settled(lab, "backup", all_pairs)
             assert {entry["status"] for entry in fleet(lab)["pairs"]} == {"held"}, (
