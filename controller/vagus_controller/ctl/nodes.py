@@ -53,7 +53,7 @@ def nodes_add(
 ) -> None:
     """Add a node, and print the command that installs vagus on it.
 
-    Run the line on the new node to install vagus there. It works once, and expires after an hour.
+    Run that command on the new node. It works once, and expires after an hour.
     """
     data = _client(context).request(
         "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again}

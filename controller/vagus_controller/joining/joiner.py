@@ -34,8 +34,8 @@ _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
 # After each change, write the registry file again after each of these delays, in seconds. systemd watches the file and
 # then creates the nodes' broker users. systemd misses a write that happens while the previous write is being handled.
 _REWRITE_DELAYS_S: Final = (5.0, 30.0)
-# Removing a node restarts the controller before those writes are due. A controller that starts within this many seconds
-# of a removal therefore makes them instead. Otherwise the removed node could keep its broker password.
+# Removing a node restarts the controller before those writes are due. If the controller starts within this many
+# seconds of a removal, it repeats the writes. Otherwise the removed node could keep its broker password.
 _RECENT_REMOVAL_S: Final = 600.0
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.

@@ -57,7 +57,7 @@ def _paths(rows: Sequence[EventEntry]) -> str:
 
 
 def conditions(rows: Sequence[EventEntry]) -> str:
-    """Describe the state of one pair's paths without the reasons. Return "" unless all rows are link verdicts."""
+    """Describe the state of one pair's paths, such as "the overlay is down". Return "" if a row has no known state."""
     if all(row.severity is Severity.OK for row in rows):
         return f"{_paths(rows)} {'is' if len(rows) == 1 else 'are'} up"
     states = [verdict_event.decode(row.text)[0] for row in rows]
