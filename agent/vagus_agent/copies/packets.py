@@ -11,6 +11,17 @@ from typing import Final
 
 from vagus_agent.kernel import nft_sets
 from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.nft_matches import (
+    INTERFACE_NAME_BYTES,
+    META_IIFNAME,
+    META_L4PROTO,
+    META_OIFNAME,
+    TCP_SYN,
+    VXLAN_PORTS,
+    has_tcp_flags,
+    is_protocol,
+    is_udp_to,
+)
 from vagus_agent.kernel.nft_sets import Key, TimedSet, meta_field, packet_field
 
 # An original that has a copy, a copy, and a copy that asks the peer to copy its own packets too.
@@ -19,12 +30,8 @@ _DSCP_BITS: Final = 0b111111
 # The bits that both kinds of copy have in common.
 _COPY_BITS: Final = _DSCP_BITS & ~(COPY ^ ASKING_COPY)
 
-_META_IIFNAME, _META_OIFNAME, _META_L4PROTO, _META_RANDOM = 6, 7, 16, 24
-_INTERFACE_NAME_BYTES: Final = 16
-_TCP_FLAGS, _SYN = 13, 0x02
+_META_RANDOM: Final = 24
 _IPV4_CHECKSUM: Final = 10
-# flannel and Cilium use the first port, Calico and Docker the second.
-_VXLAN_PORTS: Final = (8472, 4789)
 
 # After a packet arrives, its sender counts as answering for this long, in milliseconds.
 _HEARD_MS: Final = 20
@@ -38,14 +45,12 @@ class PacketFields:
 
     def __init__(self, version: int) -> None:
         self.version = version
-        offset, size, data_type = (12, 4, nft_sets.IPV4_ADDRESS) if version == 4 else (8, 16, nft_sets.IPV6_ADDRESS)
-        self.source = packet_field(nft.NETWORK_HEADER, offset, size, data_type)
-        self.destination = packet_field(nft.NETWORK_HEADER, offset + size, size, data_type)
+        self.source, self.destination = nft_sets.address_fields(version)
         # The remote address and the interface. The two keys are equal for a packet and its answer.
-        self.incoming: Key = (self.source, meta_field(_META_IIFNAME, _INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME))
+        self.incoming: Key = (self.source, meta_field(META_IIFNAME, INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME))
         self.outgoing: Key = (
             self.destination,
-            meta_field(_META_OIFNAME, _INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME),
+            meta_field(META_OIFNAME, INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME),
         )
         # The addresses from which a packet has just arrived on an interface.
         self.heard = TimedSet("heard", self.incoming, _HEARD_MS)
@@ -84,12 +89,12 @@ class PacketFields:
         source port, because that port changes when a TCP connection inside the tunnel retransmits.
         """
         icmp = socket.IPPROTO_ICMP if self.version == 4 else socket.IPPROTO_ICMPV6
-        protocol = meta_field(_META_L4PROTO, 1, nft_sets.PROTOCOL)
+        protocol = meta_field(META_L4PROTO, 1, nft_sets.PROTOCOL)
         first, second = (packet_field(nft.TRANSPORT_HEADER, offset, 2, nft_sets.PORT) for offset in (0, 2))
         return [
             (is_protocol(icmp, negated=True), (self.source, self.destination, protocol, first, second)),
             (is_protocol(icmp), (self.source, self.destination, protocol, first, first)),
-            *((is_udp_to(port), (self.source, self.destination, protocol, second, second)) for port in _VXLAN_PORTS),
+            *((is_udp_to(port), (self.source, self.destination, protocol, second, second)) for port in VXLAN_PORTS),
         ]
 
     def twin_keys(self) -> list[tuple[bytes, Key]]:
@@ -115,36 +120,11 @@ class PacketFields:
         return (value << self._dscp_shift).to_bytes(2)
 
 
-def arrived_on(interface: str, *, negated: bool = False) -> bytes:
-    return nft.meta(_META_IIFNAME) + nft.equals(_padded(interface), negated=negated)
-
-
-def leaves_on(interface: str) -> bytes:
-    return nft.meta(_META_OIFNAME) + nft.equals(_padded(interface))
-
-
-def is_protocol(number: int, *, negated: bool = False) -> bytes:
-    return nft.meta(_META_L4PROTO) + nft.equals(bytes([number]), negated=negated)
-
-
-def has_port(port: int, *, source: bool) -> bytes:
-    return nft.payload(0 if source else 2, 2, nft.TRANSPORT_HEADER) + nft.equals(port.to_bytes(2))
-
-
-def is_udp_to(port: int) -> bytes:
-    return is_protocol(socket.IPPROTO_UDP) + has_port(port, source=False)
-
-
 def is_syn() -> bytes:
-    flags = nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(bytes([_SYN]))
-    return is_protocol(socket.IPPROTO_TCP) + flags + nft.equals(bytes([_SYN]))
+    return has_tcp_flags(TCP_SYN, TCP_SYN)
 
 
 def _write_two_bytes(offset: int, checksum: bytes = b"") -> bytes:
     """Write the register to the IP header."""
     position = nft.u32(2, nft.NETWORK_HEADER) + nft.u32(3, offset) + nft.u32(4, 2)
     return nft.expression("payload", nft.u32(5, nft.REGISTER), position, checksum)
-
-
-def _padded(interface: str) -> bytes:
-    return interface.encode().ljust(_INTERFACE_NAME_BYTES, b"\0")

@@ -19,6 +19,7 @@ from typing import Final
 from vagus_agent.copies import packets
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import TableLayout
+from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nft_sets
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.nft_sets import Key, TimedSet
@@ -96,7 +97,7 @@ class ReceivingRules:
             f"from/{peer}",
             [
                 fields.is_copy() + nft.verdict(nft.GOTO, f"copy-from/{peer}"),
-                *(packets.arrived_on(interface) + self._working.renew(key) for interface, key in keys.items()),
+                *(matches.arrived_on(interface) + self._working.renew(key) for interface, key in keys.items()),
                 nft.verdict(nft.JUMP, "note-original"),
                 fields.has_dscp(packets.ORIGINAL, negated=True) + nft.verdict(nft.ACCEPT),
                 *self._for_twins(lambda twin: self._copies.has(twin) + drop_late),
@@ -105,7 +106,7 @@ class ReceivingRules:
             ],
         )
         revoke = (
-            packets.arrived_on(interface, negated=True)
+            matches.arrived_on(interface, negated=True)
             + self._working.has(key)
             + nft.verdict(nft.JUMP, f"revoke/{self._admitted[interface].name}")
             for interface, key in keys.items()
@@ -114,10 +115,10 @@ class ReceivingRules:
         yield f"copy-from/{peer}", [*revoke, nft.verdict(nft.JUMP, "check-copy"), deliver]
 
     def _note_original(self) -> Iterator[bytes]:
-        yield packets.is_udp_to(self._layout.probe_port) + nft.verdict(nft.ACCEPT)
+        yield matches.is_udp_to(self._layout.probe_port) + nft.verdict(nft.ACCEPT)
         yield nft.verdict(nft.JUMP, "note-answer")
         for interface, admitted in self._admitted.items():
-            yield packets.arrived_on(interface) + nft.verdict(nft.GOTO, f"admit/{admitted.name}")
+            yield matches.arrived_on(interface) + nft.verdict(nft.GOTO, f"admit/{admitted.name}")
 
     def _check_copy(self) -> Iterator[bytes]:
         """Yield the rules that drop a copy, or return to the peer's chain if the copy may be delivered."""
@@ -127,7 +128,7 @@ class ReceivingRules:
         yield from self._for_twins(lambda twin: self._originals.has(twin) + nft.verdict(nft.DROP))
         for interface, admitted in self._admitted.items():
             elsewhere, admit = (
-                packets.arrived_on(interface, negated=True),
+                matches.arrived_on(interface, negated=True),
                 nft.verdict(nft.GOTO, f"pass/{admitted.name}"),
             )
             yield from (elsewhere + rule + admit for rule in self._for_flows(admitted.has))

@@ -20,8 +20,9 @@ from vagus_agent.copies import packets
 from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, Notification
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
+from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nftables as nft
-from vagus_agent.kernel.netlink import attribute, nested
+from vagus_agent.kernel.netlink import attribute
 from vagus_agent.kernel.nft_sets import TimedSet, constant
 from vagus_agent.kernel.nftables import ChainRules
 
@@ -43,7 +44,7 @@ _NOTIFY_IPV6_EVERY_MS: Final = 1000
 _BUDGET_BYTES, _BUDGET_BYTES_PER_S = 256_000, 8_000
 _BUDGET_KEPT_MS: Final = 1000 * _BUDGET_BYTES // _BUDGET_BYTES_PER_S
 
-_META_LENGTH, _AT_MOST = 0, 3
+_META_LENGTH: Final = 0
 
 
 def peer_chain(peer: str) -> str:
@@ -72,7 +73,7 @@ class SendingRules:
             for network, peer in self._layout.networks(fields.version)
         )
         # The kernel sends each copy through this hook again.
-        yield ENTRY_CHAIN, [fields.is_copy() + accept, packets.is_udp_to(self._layout.probe_port) + accept, *by_peer]
+        yield ENTRY_CHAIN, [fields.is_copy() + accept, matches.is_udp_to(self._layout.probe_port) + accept, *by_peer]
         for peer in self._layout.peers:
             yield self.peer_rules(peer, ())
         # These four chains either accept a packet without copying it, or mark it and return to the peer's chain.
@@ -81,8 +82,8 @@ class SendingRules:
             [
                 packets.is_syn() + accept,
                 fields.asked.has((fields.destination,)) + nft.verdict(nft.GOTO, "mark-copy"),
-                packets.is_protocol(socket.IPPROTO_TCP) + nft.verdict(nft.GOTO, PORTS_CHAIN),
-                packets.is_protocol(socket.IPPROTO_UDP) + nft.verdict(nft.GOTO, PORTS_CHAIN),
+                matches.is_protocol(socket.IPPROTO_TCP) + nft.verdict(nft.GOTO, PORTS_CHAIN),
+                matches.is_protocol(socket.IPPROTO_UDP) + nft.verdict(nft.GOTO, PORTS_CHAIN),
                 nft.verdict(nft.GOTO, "check-doubt"),
             ],
         )
@@ -110,13 +111,13 @@ class SendingRules:
         )
 
     def port_rules(self, always_ports: Iterable[int]) -> ChainRules:
-        matches = (packets.has_port(port, source=source) for port in always_ports for source in (False, True))
+        matches = (matches.has_port(port, source=source) for port in always_ports for source in (False, True))
         rules = [match + nft.verdict(nft.GOTO, "mark-copy") for match in matches]
         return PORTS_CHAIN, [*rules, nft.verdict(nft.GOTO, "check-doubt")]
 
     def peer_rules(self, peer: str, routes: Iterable[CopyRoute]) -> ChainRules:
         return peer_chain(peer), [
-            packets.leaves_on(route.interface) + rule for route in routes for rule in self._route_rules(peer, route)
+            matches.leaves_on(route.interface) + rule for route in routes for rule in self._route_rules(peer, route)
         ]
 
     def _route_rules(self, peer: str, route: CopyRoute) -> Iterator[bytes]:
@@ -154,6 +155,4 @@ def _fits(max_bytes: int | None) -> bytes:
     # The kernel compares bytes, so the length must be converted to big-endian first.
     registers = nft.u32(1, nft.REGISTER) + nft.u32(2, nft.REGISTER)
     to_big_endian = nft.expression("byteorder", registers, nft.u32(3, 1), nft.u32(4, 4), nft.u32(5, 4))
-    limit = nested(3, attribute(1, max_bytes.to_bytes(4)))
-    compare = nft.expression("cmp", nft.u32(1, nft.REGISTER), nft.u32(2, _AT_MOST), limit)
-    return nft.meta(_META_LENGTH) + to_big_endian + compare
+    return nft.meta(_META_LENGTH) + to_big_endian + nft.compare(nft.AT_MOST, max_bytes.to_bytes(4))

@@ -10,10 +10,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.copies import packets, receiving, sending
+from vagus_agent.copies import receiving, sending
 from vagus_agent.copies.counts import KernelCounts
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout, table_layout
+from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, attributes, nested
 from vagus_agent.kernel.nftables import BatchStep, ChainRules
@@ -25,7 +26,7 @@ _FAMILIES: Final = {4: nft.IPV4, 6: nft.IPV6}
 # address. Source NAT (priority 100) also runs on input, where it restores a service's address in the replies. So the
 # chains run before source NAT on input, and after it on postrouting.
 _HOOKS: Final = {"input": (1, 99), "forward": (2, 200), "postrouting": (4, 200)}
-_GET_TABLE, _NEW_OBJECT, _GET_OBJECT = 1, 18, 19
+_NEW_OBJECT, _GET_OBJECT = 18, 19
 
 
 def install(layout: TableLayout) -> list[bytes]:
@@ -58,8 +59,7 @@ def is_installed(config: Config) -> bool:
 
 def handles() -> list[bytes]:
     """Return the numbers that the kernel gave the tables. They change whenever a table is replaced."""
-    tables = (table for family in _FAMILIES.values() for table in nft.dump(family, _GET_TABLE))
-    return [table[4] for table in tables if table[1].rstrip(b"\0") == TABLE.encode()]
+    return [handle for family in _FAMILIES.values() if (handle := nft.table_handle(family, TABLE))]
 
 
 def remove() -> None:
@@ -96,12 +96,11 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
     for peer in layout.peers:
         for name in _counters(peer):
             yield _NEW_OBJECT, table + attribute(2, name) + nft.u32(3, nft.COUNTER_OBJECT) + nested(4)
-    incoming = [packets.arrived_on(name) + nft.verdict(nft.GOTO, receiving.ENTRY_CHAIN) for name in layout.interfaces]
-    outgoing = [packets.leaves_on(name) + nft.verdict(nft.GOTO, sending.ENTRY_CHAIN) for name in layout.interfaces]
+    incoming = [matches.arrived_on(name) + nft.verdict(nft.GOTO, receiving.ENTRY_CHAIN) for name in layout.interfaces]
+    outgoing = [matches.leaves_on(name) + nft.verdict(nft.GOTO, sending.ENTRY_CHAIN) for name in layout.interfaces]
     chains = [*sender.chains(), *receiver.chains()]
     for name, (number, priority) in _HOOKS.items():
-        hook = nested(4, nft.u32(1, number), nft.u32(2, priority))
-        yield nft.NEW_CHAIN, table + attribute(3, name) + hook + attribute(7, "filter")
+        yield nft.filter_chain(TABLE, name, number, priority)
     for name, _ in chains:
         yield nft.NEW_CHAIN, table + attribute(3, name)
     yield from _rule_steps([*chains, ("input", incoming), ("forward", incoming), ("postrouting", outgoing)])

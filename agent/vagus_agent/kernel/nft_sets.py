@@ -45,6 +45,15 @@ def packet_field(header: int, offset: int, size: int, data_type: int = NUMBER) -
     return KeyField(size, data_type, lambda register: nft.payload(offset, size, header, register))
 
 
+def address_fields(version: int) -> tuple[KeyField, KeyField]:
+    """Return a packet's source and destination address."""
+    offset, size, data_type = (12, 4, IPV4_ADDRESS) if version == 4 else (8, 16, IPV6_ADDRESS)
+    source, destination = (
+        packet_field(nft.NETWORK_HEADER, start, size, data_type) for start in (offset, offset + size)
+    )
+    return source, destination
+
+
 def constant(number: int) -> KeyField:
     """Return a fixed number, in the host's byte order.
 

@@ -24,9 +24,11 @@ DROP, ACCEPT, JUMP, GOTO, RETURN = 0, 1, -3, -4, -5
 REGISTER: Final = 1
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 COUNTER_OBJECT: Final = 1
+_EQUAL, _NOT_EQUAL, AT_MOST, AT_LEAST = 0, 1, 3, 5
 
 _SUBSYSTEM, _BEGIN, _END = 10, 16, 17
-_GET_RULE, _GET_GENERATION = 7, 16
+_GET_TABLE, _GET_CHAIN, _GET_RULE, _GET_GENERATION = 1, 4, 7, 16
+_DORMANT: Final = 1
 _FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
 # These errors mean that the object does not exist, or that this kernel does not support it.
 _ABSENT_ERRNOS: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
@@ -54,6 +56,27 @@ def commit(family: int, *steps: BatchStep) -> None:
 
 def recreate_table(table: str) -> list[BatchStep]:
     return [(command, attribute(1, table)) for command in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
+
+
+def filter_chain(table: str, chain: str, hook: int, priority: int) -> BatchStep:
+    """Return the command that creates a chain on a hook. The chain accepts packets that none of its rules match."""
+    position = nested(4, u32(1, hook), u32(2, priority))
+    return NEW_CHAIN, attribute(1, table) + attribute(3, chain) + position + attribute(7, "filter")
+
+
+def table_handle(family: int, table: str) -> bytes:
+    """Return the number that the kernel gave the table, or b"" if there is none. A replaced table gets a new number."""
+    return _table(family, table).get(4, b"")
+
+
+def is_dormant(family: int, table: str) -> bool:
+    """Return whether the table exists, but has been turned off."""
+    return bool(int.from_bytes(_table(family, table).get(2, b"")) & _DORMANT)
+
+
+def chain_names(family: int, table: str) -> list[str]:
+    chains = (chain for chain in dump(family, _GET_CHAIN, attribute(1, table)) if chain[1] == _name(table))
+    return [chain[3].rstrip(b"\0").decode(errors="replace") for chain in chains]
 
 
 def remove_table(family: int, table: str) -> None:
@@ -116,7 +139,12 @@ def masked(mask: bytes, xor: bytes = b"") -> bytes:
 
 
 def equals(value: bytes, *, negated: bool = False) -> bytes:
-    return expression("cmp", u32(1, REGISTER), u32(2, int(negated)), nested(3, attribute(1, value)))
+    return compare(_NOT_EQUAL if negated else _EQUAL, value)
+
+
+def compare(operator: int, value: bytes) -> bytes:
+    """Compare the register with `value`, byte by byte. Numbers must therefore be big-endian."""
+    return expression("cmp", u32(1, REGISTER), u32(2, operator), nested(3, attribute(1, value)))
 
 
 def address_in(network: Network, *, source: bool, negated: bool = False) -> bytes:
@@ -165,6 +193,14 @@ def u32(kind: int, value: int) -> bytes:
 
 def u64(kind: int, value: int) -> bytes:
     return attribute(kind, value.to_bytes(8))
+
+
+def _table(family: int, table: str) -> dict[int, bytes]:
+    return next((found for found in dump(family, _GET_TABLE) if found[1] == _name(table)), {})
+
+
+def _name(text: str) -> bytes:
+    return text.encode() + b"\0"
 
 
 def _message(family: int, command: int, flags: int, body: bytes) -> bytes:
