@@ -204,6 +204,9 @@ class TailscaleConfig(Section, frozen=True, kw_only=True):
     socket: str = "/var/run/tailscale/tailscaled.sock"
     interval_s: float = 5.0
     timeout_s: float = 2.0
+    # Apply the tailnet's access rules to packets that arrive through the tunnels that vagus manages. The installers set
+    # this on new nodes. It is off by default, so that an upgrade does not close a port that is in use.
+    enforce_access: bool = False
 
 
 class KubernetesConfig(Section, frozen=True, kw_only=True):

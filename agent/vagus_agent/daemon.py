@@ -30,6 +30,9 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
+from msgspec.structs import replace
+
+from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.changes import clear_after_rollback
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.etcd import EtcdProbe
@@ -153,6 +156,7 @@ class Agent:
         self._create_reporter(config)
         await self._steering.open()
         try:
+            await self._access.start()
             await self._failover.start()
             await self._copies.start()
             self._health.on_restored(restored)
@@ -236,6 +240,7 @@ class Agent:
                     self._cluster,
                     self._unprotected,
                     self._copies,
+                    self._access,
                     self._traffic,
                     self._etcd_state,
                 ),
@@ -251,15 +256,16 @@ class Agent:
         if config.roster is not None:
             loops.append(self._membership.run(self._reporter.publish_presence))
         if config.tailscale is not None:
-            loops.append(self._tailscale.run())
+            loops += [self._tailscale.run(), self._access.run()]
         return loops
 
     async def _reconfigure(self, config: Config) -> None:
         """Switch to `config`.
 
-        The routes are updated first. All components are then updated without an `await`, so that no other task sees a
-        mix of old and new settings.
+        The access rules and the routes are updated first. All components are then updated without an `await`, so that
+        no other task sees a mix of old and new settings.
         """
+        await self._access.reconfigure(config)
         outcome = await self._failover.install_routes(config)
         now = monotonic()
         logs.set_level(config.log_level)
@@ -273,7 +279,7 @@ class Agent:
         self._pacer.reconfigure(config)
         self._tailscale.reconfigure(config)
         self._ports.reconfigure(config)
-        self._wireguard.reconfigure(config, self._settings.file_peer_names)
+        self._configure_tunnels(config)
         self._conntrack_flush.reconfigure(config)
         self._cluster.reconfigure(config)
         self._unprotected.reconfigure(config)
@@ -317,13 +323,18 @@ class Agent:
 
     def _create_tunnels(self, config: Config) -> None:
         self._wireguard = WireGuardService(config, self._keys.probe, self._health.on_restored)
-        self._wireguard.reconfigure(config, self._settings.file_peer_names)
+        self._access = AccessService(
+            config,
+            on_failure_change=lambda: self._configure_tunnels(self._settings.config),
+            warn=partial(self._events.warn_rate_limited, "access", EventKind.STEERING),
+        )
+        self._configure_tunnels(config)
         self._tailscale = TailscaleWatch(
             config,
             blocked=lambda: self._cluster.kept_out,
             on_peers=self._on_tailscale_peers,
             warn=partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING),
-            on_change=lambda: self._obstacles.schedule_check(),
+            on_change=self._on_tailscale_change,
         )
 
     def _create_diagnostics(self, config: Config) -> None:
@@ -335,7 +346,7 @@ class Agent:
             self._prober.routes,
             self._sockets.probe_soon,
         )
-        self._ports = PortService(config, self._links.by_peer, self._links.carriers, self._sockets)
+        self._ports = PortService(config, self._links.by_peer, self._links.carriers, self._sockets, self._access)
         self._unprotected = UnprotectedTraffic(
             config,
             pod_networks=self._cluster.pod_networks,
@@ -449,6 +460,7 @@ class Agent:
             cluster=self._cluster,
             unprotected=self._unprotected,
             copies=self._copies,
+            access=self._access,
             selector=self._selector,
             saver=self._saver,
             membership=self._membership,
@@ -470,6 +482,15 @@ class Agent:
 
     def _etcd_state(self) -> Etcd | None:
         return self._etcd.latest(monotonic()) if self._etcd is not None else None
+
+    def _configure_tunnels(self, config: Config) -> None:
+        # A tunnel without its access rules would let the peers in everywhere, so it gets no peers.
+        peers = () if self._access.has_failed else config.peers
+        self._wireguard.reconfigure(replace(config, peers=peers), self._settings.file_peer_names)
+
+    def _on_tailscale_change(self) -> None:
+        self._obstacles.schedule_check()
+        self._access.read_soon()
 
     def _on_network_event(self) -> None:
         self._sockets.read_mtus()

@@ -615,6 +615,39 @@ class Copies(Message, frozen=True, kw_only=True):
     peers: tuple[PeerCopies, ...] = ()
 
 
+class AccessState(StrEnum):
+    """Whether the tailnet's access rules hold on a node's backup. Sent as text, like `CopySupport`."""
+
+    # The rules keep no peer away from any of the node's ports.
+    UNRESTRICTED = "unrestricted"
+    # The rules are narrower than that, and the kernel applies them to the tunnels that vagus manages.
+    ENFORCED = "enforced"
+    # The rules are narrower, but `tailscale.enforce_access` is false. Peers can bypass them over the backup.
+    NOT_ENFORCED = "not-enforced"
+    # The rules are narrower, but vagus manages none of the node's other paths, and so cannot filter them.
+    UNMANAGED = "unmanaged"
+    # The node has never had rules from Tailscale, so its backup admits only vagus' own ports and replies.
+    NO_RULES = "no-rules"
+    # The node has never had rules from Tailscale, and does not enforce any.
+    UNKNOWN = "unknown"
+    # The kernel refused the nftables rules. The node has removed its peers from the backup, to keep them out.
+    FAILED = "failed"
+
+
+class Access(Message, frozen=True, kw_only=True):
+    """How a node applies the tailnet's access rules to its backup."""
+
+    # An `AccessState` value.
+    state: Text
+    # The kernel's error message, if it has refused the current rules.
+    kernel_error: Text = ""
+    # Set if tailscaled is running and logged in, but the agent cannot get the rules from it. Saved rules still apply.
+    read_error: Text = ""
+    # The number of rules that the agent does not understand. They allow nothing.
+    unknown_rules: Count = 0
+    shields_up: bool = False
+
+
 class Report(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -651,6 +684,8 @@ class Report(Payload, frozen=True, kw_only=True):
     unprotected: Annotated[tuple[Unprotected, ...], Meta(max_length=MAX_UNPROTECTED)] | None = None
     # None if the agent's release is older than 0.4.
     copies: Copies | None = None
+    # None on a node without Tailscale, and if the agent's release is older than 0.5.
+    access: Access | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):

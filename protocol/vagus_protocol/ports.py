@@ -14,6 +14,9 @@ from msgspec import Meta, Struct
 MAX_PREFIXES: Final = 24
 MAX_PORTS: Final = 64
 
+# The `Firewall.kind` of a node that admits only vagus' own ports, because it has never had Tailscale's access rules.
+NO_ACCESS_RULES: Final = "no-access-rules"
+
 Port = Annotated[int, Meta(ge=1, le=65535)]
 # The characters are restricted, because this text becomes part of a command that an operator pastes into a shell.
 _ShellSafeText = Annotated[str, Meta(pattern=r"\A[\w./ -]{0,100}\Z")]
@@ -22,7 +25,7 @@ _ShellSafeText = Annotated[str, Meta(pattern=r"\A[\w./ -]{0,100}\Z")]
 class Firewall(Struct, frozen=True, kw_only=True):
     """Describes the firewall that filters a path's interface."""
 
-    # "ufw", "firewalld", "nftables" or "iptables". Any other value means that the firewall is unknown.
+    # "ufw", "firewalld", "nftables", "iptables" or `NO_ACCESS_RULES`. Any other value means an unknown firewall.
     kind: _ShellSafeText = ""
     interface: _ShellSafeText
     # True if the interface is a tunnel. Only the fleet's nodes can send through a tunnel, so it is safe to open all
@@ -47,6 +50,8 @@ class Query(Struct, frozen=True, kw_only=True, tag="query"):
     # All of the receiver's ports that the sender has found blocked on this path. If this is None, the receiver keeps
     # the list from the previous query.
     blocked: Annotated[tuple[Port, ...], Meta(max_length=64)] | None = None
+    # The address from which the sender connects. Releases before 0.5 leave it empty.
+    source: str = ""
 
 
 class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
@@ -58,6 +63,8 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
     route: str
     # The answering node's firewall. It is included only if the query lists blocked ports.
     firewall: Firewall | None = None
+    # True if the tailnet's access rules close this port to the sender.
+    refused: bool = False
 
 
 class TrafficQuery(Struct, frozen=True, kw_only=True, tag="traffic-query"):

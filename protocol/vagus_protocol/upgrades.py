@@ -21,6 +21,7 @@ from msgspec import Meta, Struct
 from vagus_protocol.codec import Rejected
 
 PATH: Final = "upgrade"
+DEFAULT_PORT: Final = 8119
 # After an upgrade, a node waits this many seconds for the controller to confirm the new release. Without a
 # confirmation, it returns to the previous release.
 TRIAL_S: Final = 300.0

@@ -53,14 +53,17 @@ async def get(
     return status, {name.strip().lower(): value.strip() for name, _, value in fields}
 
 
-async def read_body(reader: asyncio.StreamReader, headers: dict[str, str], limit: int) -> bytes:
+async def read_body(
+    reader: asyncio.StreamReader, headers: dict[str, str], limit: int, *, first_line: bool = False
+) -> bytes:
     """Read the response body after `get`. Raises HttpError if it exceeds `limit` bytes.
 
-    The body may have a Content-Length, be chunked, or end when the connection closes.
+    The body may have a Content-Length, be chunked, or end when the connection closes. With `first_line`, the body is a
+    stream that may never end, and reading stops once the result contains a complete line.
     """
     try:
         if headers.get("transfer-encoding", "").lower() == "chunked":
-            return await _read_chunks(reader, limit)
+            return await _read_chunks(reader, limit, first_line)
         if "content-length" in headers:
             return await reader.readexactly(_parse_size(headers["content-length"], 10, limit))
     except asyncio.IncompleteReadError:
@@ -71,10 +74,12 @@ async def read_body(reader: asyncio.StreamReader, headers: dict[str, str], limit
     while part := await reader.read(1 << 16):
         data += part
         _parse_size(str(len(data)), 10, limit)
+        if first_line and b"\n" in part:
+            break
     return bytes(data)
 
 
-async def _read_chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
+async def _read_chunks(reader: asyncio.StreamReader, limit: int, first_line: bool) -> bytes:
     data = bytearray()
     # Trailers after the last chunk are not read, because the connection is closed anyway.
     while size := _parse_size(
@@ -82,6 +87,8 @@ async def _read_chunks(reader: asyncio.StreamReader, limit: int) -> bytes:
     ):
         data += await reader.readexactly(size)
         await reader.readexactly(2)
+        if first_line and b"\n" in data[-size:]:
+            break
     return bytes(data)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from time import monotonic
 
+from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.copies.service import CopyService
 from vagus_agent.diagnostics.model import AgentStatus
@@ -22,6 +23,7 @@ def collect_status(
     cluster: ClusterService,
     unprotected: UnprotectedTraffic,
     copies: CopyService,
+    access: AccessService,
     traffic: TrafficWatch,
     etcd: Callable[[], Etcd | None],
 ) -> AgentStatus:
@@ -37,6 +39,7 @@ def collect_status(
         pods=cluster.report(monotonic()),
         unprotected=unprotected.report() or (),
         copies=copies.report(),
+        access=access.report,
         etcd=etcd(),
         etcd_peers=traffic.members,
     )

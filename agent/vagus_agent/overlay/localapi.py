@@ -116,7 +116,7 @@ class TailscaleProbe:
         path = self._config.socket
         try:
             async with asyncio.timeout(self._config.timeout_s):
-                response = await _get(path, "status")
+                response = await get(path, "status")
         except TimeoutError:
             return _error_result(f"{path}: tailscaled did not answer in {self._config.timeout_s:g} s")
         except (FileNotFoundError, ConnectionRefusedError):
@@ -132,8 +132,8 @@ async def read_self(tailscale: config.TailscaleConfig) -> TailscaleSelf | None:
     """Return Tailscale's view of this node, or None if tailscaled does not answer or the answer cannot be parsed."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
-            status = _decoder.decode(await _get(tailscale.socket, "status?peers=false"))
-            prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
+            status = _decoder.decode(await get(tailscale.socket, "status?peers=false"))
+            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=_Prefs)
         own_status = status.self or _PeerStatus()
         return TailscaleSelf(
             state=status.backend_state[:_MAX_TEXT],
@@ -150,8 +150,8 @@ async def read_view(tailscale: config.TailscaleConfig, peers: Mapping[str, Seque
     """Return what Tailscale reports about this node and `peers`, or None if tailscaled does not answer."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
-            status = _decoder.decode(await _get(tailscale.socket, "status"))
-            prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
+            status = _decoder.decode(await get(tailscale.socket, "status"))
+            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=_Prefs)
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
     routes, found = _PeerRoutes((status.peer or {}).values()), {}
@@ -167,11 +167,11 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     """Return the services that tailscaled provides itself, such as SSH, or None if it does not answer."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
-            prefs = msgspec.json.decode(await _get(tailscale.socket, "prefs"), type=_Prefs)
+            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=_Prefs)
             serve = None
             # This API endpoint is missing if Tailscale was built without `tailscale serve`.
             with suppress(http.HttpError):
-                serve = msgspec.json.decode(await _get(tailscale.socket, "serve-config"), type=_ServeConfig | None)
+                serve = msgspec.json.decode(await get(tailscale.socket, "serve-config"), type=_ServeConfig | None)
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
     configs = (serve, *(serve.foreground or {}).values()) if serve is not None else ()
@@ -181,13 +181,14 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     return TailscaleServices(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat)
 
 
-async def _get(path: str, resource: str) -> bytes:
+async def get(path: str, resource: str, *, first_line: bool = False) -> bytes:
+    """Return the body of a LocalAPI resource. Raises OSError and HttpError. The caller sets the timeout."""
     reader, writer = await asyncio.open_unix_connection(path)
     with http.aborting(writer):
         status, headers = await http.get(reader, writer, "local-tailscaled.sock", f"/localapi/v0/{resource}")
         if status != 200:
             raise http.HttpError(f"returned {status}, expected 200")
-        return await http.read_body(reader, headers, MAX_RESPONSE_BYTES)
+        return await http.read_body(reader, headers, MAX_RESPONSE_BYTES, first_line=first_line)
 
 
 def parse_status(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from vagus_agent.links.obstacle import Obstacle, add_capability
-from vagus_protocol.ports import Firewall
+from vagus_protocol.ports import NO_ACCESS_RULES, Firewall
 
 _KNOWN_FIREWALLS: Final = ("ufw", "firewalld", "nftables", "iptables")
 
@@ -26,7 +26,10 @@ class PortBlock(NamedTuple):
 def blocked(block: PortBlock) -> Obstacle:
     node, kind = block.client if block.outgoing else block.server, block.firewall.kind
     traffic = f"new connections from {block.client} to {_format_ports(block.ports)} of {block.server} over {block.path}"
-    if kind in _KNOWN_FIREWALLS:
+    if kind == NO_ACCESS_RULES:
+        text = f"{node} has no access rules from Tailscale yet, so it blocks {traffic}"
+        remedy = f"run `vagus-agent doctor` on {node}"
+    elif kind in _KNOWN_FIREWALLS:
         text, remedy = f"the firewall of {node} ({kind}) blocks {traffic}", f"on {node}, run `{open_command(block)}`"
         if kind == "nftables":
             remedy += ", and make it permanent in /etc/nftables.conf"

@@ -19,6 +19,8 @@ depends on what happened on the other paths:
   - If the port fails on all paths, it is *unreachable*. No path is blamed.
   - If all other paths are dead, there is nothing to compare with. The port then counts as blocked only if its service
     is known to exist and the port was not already unreachable.
+
+A port that the tailnet's access rules close is never blocked, on any path. The peer reports this, and the inquiry ends.
 """
 
 from __future__ import annotations
@@ -223,6 +225,9 @@ class PortVerifier:
         if (port := self._ports.get(syn.target)) is None:
             return
         port.probed[syn.path] = now
+        if answer is not None and answer.refused:
+            port.blocked, port.unreachable, port.filtered = {}, True, False
+            return
         excused = answer is not None and (answer.overloaded or not paths.is_alive(answer.route))
         if outcome is None or excused or not paths.is_testable(syn.path):
             return

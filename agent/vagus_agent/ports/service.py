@@ -12,22 +12,25 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, 
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from ipaddress import ip_address
 from math import inf
 from time import monotonic
 from typing import Final
 
 import msgspec
 
+from vagus_agent.access.service import AccessService
 from vagus_agent.config import Config, Peer
 from vagus_agent.kernel.host import command_output, is_tunnel
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.overlay.policy import TCP
 from vagus_agent.ports import findings, firewall, syn, usage
 from vagus_agent.ports.findings import PortBlock
 from vagus_agent.ports.proof import PathHealth, PeerPathHealth, PortTarget, PortVerifier, SavedPort, Syn, SynOutcome
 from vagus_protocol.messages import Etcd, LinkState
-from vagus_protocol.ports import Answer, Firewall, Query, TrafficAnswer, TrafficQuery
+from vagus_protocol.ports import NO_ACCESS_RULES, Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
 from vagus_runtime.json_file import JsonFile
 
@@ -73,11 +76,13 @@ class PortService:
         links: Mapping[str, Sequence[LinkMonitor]],
         carriers: Callable[[], Mapping[str, str]],
         sockets: ProbeSockets,
+        access: AccessService,
     ) -> None:
         self._config = config
         self._links = links
         self._carriers = carriers
         self._sockets = sockets
+        self._access = access
         self._peers: dict[str, _PeerPorts] = {}
         self._file = JsonFile(config.state_dir, "ports.json", dict[str, list[SavedPort]])
         self._permitted = True
@@ -285,7 +290,8 @@ class PortService:
     # --- messages between agents -------------------------------------------------------------------------------------
 
     async def _query(self, peer: str, probe: Syn, blocked: tuple[int, ...] | None, timeout_s: float) -> Answer | None:
-        query = Query(id=secrets.randbits(48), address=probe.target.address, port=probe.target.port, blocked=blocked)
+        source, address, port = probe.target
+        query = Query(id=secrets.randbits(48), source=source, address=address, port=port, blocked=blocked)
         answer = self._queries[peer, query.id] = asyncio.Future[Answer]()
         try:
             self._sockets.enclose(peer, probe.path, msgspec.json.encode(query))
@@ -309,9 +315,14 @@ class PortService:
             waiting.set_result(message)
 
     async def _answer_query(self, peer: _PeerPorts, path: str, query: Query) -> None:
-        name, own_firewall = peer.settings.name, None
+        name, own_firewall, interface = peer.settings.name, None, self._interface(path)
+        # A rule may have just changed. The peer asks several times before it takes the port for blocked.
+        self._access.read_soon()
         if query.blocked:
-            own_firewall = await self._firewalls.find(self._interface(path), query.address, query.blocked, "input")
+            if self._access.lacks_rules_on(interface):
+                own_firewall = Firewall(kind=NO_ACCESS_RULES, interface=interface)
+            else:
+                own_firewall = await self._firewalls.find(interface, query.address, query.blocked, "input")
             sources = [str(item) for item in peer.settings.addresses if (item.version == 6) == (":" in query.address)]
             block = PortBlock(name, self._config.node, path, query.blocked, sources, own_firewall)
             peer.inbound[path] = block, monotonic() + 3 * _REPORT_S
@@ -328,8 +339,18 @@ class PortService:
                 overloaded=any(item.overloaded for item in listeners),
                 route=self._carriers().get(name, ""),
                 firewall=own_firewall,
+                refused=self._is_refused(query),
             )
             self._sockets.enclose(name, path, msgspec.json.encode(answer))
+
+    def _is_refused(self, query: Query) -> bool:
+        policy = self._access.policy
+        try:
+            return policy is not None and not policy.admits(
+                ip_address(query.source), ip_address(query.address), TCP, query.port
+            )
+        except ValueError:
+            return False
 
 
 class _FirewallCache:

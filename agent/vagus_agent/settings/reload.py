@@ -25,6 +25,7 @@ _LIVE_PROBE_KEYS: Final = frozenset(
     }
 )
 _LIVE_STEERING_KEYS: Final = frozenset({"recheck_s"})
+_LIVE_TAILSCALE_KEYS: Final = frozenset({"enforce_access"})
 _LIVE_PATH_KEYS: Final = frozenset({"idle_interval_s", "metered"})
 
 
@@ -37,8 +38,9 @@ def plan(running: Config, loaded: Config) -> ReloadPlan[Config]:
     live = [key for key in changed if key in _LIVE_KEYS]
     needs_restart = [key for key in changed if key not in _LIVE_KEYS]
     updates: dict[str, object] = {key: getattr(loaded, key) for key in live}
-    for table, settings in (("probe", _LIVE_PROBE_KEYS), ("steering", _LIVE_STEERING_KEYS)):
-        if table in needs_restart:
+    tables = {"probe": _LIVE_PROBE_KEYS, "steering": _LIVE_STEERING_KEYS, "tailscale": _LIVE_TAILSCALE_KEYS}
+    for table, settings in tables.items():
+        if table in needs_restart and None not in (getattr(running, table), getattr(loaded, table)):
             needs_restart.remove(table)
             updates[table], applied, deferred = _merge_section(
                 getattr(running, table), getattr(loaded, table), settings, f"{table}."

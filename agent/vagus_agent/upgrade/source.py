@@ -15,11 +15,10 @@ from vagus_agent.upgrade import UpgradeError
 from vagus_agent.uplink.membership import with_roster
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
-from vagus_protocol.upgrades import State, Status, UpgradeAnswer
+from vagus_protocol.upgrades import DEFAULT_PORT, State, Status, UpgradeAnswer
 from vagus_runtime import tls
 from vagus_runtime.text import UnusableFile
 
-PORT: Final = 8119
 _TIMEOUT_S: Final = 20.0
 _MAX_ANSWER_BYTES: Final = 1 << 16
 _MAX_FILE_BYTES: Final = 1 << 28
@@ -30,7 +29,7 @@ def parse_address(text: str) -> tuple[str, int]:
     try:
         url = urlsplit(f"//{text}")
         if url.hostname and url.netloc == text and all(char.isalnum() or char in ".-_:[]" for char in text):
-            return url.hostname, url.port or PORT
+            return url.hostname, url.port or DEFAULT_PORT
     except ValueError:
         pass
     raise UpgradeError(f"--controller {text!r}: expected HOST or HOST:PORT, with an IPv6 address in brackets")
@@ -46,7 +45,7 @@ class ReleaseSource:
     def __init__(self, settings: Path, controller: str = "") -> None:
         config = load(settings)
         self._node, self._key = config.node, load_keys(config).node
-        brokers = [(broker.host, PORT) for broker in with_roster(config).mqtt.brokers]
+        brokers = [(broker.host, DEFAULT_PORT) for broker in with_roster(config).mqtt.brokers]
         self._addresses = [parse_address(controller)] if controller else list(dict.fromkeys(brokers))
         try:
             self._tls = tls.context(config.mqtt.ca_file)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
 
+from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.certificates import to_report
 from vagus_agent.collectors.clock import read_clocks
@@ -57,6 +58,7 @@ class ReportSources:
     cluster: ClusterService
     unprotected: UnprotectedTraffic
     copies: CopyService
+    access: AccessService
     selector: PathSelector
     saver: StateSaver
     membership: Membership
@@ -175,6 +177,7 @@ class Reporter:
             pods=sources.cluster.report(now),
             unprotected=sources.unprotected.report(),
             copies=sources.copies.report(),
+            access=sources.access.report,
         )
 
     def _publish(self, message: Report, now: float) -> int:

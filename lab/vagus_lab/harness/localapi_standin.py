@@ -1,7 +1,7 @@
 """A stand-in for Tailscale's LocalAPI, because the lab's overlay is wireguard-go, which has no such API.
 
-It serves GET /localapi/v0/status and /localapi/v0/prefs on the Unix socket ARGV[1]. The lab writes the overlay's state
-to the JSON file ARGV[2]:
+It serves GET /localapi/v0/status, /localapi/v0/prefs and the first message of /localapi/v0/watch-ipn-bus on the Unix
+socket ARGV[1]. The tailnet has the default policy. The lab writes the overlay's state to the JSON file ARGV[2]:
 
     {"backend": "Running", "self": {...}, "prefs": {...},
      "peers": [{"name", "ips", "routes", "key", "path", "endpoint", "since"}]}
@@ -95,6 +95,19 @@ def status() -> dict[str, Any]:
     }
 
 
+def network_map() -> dict[str, Any]:
+    def node(ips: list[str], routes: list[str]) -> dict[str, Any]:
+        addresses = [f"{ip}/{128 if ':' in ip else 32}" for ip in ips]
+        return {"Addresses": addresses, "AllowedIPs": [*addresses, *routes]}
+
+    state = read_state()
+    return {
+        "SelfNode": node(state["self"]["TailscaleIPs"], []),
+        "Peers": [node(peer["ips"], peer["routes"]) for peer in state["peers"]],
+        "PacketFilterRules": [{"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": 0, "Last": 65535}}]}],
+    }
+
+
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
@@ -106,6 +119,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             code, body = "200 OK", json.dumps(status()).encode()
         elif (method, target) == ("GET", "/localapi/v0/prefs") and (prefs := read_state().get("prefs")):
             code, body = "200 OK", json.dumps(prefs).encode()
+        elif (method, target.partition("?")[0]) == ("GET", "/localapi/v0/watch-ipn-bus"):
+            code, body = "200 OK", json.dumps({"NetMap": network_map()}).encode() + b"\n"
         else:
             code, body = "404 Not Found", b"not found (lab stand-in)"
         writer.write(

@@ -89,8 +89,8 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
-    AGENT: "config settings kernel collectors overlay links wireguard routing netfilter ports copies cluster "
-    "unprotected failover uplink diagnostics upgrade daemon __main__",
+    AGENT: "config settings kernel collectors overlay links wireguard routing netfilter access ports copies "
+    "cluster unprotected failover uplink diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock fleet detect outbox failover moves leader incidents engine_text engine commands_text "
@@ -316,7 +316,8 @@ PURE_MODULES = (
     *within(
         AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
     ),
-    *within(f"{AGENT}.overlay", "checks ranges mtu firewall_text"),
+    *within(f"{AGENT}.overlay", "checks ranges mtu firewall_text policy"),
+    *within(f"{AGENT}.access", "plan"),
     *within(f"{AGENT}.links", "link prober pace route_check obstacle table"),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),

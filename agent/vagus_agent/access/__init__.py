@@ -1,0 +1,9 @@
+"""Applies the tailnet's access rules to the backup, so that the backup admits only what Tailscale admits.
+
+The kernel filters the packets, so the rules also hold while the agent is stopped.
+
+- `plan` decides which packets the tunnels admit. It does no I/O.
+- `table` installs a plan as an nftables table.
+- `saved` keeps the last rules on disk, for a reboot during an outage.
+- `service` runs these modules inside the agent, and gets the rules from `overlay/netmap.py`.
+"""

@@ -1,0 +1,154 @@
+"""Reads this node's access rules from tailscaled. They are part of its *network map*, for which there are two sources:
+
+- Up to Tailscale 1.102, any user gets the map in the first message of the LocalAPI's event stream.
+- Later versions give the map only to root. The systemd unit vagus-netmap.socket then runs `tailscale debug netmap` for
+  the agent, which gets no other privilege that way.
+
+The LocalAPI's `debug-packet-filter-rules` is not used, because it can return outdated rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from vagus_agent.collectors import http
+from vagus_agent.config import TailscaleConfig
+from vagus_agent.overlay import localapi
+from vagus_agent.overlay.policy import EVERYWHERE, TailnetDevice, TailnetPolicy, parse_rule
+from vagus_protocol.json_text import from_json
+
+ROOT_SOCKET: Final = "/run/vagus-netmap.sock"
+# The mask asks for the network map, without private keys.
+_EVENT_STREAM: Final = "watch-ipn-bus?mask=24"
+# Seconds for the answer from `ROOT_SOCKET`. systemd starts a process for each request, which is slow on a busy Pi.
+_ROOT_TIMEOUT_S: Final = 10.0
+
+
+class PolicyReading(NamedTuple):
+    """What tailscaled says about access. All fields are empty if it does not answer."""
+
+    # None unless tailscaled is running and logged in.
+    policy: TailnetPolicy | None = None
+    # This is a local preference, so tailscaled knows it even without a policy.
+    shields_up: bool = False
+    # Why a running, logged-in tailscaled gave no policy.
+    error: str = ""
+
+
+class _Node(Struct, rename="pascal"):
+    addresses: list[str] | None = None
+    allowed_ips: list[str] | None = msgspec.field(name="AllowedIPs", default=None)
+    cap_map: dict[str, msgspec.Raw] | None = None
+    is_jailed: bool = False
+
+
+class _NetworkMap(Struct, rename="pascal"):
+    """The fields that we use from NetworkMap in Tailscale's package netmap. Go encodes an empty list as null.
+
+    The first three fields are required. If Tailscale renamed one, the map would otherwise seem to allow nothing.
+    """
+
+    self_node: _Node
+    peers: list[_Node] | None
+    packet_filter_rules: list[object] | None
+    # True if tailscaled has loaded the map from its own disk cache. The agent's saved rules may then be newer.
+    cached: bool = False
+
+
+class _Event(Struct, rename="pascal"):
+    net_map: _NetworkMap | None = None
+
+
+class _BackendStatus(Struct, rename="pascal"):
+    backend_state: str
+
+
+class _AccessPrefs(Struct, rename="pascal"):
+    advertise_routes: list[str] | None = None
+    shields_up: bool = False
+
+
+class _NoSource(Exception):
+    """Neither source gave a network map."""
+
+
+async def read_policy(tailscale: TailscaleConfig, root_socket: str = ROOT_SOCKET) -> PolicyReading:
+    """Ask tailscaled for this node's access rules. This function never raises."""
+    try:
+        prefs = from_json(await _get(tailscale, "prefs"), _AccessPrefs)
+        reading = without_policy = PolicyReading(shields_up=prefs.shields_up)
+        if await _is_running(tailscale):
+            try:
+                if not (network_map := await _read_map(tailscale, root_socket)).cached:
+                    reading = reading._replace(policy=_to_policy(network_map, prefs))
+            except _NoSource as error:
+                reading = reading._replace(error=str(error))
+            except ValueError as error:
+                reading = reading._replace(error=f"cannot parse Tailscale's network map: {error}")
+            # Ask again, because a node that has just been logged out can have an empty map, or none.
+            if not await _is_running(tailscale):
+                return without_policy
+        return reading
+    except (OSError, http.HttpError, msgspec.MsgspecError):
+        return PolicyReading()
+
+
+async def _get(tailscale: TailscaleConfig, resource: str, *, first_line: bool = False) -> bytes:
+    async with asyncio.timeout(tailscale.timeout_s):
+        return await localapi.get(tailscale.socket, resource, first_line=first_line)
+
+
+async def _is_running(tailscale: TailscaleConfig) -> bool:
+    return from_json(await _get(tailscale, "status?peers=false"), _BackendStatus).backend_state == "Running"
+
+
+async def _read_map(tailscale: TailscaleConfig, root_socket: str) -> _NetworkMap:
+    with suppress(OSError, http.HttpError, msgspec.MsgspecError):
+        first_event = (await _get(tailscale, _EVENT_STREAM, first_line=True)).partition(b"\n")[0]
+        if (network_map := from_json(first_event, _Event).net_map) is not None:
+            return network_map
+    try:
+        async with asyncio.timeout(_ROOT_TIMEOUT_S):
+            reader, writer = await asyncio.open_unix_connection(root_socket)
+            with http.aborting(writer):
+                output = await http.read_body(reader, {}, localapi.MAX_RESPONSE_BYTES)
+        return from_json(output, _NetworkMap)
+    except TimeoutError:
+        cause = f"did not answer in {_ROOT_TIMEOUT_S:g} s"
+    except OSError as error:
+        cause = f"cannot be opened ({error.strerror or error})"
+    except http.HttpError as error:
+        cause = str(error)
+    except msgspec.MsgspecError as error:
+        cause = f"sent no usable network map ({error})"
+    raise _NoSource(f"tailscaled does not give its rules to the agent's user, and {root_socket} {cause}")
+
+
+def _to_policy(network_map: _NetworkMap, prefs: _AccessPrefs) -> TailnetPolicy:
+    holders: defaultdict[str, list[str]] = defaultdict(list)
+    for peer in network_map.peers or ():
+        for capability in peer.cap_map or ():
+            holders[capability] += peer.addresses or ()
+    rules = [parse_rule(rule, holders) for rule in network_map.packet_filter_rules or ()]
+    return TailnetPolicy(
+        rules=tuple(rule for rule in rules if rule is not None and rule.sources and rule.targets),
+        addresses=tuple(str(ip_network(text).network_address) for text in network_map.self_node.addresses or ()),
+        # vagus never moves an exit node's traffic, so the backup does not need to admit it.
+        routes=tuple(str(ip_network(text)) for text in prefs.advertise_routes or () if text not in EVERYWHERE),
+        devices=tuple(map(_to_device, network_map.peers or ())),
+        shields_up=prefs.shields_up,
+        unknown_rules=sum(rule is None for rule in rules),
+    )
+
+
+def _to_device(node: _Node) -> TailnetDevice:
+    own = node.addresses or []
+    routes = tuple(text for text in node.allowed_ips or () if text not in own and text not in EVERYWHERE)
+    return TailnetDevice(tuple(text.partition("/")[0] for text in own), routes, node.is_jailed)
