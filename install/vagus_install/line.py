@@ -247,6 +247,9 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     command. Return the merged settings, and instructions for the user if the merge is not possible.
     """
     system, existing = run.system, run.system.read(AGENT_TOML)
+    if existing is not None and not settings.enforces_access(existing_settings(system) or {}):
+        # The access rules could close a port that is in use over the backup, so only the user may turn them on.
+        offered = offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False))
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []
     assert existing is not None

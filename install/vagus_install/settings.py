@@ -14,6 +14,7 @@ Table = Mapping[str, Any]
 
 OVERLAY: Final = "overlay"
 BACKUP: Final = "backup"
+ENFORCE_ACCESS: Final = "enforce_access"
 _CLUSTER_KEYS: Final = ("admit_backup", "rebind_vxlan", "snat_pods", "keep_tailscale_out", "route_pods")
 
 
@@ -29,6 +30,7 @@ def agent_tables(
     tailscale: bool,
     cluster: bool,
     containers: bool,
+    enforce_access: bool = False,
 ) -> dict[str, Any]:
     """Return the content of agent.toml as a dict.
 
@@ -37,6 +39,8 @@ def agent_tables(
     """
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
     host_changes = dict.fromkeys(_CLUSTER_KEYS * cluster + ("snat_containers",) * containers, True)
+    # Releases before 0.5 reject this key, so it is left out if it is false.
+    access = {ENFORCE_ACCESS: True} if enforce_access else {}
     return {
         "fleet": fleet,
         "node": node,
@@ -46,7 +50,7 @@ def agent_tables(
         "paths": paths,
         **({"roster": {"networks": [*map(str, roster)]}} if roster is not None else {}),
         "mqtt": {**files, "brokers": [*brokers]},
-        **({"tailscale": {"path": OVERLAY}} if tailscale else {}),
+        **({"tailscale": {"path": OVERLAY, **access}} if tailscale else {}),
         **({"cluster": host_changes} if host_changes else {}),
     }
 
@@ -63,6 +67,16 @@ def broker_entry(host: object, port: int, peer: str = "", path: str = BACKUP) ->
 def tunnels(settings: Table) -> list[Table]:
     """Return the paths whose interface vagus creates."""
     return [path for path in settings.get("paths", ()) if "tunnel" in path]
+
+
+def enforces_access(settings: Table) -> bool:
+    tailscale = settings.get("tailscale")
+    return isinstance(tailscale, Mapping) and tailscale.get(ENFORCE_ACCESS) is True
+
+
+def with_enforce_access(text: str, *, enforce: bool) -> str:
+    """Return agent.toml with `tailscale.enforce_access` turned on, or without that key. Raises InstallError."""
+    return toml_text.set_values(text, "tailscale", {ENFORCE_ACCESS: enforce or None})
 
 
 def port(path: Table) -> int:

@@ -66,6 +66,7 @@ def agent_toml(
         tailscale=tailscale,
         cluster=join.keep_addresses,
         containers=join.keep_addresses,
+        enforce_access=True,
     )
     return _HEADER + toml_text.dumps(tables, _COMMENTS)
 

@@ -96,6 +96,17 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
     assert by_ansible.files() == machine.files()
 
 
+@pytest.mark.parametrize("edit", ["", "# mine\n"])
+@pytest.mark.parametrize("enforced", [False, True])
+def test_joining_again_leaves_the_enforcement_of_access_rules_as_it_is(machine, enforced, edit):
+    earlier = offered_node()
+    join(machine, earlier._replace(settings=settings.with_enforce_access(earlier.settings, enforce=enforced)))
+    machine.put(AGENT_TOML, machine.read(AGENT_TOML) + edit)
+    join(machine, offered_node(addresses=("10.99.0.7",)))
+    written = tomllib.loads(machine.read(AGENT_TOML))
+    assert (written["addresses"], settings.enforces_access(written)) == (["10.99.0.7"], enforced)
+
+
 def test_check_mode_lists_the_same_changes_that_a_real_run_makes(machine):
     checked, applied, repeated = InstallRun(machine, check=True), InstallRun(machine), InstallRun(machine)
     node.apply(checked, offered_node(), machine.shipped())

@@ -167,6 +167,7 @@ def test_joined_node_tries_to_reach_the_broker_over_the_backup_network_first(tmp
     config = load(file)
     assert (config.node, config.site, config.paths[-1].endpoint) == ("tokyo", tokyo.site, tokyo.endpoint)
     assert [path.name for path in config.paths] == ["overlay", "backup"][not tailscale :]
+    assert (config.tailscale is not None and config.tailscale.enforce_access) == tailscale
     assert [(broker.host, broker.peer) for broker in config.mqtt.brokers] == [
         ("10.88.0.1", "austin"),
         ("austin.example.org", ""),
