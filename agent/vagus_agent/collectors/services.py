@@ -12,7 +12,7 @@ import errno
 import functools
 import socket
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
@@ -53,20 +53,25 @@ class ServiceChecks:
         """Return the latest result of each check that has run, in configuration order."""
         return tuple(self._latest[check.name] for check in self._checks if check.name in self._latest)
 
-    def verify(self, peer: str, on_done: Callable[[tuple[str, ...]], None]) -> None:
+    def verify(self, peer: str, on_done: Callable[[tuple[str, ...]], None], closed_ports: Collection[int] = ()) -> None:
         """Run all checks of `peer` immediately.
 
         `on_done` receives the names of the checks that passed last time and fail now. `on_done` is not called if the
         peer has no checks, or if `verify` is called again for the same peer before the checks finish.
+
+        A check of one of the `closed_ports` never counts as failed, because the tailnet's rules close them on purpose.
         """
         if (running := self._verifying.pop(peer, None)) is not None:
             running.cancel()
         checks = [check for check in self._checks if check.peer == peer]
         if checks:
-            self._verifying[peer] = asyncio.get_running_loop().create_task(self._verify(checks, on_done))
+            excused = {check.name for check in checks if _CheckTarget(check).port in closed_ports}
+            self._verifying[peer] = asyncio.get_running_loop().create_task(self._verify(checks, excused, on_done))
 
-    async def _verify(self, checks: Sequence[config.CheckConfig], on_done: Callable[[tuple[str, ...]], None]) -> None:
-        passed_before = {service.name for service in self.latest() if service.ok}
+    async def _verify(
+        self, checks: Sequence[config.CheckConfig], excused: set[str], on_done: Callable[[tuple[str, ...]], None]
+    ) -> None:
+        passed_before = {service.name for service in self.latest() if service.ok} - excused
         capped = [replace(check, timeout_s=min(check.timeout_s, _VERIFY_TIMEOUT_S)) for check in checks]
         services = await asyncio.gather(*(run_check(check, self._addresses) for check in capped))
         for service in services:

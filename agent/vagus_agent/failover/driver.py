@@ -228,7 +228,7 @@ class FailoverDriver:
         for peer, path in self._selector.pop_verify_requests():
             self._sockets.verify(peer, path)
             self._ports.retest(peer, path)
-            self._checks.verify(peer, partial(self._on_checks, peer, path))
+            self._checks.verify(peer, partial(self._on_checks, peer, path), self._ports.refused(peer))
         for event in self._selector.pop_events():
             self._publish_event(event.kind, event.text, _LOG_LEVELS[event.level], event.peer)
         if (observed := self._selector.pop_observed()) is not None:

@@ -62,7 +62,7 @@ class _NetworkMap(Struct, rename="pascal"):
     cached: bool = False
 
 
-class _Event(Struct, rename="pascal"):
+class _BusMessage(Struct, rename="pascal"):
     net_map: _NetworkMap | None = None
 
 
@@ -112,7 +112,7 @@ async def _is_running(tailscale: TailscaleConfig) -> bool:
 async def _read_map(tailscale: TailscaleConfig, root_socket: str) -> _NetworkMap:
     with suppress(OSError, http.HttpError, msgspec.MsgspecError):
         first_event = (await _get(tailscale, _EVENT_STREAM, first_line=True)).partition(b"\n")[0]
-        if (network_map := from_json(first_event, _Event).net_map) is not None:
+        if (network_map := from_json(first_event, _BusMessage).net_map) is not None:
             return network_map
     try:
         async with asyncio.timeout(_ROOT_TIMEOUT_S):

@@ -119,6 +119,8 @@ class _PortState:
     # True once the tests have confirmed that the service is listening, but that no path can reach its port.
     filtered: bool = False
     active: bool = False
+    # The paths on which the last SYN failed because the tailnet's access rules close the port.
+    refused_on: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -159,6 +161,9 @@ class PortVerifier:
     def filtered(self) -> list[PortTarget]:
         """Return the ports that are in use, but that new connections cannot reach over any path."""
         return [target for target, port in self._ports.items() if port.filtered and port.active]
+
+    def refused(self) -> list[PortTarget]:
+        return [target for target, port in self._ports.items() if port.refused_on]
 
     def set_targets(self, targets: Iterable[PortTarget], current: str, now: float) -> None:
         """Update the ports to probe. `targets` lists the ports in use now, most important first."""
@@ -227,7 +232,10 @@ class PortVerifier:
         port.probed[syn.path] = now
         if answer is not None and answer.refused:
             port.blocked, port.unreachable, port.filtered = {}, True, False
+            port.refused_on.add(syn.path)
             return
+        if answer is not None or outcome is SynOutcome.OPEN:
+            port.refused_on.discard(syn.path)
         excused = answer is not None and (answer.overloaded or not paths.is_alive(answer.route))
         if outcome is None or excused or not paths.is_testable(syn.path):
             return

@@ -112,6 +112,10 @@ class PortService:
         if peer in self._peers:
             self._peers[peer].verifier.retest(path)
 
+    def refused(self, peer: str) -> tuple[int, ...]:
+        """Return the peer's ports that this node uses, and that the tailnet's access rules close."""
+        return _port_numbers(self._peers[peer].verifier.refused()) if peer in self._peers else ()
+
     def obstacles(self, link: LinkMonitor) -> list[Obstacle]:
         peer = self._peers.get(link.peer)
         if peer is None or not _is_alive(link):

@@ -228,6 +228,11 @@ def test_only_service_checks_that_start_failing_after_a_move_count_against_the_m
             await eventually(lambda: len(results) == 4)
             assert all(service.ok for service in checks.latest()), "the newer verification must replace the older one"
 
+            # Neither does a check of a port that the tailnet's rules close.
+            web.response = broken.response = http_response("500 Oops")
+            checks.verify("pi-2", results.append, closed_ports=[web.port])
+            await eventually(lambda: results[4:] == [("broken",)])
+
     asyncio.run(main())
 
 

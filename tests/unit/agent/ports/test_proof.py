@@ -32,6 +32,7 @@ class PortCheckHarness:
         self.down: set[str] = set()
         self.current = self.route = "overlay"
         self.listening, self.overloaded, self.metered, self.loss = True, False, False, 0.0
+        self.refused = False
         self.sent: list[tuple[float, Syn]] = []
         self.ever_blocked: set[str] = set()
         self._old_peer = old_peer
@@ -70,7 +71,9 @@ class PortCheckHarness:
             outcome = SynOutcome.UNANSWERED
         if outcome is SynOutcome.OPEN or self._old_peer or syn.path in self.silent:
             return outcome, None
-        return outcome, Answer(listening=self.listening, overloaded=self.overloaded, route=self.route)
+        return outcome, Answer(
+            listening=self.listening, overloaded=self.overloaded, route=self.route, refused=self.refused
+        )
 
 
 @pytest.fixture(params=[False, True], ids=["current peer", "peer of 0.2"])
@@ -122,6 +125,30 @@ def test_port_that_is_blocked_on_every_path_is_reported_only_while_it_is_in_use(
     pair.filters = {}
     pair.run(60)
     assert not pair.proof.filtered()
+
+
+@pytest.mark.parametrize("closed_on", [["overlay"], PATHS], ids=["backup open", "rules enforced"])
+def test_port_that_the_tailnet_closes_is_neither_blocked_nor_reported(closed_on: list[str]) -> None:
+    pair = PortCheckHarness()
+    pair.run(70)
+    pair.filters, pair.refused = dict.fromkeys(closed_on, SynOutcome.UNANSWERED), True
+    pair.run(200)
+    pair.kill_overlay()
+    pair.run(200)
+    pair.silent = pair.down = set()
+    pair.run(200)
+    assert (pair.ever_blocked, pair.proof.filtered(), pair.proof.refused()) == (set(), [], [ETCD])
+    pair.filters, pair.refused = {}, False
+    pair.run(80)
+    assert not pair.proof.refused()
+
+
+def test_blocked_port_is_released_once_the_peer_says_that_the_tailnet_closes_it() -> None:
+    pair = PortCheckHarness()
+    pair.filters = {"overlay": SynOutcome.UNANSWERED}
+    assert pair.run(110) == {"overlay"}
+    pair.refused = True
+    assert not pair.run(30)
 
 
 def test_stopped_service_is_not_mistaken_for_a_firewall(pair: PortCheckHarness) -> None:
