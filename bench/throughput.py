@@ -6,12 +6,15 @@ wireguard-go. There are three uplinks:
   unlimited   a neighbour of the VPS, without delay. The CPU limits the transfer, so this shows what the rules cost.
   10, 1       a Pi at a round trip of 40 ms. Its router sends this many Mbit/s for both paths together, so every copy
               takes bandwidth from the transfer.
+
+With `--compare access`, copies stay on, and `tailscale.enforce_access` takes turns under a policy of 50 single ports.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import signal
 import statistics
 import sys
 import time
@@ -20,8 +23,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import table
-from vagus_lab.copies import copies_match, copy_reports, reload_copy_settings
-from vagus_lab.fleet import CONTROLLER, REPORT_S, VPS, HistorySince, until, until_healthy
+from vagus_lab.copies import copies_match, copy_reports
+from vagus_lab.fleet import CONTROLLER, REPORT_S, VPS, HistorySince, fleet, until, until_healthy
 from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.routers import RouterSpec
@@ -32,6 +35,10 @@ _HOMES: Final = {_PI.site: RouterSpec(delay_s=0.02)}
 UPLINKS: Final = ("unlimited", "10", "1")
 _BULK: Final = Path(__file__).with_name("bulk.py")
 _PORT: Final = 14003
+_RULES: Final[list[object]] = [
+    {"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": port, "Last": port}}]}
+    for port in range(_PORT - 98, _PORT + 1, 2)
+]
 # An agent reads the kernel's counters every 2 s, and sends them with its next report.
 _COUNTER_DELAY_S: Final = 2.0 + REPORT_S + 0.5
 
@@ -49,7 +56,7 @@ class Transfer(NamedTuple):
 Transfers = dict[str, list[Transfer]]
 
 
-def measure_uplink(lab: HomesLab, uplink: str, rounds: int, seconds: float, queue_ms: int) -> Transfers:
+def measure_uplink(lab: HomesLab, feature: str, uplink: str, rounds: int, seconds: float, queue_ms: int) -> Transfers:
     sender = _NEIGHBOUR.name if uplink == "unlimited" else _PI.name
     if uplink != "unlimited":
         shape = f"tc qdisc replace dev wan0 root tbf rate {uplink}mbit burst 4k latency {queue_ms}ms"
@@ -58,18 +65,23 @@ def measure_uplink(lab: HomesLab, uplink: str, rounds: int, seconds: float, queu
     for number in range(rounds):
         # Alternate the order, so that a drift in this machine's speed affects both settings alike.
         for setting in ("off", "on") if number % 2 else ("on", "off"):
-            transfer = measure_transfer(lab, sender, seconds, enabled=setting == "on")
+            transfer = measure_transfer(lab, sender, seconds, feature, enabled=setting == "on")
             transfers[setting].append(transfer)
             figures = f"{transfer.mbit_per_s:.2f} Mbit/s, {transfer.copied_bytes / 1000:.0f} kB copied"
-            progress = f"  {_title(uplink)}, copies {setting}: {figures}; load {os.getloadavg()[0]:.1f}"
+            progress = f"  {_title(uplink)}, {feature} {setting}: {figures}; load {os.getloadavg()[0]:.1f}"
             print(progress, file=sys.stderr, flush=True)
     return transfers
 
 
-def measure_transfer(lab: Lab, sender: str, seconds: float, *, enabled: bool) -> Transfer:
-    settings = {"enabled": enabled}
-    reload_copy_settings(lab, settings)
+def measure_transfer(lab: Lab, sender: str, seconds: float, feature: str, *, enabled: bool) -> Transfer:
+    settings, enforce = {"enabled": enabled or feature != "copies"}, enabled or feature != "access"
+    for host in lab.hosts.values():
+        lab.write_agent(host, {"copies": settings, "tailscale": {"enforce_access": enforce}})
+        lab.process(host.name, "agent").signal(signal.SIGHUP)
     until_healthy(lab)
+    if feature == "access":
+        state = "enforced" if enforce else "not-enforced"
+        until(lambda: all(node["report"]["access"]["state"] == state for node in fleet(lab)["nodes"]), state)
     until(
         lambda: copies_match(copy_reports(lab), sender, VPS.name, settings),
         lambda: f"the agents to apply {settings}: {copy_reports(lab)}",
@@ -94,7 +106,7 @@ def copied_bytes(lab: Lab, sender: str) -> int:
     return sum(entry.sent_bytes for node, peer in ends for entry in reports[node].peers if entry.peer == peer)
 
 
-def show(measured: Mapping[str, Transfers]) -> None:
+def show(feature: str, measured: Mapping[str, Transfers]) -> None:
     rows = []
     for uplink, transfers in measured.items():
         off, on = transfers["off"], transfers["on"]
@@ -110,7 +122,7 @@ def show(measured: Mapping[str, Transfers]) -> None:
                 ", ".join(str(sum(transfer.moved for transfer in runs)) for runs in (off, on)),
             ]
         )
-    columns = ["uplink", "copies off", "copies on", "on ÷ off", "kB copied", "of the data", "moves off, on"]
+    columns = ["uplink", f"{feature} off", f"{feature} on", "on ÷ off", "kB copied", "of the data", "moves off, on"]
     table.show("Mbit/s: median (lowest to highest), and the copies in an average transfer", columns, rows)
 
 
@@ -132,6 +144,7 @@ def main() -> None:
         prog="bench/throughput", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--uplink", choices=UPLINKS, action="extend", nargs="+", help="measure only these uplinks")
+    parser.add_argument("--compare", choices=("copies", "access"), default="copies", help="what to turn on and off")
     parser.add_argument("--rounds", type=int, default=3, help="transfers with each setting (default 3)")
     parser.add_argument("--seconds", type=float, default=10.0, help="length of a transfer (default 10)")
     parser.add_argument("--queue-ms", type=int, default=200, help="length of the router's queue (default 200)")
@@ -144,7 +157,9 @@ def main() -> None:
     ):
         if not value > 0:
             parser.error(f"{option} {value:g}: the value must be greater than 0")
-    with HomesLab((VPS, _NEIGHBOUR, _PI), _HOMES, controller=CONTROLLER) as lab:
+    lab = HomesLab((VPS, _NEIGHBOUR, _PI), _HOMES, controller=CONTROLLER)
+    lab.filter_rules = _RULES if options.compare == "access" else None
+    with lab:
         lab.start_broker()
         lab.start_agents()
         lab.start_controller()
@@ -153,11 +168,11 @@ def main() -> None:
             sender.python(_BULK, "send", sender.service, _PORT, name="bulk")
             until(lambda sender=sender: sender.is_listening(_PORT), f"the server on {sender.name}")
         measured = {
-            uplink: measure_uplink(lab, uplink, options.rounds, options.seconds, options.queue_ms)
+            uplink: measure_uplink(lab, options.compare, uplink, options.rounds, options.seconds, options.queue_ms)
             for uplink in UPLINKS
             if uplink in (options.uplink or UPLINKS)
         }
-    show(measured)
+    show(options.compare, measured)
     table.write(
         options.json,
         {

@@ -92,6 +92,9 @@ class Lab:
         self._relayed: set[tuple[str, str]] = set()
         self._cut_since: dict[tuple[str, str], float] = {}
         self._overlay_off: set[str] = set()
+        # The access rules that the stand-in for Tailscale's API reports, or None for the default policy. The overlay
+        # itself does not apply them.
+        self.filter_rules: list[object] | None = None
         self._etcd_flags: dict[str, tuple[str, ...]] = {}
         self._cgnat = cgnat
         self._drop_lifted: set[str] = set()
@@ -510,6 +513,7 @@ class Lab:
             "self": {"HostName": host.name, "TailscaleIPs": own, "AllowedIPs": [*own, *routes]},
             "prefs": {"RouteAll": True, "AdvertiseRoutes": routes},
             "peers": peers,
+            "rules": self.filter_rules,
         }
         target = self._localapi_file(host)
         staging = target.with_suffix(".new")

@@ -1,9 +1,9 @@
 """A stand-in for Tailscale's LocalAPI, because the lab's overlay is wireguard-go, which has no such API.
 
 It serves GET /localapi/v0/status, /localapi/v0/prefs and the first message of /localapi/v0/watch-ipn-bus on the Unix
-socket ARGV[1]. The tailnet has the default policy. The lab writes the overlay's state to the JSON file ARGV[2]:
+socket ARGV[1]. The lab writes the overlay's state to the JSON file ARGV[2]:
 
-    {"backend": "Running", "self": {...}, "prefs": {...},
+    {"backend": "Running", "self": {...}, "prefs": {...}, "rules": [...],
      "peers": [{"name", "ips", "routes", "key", "path", "endpoint", "since"}]}
 
 `path` is "direct", "relay" (as with DERP) or "cut". `since` is the monotonic time of the cut, in seconds. Counters and
@@ -26,6 +26,7 @@ from typing import Any
 
 TRUST_S = 6.5  # Same value as Tailscale's trustUDPAddrDuration.
 ACTIVE_S = 120.0
+DEFAULT_RULES = [{"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": 0, "Last": 65535}}]}]
 ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
@@ -104,7 +105,7 @@ def network_map() -> dict[str, Any]:
     return {
         "SelfNode": node(state["self"]["TailscaleIPs"], []),
         "Peers": [node(peer["ips"], peer["routes"]) for peer in state["peers"]],
-        "PacketFilterRules": [{"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": 0, "Last": 65535}}]}],
+        "PacketFilterRules": state.get("rules") or DEFAULT_RULES,
     }
 
 
