@@ -6,6 +6,7 @@ import fcntl
 import gc
 import os
 import signal
+import subprocess
 from collections.abc import Generator
 from pathlib import Path
 from types import FrameType
@@ -72,6 +73,19 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     with Path(session.config.option.basetemp).with_name("collecting").open("w") as lock_file:
         fcntl.flock(lock_file, fcntl.LOCK_EX)
         return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Show the captured output of a subprocess that failed or timed out, which its exception's message leaves out."""
+    report = yield
+    error = call.excinfo.value if call.excinfo else None
+    if isinstance(error, subprocess.CalledProcessError | subprocess.TimeoutExpired):
+        for name, output in (("stdout", error.stdout), ("stderr", error.stderr)):
+            if output:
+                text = output.decode(errors="replace") if isinstance(output, bytes) else output
+                report.sections.append((f"{name} of the failed subprocess", text[-10_000:]))
+    return report
 
 
 def pytest_collection_finish() -> None:

@@ -28,6 +28,7 @@ from typing import Final
 
 import lock_release
 import source_version
+from build_cache import locked
 from compile_armv7l import compile_all
 from install_release import PARTS, Refused, Requirement
 from wheelhouse import (
@@ -48,6 +49,12 @@ SOURCE: Final = Path(__file__).parents[2]
 
 def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget], *, may_compile: bool) -> Path:
     """Build the release and return its directory. An existing directory is replaced only after the build succeeds."""
+    out.mkdir(parents=True, exist_ok=True)
+    with locked(out), wheelhouse.in_use():
+        return _build(wheelhouse, source, out, wanted, may_compile)
+
+
+def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget], may_compile: bool) -> Path:
     epoch, release_version = source_epoch(source), source_version.release_version(source)
     # Process the oldest Python first, because abi3 wheels compiled for it also work on newer ones.
     locks = {
@@ -193,7 +200,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if lacking := set(options.platform or ()) - {target.platform for target in wanted}:
             raise Refused(f"{lacking.pop()} has only the Pythons of Debian 12 and 13: --python 3.11 or --python 3.13")
         if options.lock:
-            lock_release.write(wheelhouse, options.source, targets(PLATFORMS, PYTHONS))
+            with wheelhouse.in_use():
+                lock_release.write(wheelhouse, options.source, targets(PLATFORMS, PYTHONS))
         elif options.list:
             sys.stdout.write(format_contents(wheelhouse, wanted) + "\n")
         else:

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from build_cache import cached
 from install_release import Refused
 from wheelhouse import run
 
@@ -58,21 +59,18 @@ def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: 
     """
     names = sorted({*packages, *_BASE_PACKAGES})
     key = hashlib.sha256(" ".join(names).encode()).hexdigest()[:16]
-    tar = cache / f"userland-{arch}-{suite}-{key}.tar"
-    if not tar.exists():
-        cache.mkdir(parents=True, exist_ok=True)
-        partial = tar.with_name(f"{tar.name}.{os.getpid()}")
-        try:
-            run(
-                [
-                    *("mmdebstrap", "--quiet", "--variant=extract", f"--architectures={arch}", "--format=tar"),
-                    *(f"--include={','.join(names)}", suite, partial, _MIRROR),
-                ],
-                f"creating a Debian {suite} root file system for {arch}",
-            )
-            partial.replace(tar)
-        finally:
-            partial.unlink(missing_ok=True)
+    options = (
+        "--quiet",
+        "--variant=extract",
+        f"--architectures={arch}",
+        "--format=tar",
+        f"--include={','.join(names)}",
+    )
+    description = f"creating a Debian {suite} root file system for {arch}"
+    tar = cached(
+        cache / f"userland-{arch}-{suite}-{key}.tar",
+        lambda file: run(["mmdebstrap", *options, suite, file, _MIRROR], description),
+    )
     run(["tar", "-xf", tar, "-C", folder], f"unpacking {tar.name}")
     for name in ("proc", "sys", "dev", "run", "tmp", "root"):
         (folder / name).mkdir(exist_ok=True)

@@ -13,11 +13,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import venv
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from build_cache import cached, locked, user_cache
 from install_release import Refused, Requirement, read_lock
 
 LOCKS: Final = Path(__file__).parent / "locks"
@@ -96,7 +97,7 @@ def run(command: Sequence[object], description: str, **environment: str) -> str:
         check=False,
     )
     if result.returncode != 0:
-        output = "\n".join((result.stderr.strip() or result.stdout.strip()).splitlines()[-12:])
+        output = "\n".join([*result.stdout.strip().splitlines()[-12:], *result.stderr.strip().splitlines()[-40:]])
         raise Refused(f"{description} failed:\n{output}")
     return result.stdout
 
@@ -106,7 +107,7 @@ def sha256_of(path: Path) -> str:
 
 
 class Wheelhouse:
-    """A persistent cache of wheels and source packages, keyed by hash."""
+    """A persistent cache of wheels and source packages, keyed by hash. Several processes can use it at once."""
 
     def __init__(self, cache: Path, echo: Callable[[str], None]) -> None:
         self.cache = cache
@@ -118,19 +119,17 @@ class Wheelhouse:
     def tools(self) -> Path:
         """The Python interpreter of the environment that has the locked pip and build backends."""
         if self._tools is None:
-            lock = LOCKS / "build.txt"
             version = ".".join(map(str, sys.version_info[:3]))
-            folder = self.cache / f"tools-python{version}-{sha256_of(lock)[:16]}"
-            python = folder / "bin/python"
-            if not (folder / "ready").exists():
-                self.echo("preparing pip and the wheel build tools")
-                shutil.rmtree(folder, ignore_errors=True)
-                venv.EnvBuilder(symlinks=True, with_pip=True).create(folder)
-                install = ("install", "-q", "--no-cache-dir", "--no-compile", "--require-hashes", "-r", lock)
-                run([python, "-m", "pip", *install], "preparing the build tools")
-                (folder / "ready").touch()
-            self._tools = python
+            folder = self.cache / f"tools-cpython{version}-{sha256_of(LOCKS / 'build.txt')[:16]}"
+            self._tools = cached(folder, self._install_tools) / "bin/python"
         return self._tools
+
+    def _install_tools(self, folder: Path) -> None:
+        """Create the environment. It is renamed afterwards, so its programs work only through `python -m`."""
+        self.echo("preparing pip and the wheel build tools")
+        run([sys.executable, "-m", "venv", folder], "creating an environment for the build tools")
+        install = ("install", "-q", "--no-cache-dir", "--no-compile", "--require-hashes", "-r", LOCKS / "build.txt")
+        run([folder / "bin/python", "-m", "pip", *install], "preparing the build tools")
 
     def pip(self, *arguments: object, description: str, **environment: str) -> str:
         # pip's own cache would hold a second copy of every file.
@@ -150,10 +149,10 @@ class Wheelhouse:
         sha256 = sha256_of(path)
         folder = self.cache / "files" / sha256
         folder.mkdir(parents=True, exist_ok=True)
-        # Copy to a temporary name first, so that an interruption leaves no partial file in the cache.
-        partial = self.cache / f"partial-{os.getpid()}"
-        shutil.copyfile(path, partial)
-        partial.replace(folder / path.name)
+        # Copy to a temporary name first, so that no process ever sees a partial file.
+        with self.scratch() as scratch:
+            shutil.copyfile(path, scratch / path.name)
+            (scratch / path.name).replace(folder / path.name)
         return sha256
 
     def fetch(self, target: BuildTarget, wanted: Sequence[Requirement]) -> dict[Requirement, Path]:
@@ -228,43 +227,54 @@ class Wheelhouse:
     def built_wheel(self, name: str) -> Path | None:
         """Return a wheel that was built here earlier, or None. `name` identifies the inputs of that build."""
         marker = self.cache / "built" / name
-        return self.path(marker.read_text()) if marker.exists() else None
+        sha256 = marker.read_text() if marker.exists() else ""
+        return self.path(sha256) if sha256 else None
 
     def record_build(self, name: str, wheel: Path) -> None:
         (self.cache / "built").mkdir(parents=True, exist_ok=True)
-        (self.cache / "built" / name).write_text(self.store(wheel))
+        with self.scratch() as scratch:
+            (scratch / name).write_text(self.store(wheel))
+            (scratch / name).replace(self.cache / "built" / name)
 
     def prune(self) -> None:
-        """Delete the cached files that this run did not use. Dependencies built here stay, because that takes long."""
-        needed = self._used | {marker.read_text() for marker in self.cache.glob("built/*")}
-        unused = [
-            *(folder for folder in self.cache.glob("files/*") if folder.name not in needed),
-            *(folder for folder in self.cache.glob("tools-*") if folder / "bin/python" != self._tools),
-            *self.cache.glob("scratch-*"),
-        ]
-        for folder in unused:
-            shutil.rmtree(folder)
-        for file in self.cache.glob("userland-*.tar"):
-            file.unlink()
+        """Delete the cached files that this run did not use. Dependencies built here stay, because that takes long.
 
-    def scratch(self) -> _Scratch:
+        Waits until no other build uses the cache, so call it outside `in_use`.
+        """
+        with locked(self._lock_file()):
+            needed = self._used | {marker.read_text() for marker in self.cache.glob("built/*")}
+            unused = [
+                *(folder for folder in self.cache.glob("files/*") if folder.name not in needed),
+                *(path for path in self.cache.glob("tools-*") if path / "bin/python" != self._tools),
+                *self.cache.glob("scratch-*"),
+                *self.cache.glob("userland-*"),
+            ]
+            for path in unused:
+                if path.is_dir():
+                    shutil.rmtree(path)
+                else:
+                    path.unlink()
+
+    @contextmanager
+    def in_use(self) -> Iterator[None]:
+        """Keep other processes from pruning the cache for the duration of the block."""
+        with locked(self._lock_file(), shared=True):
+            yield
+
+    def _lock_file(self) -> Path:
         self.cache.mkdir(parents=True, exist_ok=True)
-        return _Scratch(self.cache)
+        (self.cache / "lock").touch()
+        return self.cache / "lock"
 
-
-class _Scratch:
-    def __init__(self, parent: Path) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="scratch-", dir=parent)
-
-    def __enter__(self) -> Path:
-        return Path(self._folder.name)
-
-    def __exit__(self, *_: object) -> None:
-        self._folder.cleanup()
+    @contextmanager
+    def scratch(self) -> Iterator[Path]:
+        """Provide a temporary folder on the cache's file system."""
+        with self.in_use(), tempfile.TemporaryDirectory(prefix="scratch-", dir=self.cache) as folder:
+            yield Path(folder)
 
 
 def default_cache() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-release"
+    return user_cache("vagus-release")
 
 
 def source_epoch(source: Path) -> int:

@@ -8,17 +8,14 @@ network.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
-import os
-import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from build_cache import cached, user_cache
 from vagus_lab.harness.namespaces import LabError
 from vagus_lab.harness.services import require_program
 
@@ -58,32 +55,21 @@ def base_root(suite: str = "") -> Path:
     The first call builds it, which takes a minute and needs the network.
     """
     suite = suite or local_suite()
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
-    cache.mkdir(parents=True, exist_ok=True)
-    target = cache / f"{suite}-{hashlib.sha256(repr(_OPTIONS).encode()).hexdigest()[:12]}"
-    # If two test runs start at once, one builds the root and the other waits.
-    with (cache / f"{target.name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not target.exists():
-            _build(suite, target)
-    return target
+    key = hashlib.sha256(repr(_OPTIONS).encode()).hexdigest()[:12]
+    return cached(user_cache("vagus-tests") / f"{suite}-{key}", lambda root: _build(suite, root))
 
 
-def _build(suite: str, target: Path) -> None:
-    sys.stderr.write(f"building {target}, from which hosts boot: once on this machine, a minute\n")
-    for leftover in target.parent.glob(f"{target.name}.new-*"):
-        shutil.rmtree(leftover)
-    staging = Path(tempfile.mkdtemp(prefix=f"{target.name}.new-", dir=target.parent))
-    staging.chmod(0o755)
+def _build(suite: str, root: Path) -> None:
+    sys.stderr.write(f"building {root.name}, from which hosts boot: once on this machine, a minute\n")
+    # Build at low priority, because other tests may be running.
     run_checked(
-        [*_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *_OPTIONS, suite, staging],
+        ["nice", "-n", "19", *_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *_OPTIONS, suite, root],
         f"mmdebstrap of a {suite} root",
     )
-    staging.rename(target)
 
 
 def run_checked(argv: Sequence[str | Path], description: str) -> None:
-    """Run a local program to completion. If it fails, raise `LabError` with the end of its error output."""
+    """Run a local program to completion. If it fails, raise `LabError` with the end of its output."""
     result = subprocess.run(argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     if result.returncode != 0:
-        raise LabError(f"{description} failed:\n{result.stderr.strip()[-3000:]}")
+        raise LabError(f"{description} failed:\n{result.stdout[-2000:]}{result.stderr.strip()[-3000:]}")

@@ -8,7 +8,7 @@ from typing import Final
 
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.internet import Internet
-from vagus_lab.tailscale.fleet import programs
+from vagus_lab.tailscale.programs import programs
 
 LOGIN: Final = f"tailscale up --login-server=http://{INTERNET}:8080 --accept-dns=false"
 _UNIT: Final = """\

@@ -5,23 +5,21 @@ The machine has no network card. Commands reach it over a virtio port (guest.py)
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import importlib
 import json
-import os
 import platform
 import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TextIO
 
 from base_root import _UNSHARE, local_suite, run_checked
+from build_cache import cached, user_cache
 from vagus_lab.harness.namespaces import LabError
 from vagus_lab.harness.services import require_program
 
@@ -98,24 +96,19 @@ def booted(folder: Path) -> Iterator[VirtualMachine]:
 
 def _system_image() -> Path:
     """Return the folder with the kernel, initrd and root disk, building and caching it on first use."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
-    cache.mkdir(parents=True, exist_ok=True)
-    target = cache / f"kernel-{local_suite()}-{hashlib.sha256(repr((_PACKAGES, _SET_UP)).encode()).hexdigest()[:12]}"
-    with target.with_suffix(".lock").open("w") as lock, tempfile.TemporaryDirectory(dir=cache) as name:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not target.exists():
-            root, staging = Path(name, "root"), Path(name, "made")
-            options = ("--mode=root", "--variant=minbase", f"--include={','.join(_PACKAGES)}")
-            run_checked(
-                [*_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *options, local_suite(), root], "mmdebstrap"
-            )
-            run_checked(["chroot", root, "sh", "-ec", _SET_UP], "setting up the root")
-            staging.mkdir()
-            for file in ("vmlinuz", "initrd.img"):
-                shutil.copy(root / file, staging)
-            _pack(root, staging / "root.img")
-            staging.rename(target)
-    return target
+    key = hashlib.sha256(repr((_PACKAGES, _SET_UP)).encode()).hexdigest()[:12]
+    return cached(user_cache("vagus-tests") / f"kernel-{local_suite()}-{key}", _build_system_image)
+
+
+def _build_system_image(folder: Path) -> None:
+    root = folder.with_name("root")
+    options = ("--mode=root", "--variant=minbase", f"--include={','.join(_PACKAGES)}")
+    run_checked([*_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *options, local_suite(), root], "mmdebstrap")
+    run_checked(["chroot", root, "sh", "-ec", _SET_UP], "setting up the root")
+    folder.mkdir()
+    for file in ("vmlinuz", "initrd.img"):
+        shutil.copy(root / file, folder)
+    _pack(root, folder / "root.img")
 
 
 def _agent_disk(folder: Path) -> Path:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
-import os
 from pathlib import Path
 from typing import Final
 
+from build_cache import cached, user_cache
 from vagus_lab.harness.namespaces import LabError
 
 VERSION: Final = "1.34.3"
@@ -18,15 +17,8 @@ def programs() -> Path:
 
     The first call installs 500 MB.
     """
-    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "vagus-tests"
-    caches.mkdir(parents=True, exist_ok=True)
-    prefix = caches / f"kubernetes-{VERSION}"
-    with (caches / f"{prefix.name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (prefix / "complete").exists():
-            asyncio.run(_install(prefix, caches / "conda"))
-            (prefix / "complete").touch()
-    return prefix / "bin"
+    entry = user_cache("vagus-tests") / f"conda-kubernetes-{VERSION}"
+    return cached(entry, lambda prefix: asyncio.run(_install(prefix, prefix.with_name("downloads")))) / "bin"
 
 
 async def _install(prefix: Path, downloads: Path) -> None:

@@ -16,8 +16,8 @@ from lab.survival import predicted
 from vagus_lab.fleet import CONTROLLER, pairs, restart_agents, until, until_healthy, until_settled
 from vagus_lab.harness.hosts import LabHost
 from vagus_lab.tailscale.cluster import KINDS, ClusterLab, TcpFlows, cluster_ip, node_port, pod_address
-from vagus_lab.tailscale.fleet import build
 from vagus_lab.tailscale.flows import PORT
+from vagus_lab.tailscale.programs import build
 
 CLIENT, SERVER, OUTSIDER = "a1", "b1", "a2"
 

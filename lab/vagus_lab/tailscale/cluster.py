@@ -31,8 +31,9 @@ from vagus_lab.fleet import LabMqttClient, until
 from vagus_lab.harness.hosts import LabHost
 from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.harness.services import FLEET, command
-from vagus_lab.tailscale.fleet import HERE, build
+from vagus_lab.tailscale.fleet import HERE
 from vagus_lab.tailscale.flows import PORT
+from vagus_lab.tailscale.programs import build
 from vagus_lab.tailscale.reference import K3S_TIMERS, ReferenceLab
 from vagus_protocol import topics
 from vagus_protocol.codec import decode

@@ -5,12 +5,7 @@ No packet leaves the namespaces: the internet has no uplink, there is no DNS, an
 
 from __future__ import annotations
 
-import fcntl
-import hashlib
 import json
-import os
-import re
-import shutil
 import subprocess
 from collections.abc import Sequence
 from itertools import pairwise
@@ -20,72 +15,12 @@ from typing import Final
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab, hosts
 from vagus_lab.harness.hosts import LabHost, PathName
-from vagus_lab.harness.namespaces import LabError
+from vagus_lab.tailscale.programs import programs
 
 HERE: Final = Path(__file__).parent
-VERSION: Final = "v1.102.5"
-GO: Final = "1.26.8"
-# Tailscale is built without these features, so that it contacts no cloud metadata service, captive portal check or log
-# server.
-_OMITTED_FEATURES: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
 # The simulated internet uses addresses that look public (RFC 5737), like those of real homes. This matters because
 # Tailscale prefers private addresses, such as the backup's, to public ones.
 _INTERNET: Final = "198.51.100.254"
-
-
-def programs() -> Path:
-    """Return the folder with tailscale, tailscaled and control. Building them on first use takes some minutes."""
-    return build(HERE / "control", f"tailscale-{VERSION}", "tailscale", "tailscaled")
-
-
-def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
-    """Build one of our Go modules and the named Tailscale programs if needed, and return their cache folder."""
-    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(module.iterdir()))).hexdigest()
-    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    cache = caches / "vagus-tests" / f"{label or module.name}-{digest[:12]}"
-    cache.mkdir(parents=True, exist_ok=True)
-    with (cache / "lock").open("w") as lock:
-        # Another test process may be building the same programs.
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if all((cache / name).exists() for name in (module.name, *tailscale_programs)):
-            return cache
-        go, tags = _go(), ",".join(f"ts_omit_{part}" for part in _OMITTED_FEATURES)
-        commands = [([go, "build", "-buildvcs=false", "-tags", tags, "-o", str(cache / module.name), "."], module)]
-        if packages := [f"tailscale.com/cmd/{name}@{VERSION}" for name in tailscale_programs]:
-            commands.insert(0, ([go, "install", "-tags", tags, *packages], cache))
-        env = {**os.environ, "GOBIN": str(cache)}
-        for command, folder in commands:
-            # Build at low priority, because other tests may be running.
-            result = subprocess.run(
-                ["nice", "-n", "19", *command], cwd=folder, env=env, capture_output=True, text=True, check=False
-            )
-            if result.returncode:
-                raise LabError(f"{' '.join(command)}: {result.stderr[-2000:]}")
-    return cache
-
-
-def _go() -> str:
-    """Return the path of a Go 1.21 or later, which can download the required toolchain by itself.
-
-    Debian 12's Go is older, so in that case download a toolchain first.
-    """
-    go = shutil.which("go")
-    if go is None:
-        raise LabError("this test builds Tailscale from source: apt-get install golang-go")
-    go_env = subprocess.run(
-        [go, "env", "GOVERSION", "GOARCH"], capture_output=True, text=True, check=True
-    ).stdout.split()
-    if [int(part) for part in re.findall(r"\d+", go_env[0])[:2]] >= [1, 21]:
-        return go
-    toolchain = f"golang.org/toolchain@v0.0.1-go{GO}.linux-{go_env[1]}"
-    result = subprocess.run([go, "mod", "download", "-json", toolchain], capture_output=True, text=True, check=False)
-    if result.returncode:
-        raise LabError(f"{toolchain}: {result.stdout[-1000:]}{result.stderr[-1000:]}")
-    folder = Path(json.loads(result.stdout)["Dir"])
-    # Go's module cache stores files without the executable bit.
-    for program in (*folder.glob("bin/*"), *folder.glob("pkg/tool/*/*")):
-        program.chmod(0o755)
-    return str(folder / "bin/go")
 
 
 class TailscaleLab(Lab):
