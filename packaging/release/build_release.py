@@ -26,6 +26,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+import lock_development
 import lock_release
 import source_version
 from build_cache import locked
@@ -202,6 +203,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.lock:
             with wheelhouse.in_use():
                 lock_release.write(wheelhouse, options.source, targets(PLATFORMS, PYTHONS))
+            lock_development.write(wheelhouse, options.source, targets(PLATFORMS, PYTHONS), upgrade=True)
+        elif options.lock_development:
+            lock_development.write(wheelhouse, options.source, targets(PLATFORMS, PYTHONS), upgrade=False)
         elif options.list:
             sys.stdout.write(format_contents(wheelhouse, wanted) + "\n")
         else:
@@ -241,6 +245,9 @@ def _parser() -> argparse.ArgumentParser:
     mode.add_argument("--list", action="store_true", help="only list what the release would contain")
     mode.add_argument(
         "--lock", action="store_true", help="update the locks to the newest versions that pyproject.toml allows"
+    )
+    mode.add_argument(
+        "--lock-development", action="store_true", help="adapt only the lock of .venv to a changed pyproject.toml"
     )
     return parser
 

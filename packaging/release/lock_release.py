@@ -44,10 +44,12 @@ class Pin(NamedTuple):
     hashes: tuple[str, ...]
 
     def applies_to(self, target: BuildTarget) -> bool:
+        if not self.marker:
+            return True
         # Import `packaging` lazily, so that building from existing locks needs only the standard library.
         from packaging.markers import Marker
 
-        return not self.marker or Marker(self.marker).evaluate(environment(target))
+        return Marker(self.marker).evaluate(environment(target))
 
     @property
     def line(self) -> str:
@@ -96,11 +98,11 @@ def write(wheelhouse: Wheelhouse, source: Path, wanted: Sequence[BuildTarget]) -
     with wheelhouse.scratch() as folder:
         tools = folder / "tools.in"
         tools.write_text("\n".join(BUILD_TOOLS) + "\n")
-        (LOCKS / "build.txt").write_text(_resolve(tools))
+        (LOCKS / "build.txt").write_text(resolve(tools))
         project = source / "pyproject.toml"
         everything = folder / "everything.txt"
-        everything.write_text(_resolve(project, *(f"--extra={part}" for part in PARTS if part != "agent")))
-        chosen = {part: read_pins(_resolve(project, "--constraint", everything, *_extra(part))) for part in PARTS} | {
+        everything.write_text(resolve(project, *(f"--extra={part}" for part in PARTS if part != "agent")))
+        chosen = {part: read_pins(resolve(project, "--constraint", everything, *_extra(part))) for part in PARTS} | {
             TOOL: [pin for pin in read_pins((LOCKS / "build.txt").read_text()) if pin.name == TOOL]
         }
     needs: dict[BuildTarget, dict[Pin, tuple[str, ...]]] = {}
@@ -129,7 +131,7 @@ def write_compile(wheelhouse: Wheelhouse, sources: Iterable[Requirement]) -> Non
             "\n".join(["pip", *(spec for requirement in sources for spec in build_requires(wheelhouse, requirement))])
             + "\n"
         )
-        (LOCKS / "compile.txt").write_text(_resolve(input_file))
+        (LOCKS / "compile.txt").write_text(resolve(input_file))
 
 
 def build_requires(wheelhouse: Wheelhouse, source: Requirement) -> list[str]:
@@ -151,9 +153,11 @@ def _extra(part: str) -> list[str]:
     return [] if part == "agent" else [f"--extra={part}"]
 
 
-def _resolve(project: Path, *options: object) -> str:
+def resolve(project: Path, *options: object, hashes: bool = True) -> str:
+    """Return the pinned requirements of `project` for all platforms and Python versions, without index addresses."""
     uv = Path(sys.executable).with_name("uv")
-    command = [uv, "pip", "compile", "--quiet", "--universal", "--generate-hashes", "--no-header", "--no-annotate"]
+    command = [uv, "pip", "compile", "--quiet", "--universal", "--no-header", "--no-annotate"]
+    command += ["--generate-hashes"] if hashes else []
     return run([*command, "--python-version", PYTHONS[0], *options, project], "uv pip compile")
 
 

@@ -63,7 +63,7 @@ def _build(suite: str, root: Path) -> None:
     sys.stderr.write(f"building {root.name}, from which hosts boot: once on this machine, a minute\n")
     # Build at low priority, because other tests may be running.
     run_checked(
-        ["nice", "-n", "19", *_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *_OPTIONS, suite, root],
+        ["nice", "-n", "10", *_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *_OPTIONS, suite, root],
         f"mmdebstrap of a {suite} root",
     )
 
