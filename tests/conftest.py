@@ -1,4 +1,4 @@
-"""Setup shared by all test tiers: default signal handling and umask, random seeds, and timing of each tier."""
+"""Setup shared by all test tiers: default signal handling and umask, random seeds, groups and the summary."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from types import FrameType
 import pytest
 
 import seed_share
+from groups import group_of
+from run_summary import Recorder
 from vagus_runtime import names
 
 
@@ -45,24 +47,14 @@ def _empty_name_cache() -> None:
     names._resolver = names._CachingResolver()
 
 
-class _TierTimer:
-    """Records how long each test tier (unit, contract, lab and so on) took, so that scripts/test can print it.
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--group", choices=("quick", "rest"), help="run only this group's tests (see tests/groups.py)")
+    parser.addoption("--results-fd", type=int, help="append the results to this file descriptor, for scripts/test")
 
-    A tier lasts from the start of its first test to the end of its last.
-    """
 
-    def __init__(self, file: Path) -> None:
-        self._file = file
-        self._spans: dict[str, tuple[float, float]] = {}
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        tier = report.nodeid.split("/")[1]
-        start, stop = self._spans.get(tier, (report.start, report.stop))
-        self._spans[tier] = (min(start, report.start), max(stop, report.stop))
-
-    def pytest_sessionfinish(self) -> None:
-        with self._file.open("a") as file:
-            file.writelines(f"{tier} {stop - start:.0f}\n" for tier, (start, stop) in self._spans.items())
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if group := config.getoption("group"):
+        items[:] = [item for item in items if group_of(item.nodeid, getattr(item, "fixturenames", ())) == group]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -105,6 +97,6 @@ def pytest_report_header(config: pytest.Config) -> str:
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = seed_share.SEED
-    file = os.environ.get("VAGUS_TIER_TIMES")
-    if file and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(_TierTimer(Path(file)))
+    descriptor = config.getoption("results_fd")
+    if descriptor is not None and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Recorder(descriptor))

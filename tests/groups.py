@@ -1,0 +1,39 @@
+"""Divides the default tiers into two groups: `quick`, which plain `scripts/test` runs, and `rest`.
+
+Every test is in exactly one group. A new unit or contract test is quick, and a new test in any other tier is not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+# A real failover and failback over WireGuard. This fleet needs nothing to be built first.
+FAILOVER: Final = "tests/lab/test_failover.py::test_total_overlay_outage_moves_every_pair_and_keeps_connections"
+# The files and folders in tests/contract that take too long for the quick group. Find them with `-- --durations=20`.
+SLOW_CONTRACTS: Final = (
+    "agent/collectors/test_etcd.py",
+    "agent/ports/test_probing.py",
+    "agent/unprotected/test_firewall.py",
+    "agent/wireguard/test_relay.py",
+    "ansible/",
+    "controller/accounts/",
+    "controller/api/test_join_site.py",
+    "controller/api/test_oidc.py",
+    "controller/api/test_openapi.py",
+    "controller/clock/",
+    "controller/test_full_disk.py",
+    "controller/test_power_cut.py",
+    "packaging/",
+    "runtime/test_failing_disks.py",
+    "test_stored.py",
+)
+
+
+def group_of(test_id: str, fixtures: Collection[str]) -> str:
+    """Return the group of the test that has this pytest node ID and uses these fixtures."""
+    if test_id.startswith("tests/contract/"):
+        # The quick group does not install PostgreSQL.
+        slow = "postgresql" in fixtures or test_id.removeprefix("tests/contract/").startswith(SLOW_CONTRACTS)
+        return "rest" if slow else "quick"
+    return "quick" if test_id.startswith("tests/unit/") or test_id == FAILOVER else "rest"
