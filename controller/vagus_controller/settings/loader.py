@@ -376,6 +376,7 @@ def _check_quality(quality: QualityConfig, report_error: ErrorSink) -> None:
             "margin": (0.05, 0.9),
             "loss_enter": (0.001, 1),
             "loss_exit": (0, 1),
+            "heavy_loss": (0, 1),
             "rtt_enter": (1.1, 100),
             "rtt_exit": (1, 100),
             "jitter_enter_s": (0.001, 60),

@@ -108,6 +108,8 @@ class Decision(Struct, frozen=True, kw_only=True):
     # True if the current path still works, and the pair moves only because another path is faster or loses fewer
     # packets.
     degraded: bool = False
+    # True if the pair makes such a move because its current path loses at least `failover.quality.heavy_loss`.
+    heavy_loss: bool = False
     # True if the pair moves to restore etcd's quorum: the quorum is lost, and the current path performs badly.
     quorumless: bool = False
 

@@ -131,8 +131,10 @@ def approval_setting(
         return "mode"
     quality = context.settings.quality
     members = context.situation.members.issuperset(pair)
-    if proposal.degraded and (quality.members if members else quality.mode) == "recommend":
-        return "quality.members" if members else "quality.mode"
+    if proposal.degraded and members and quality.members == "recommend":
+        return "quality.members"
+    if proposal.degraded and not members and quality.mode == "recommend" and not proposal.heavy_loss:
+        return "quality.mode"
     return None
 
 
@@ -204,7 +206,7 @@ def _check_move_limit(context: GuardContext) -> Guard:
 def _check_degraded_share(context: GuardContext, proposal: Decision | None) -> Guard:
     pairs = len(context.fleet.pairs())
     limit = max(int(pairs * context.settings.quality.most_share), 1)
-    blocks = proposal is not None and proposal.degraded and context.degraded > limit
+    blocks = proposal is not None and proposal.degraded and not proposal.heavy_loss and context.degraded > limit
     return Guard(GuardName.SHARE, blocks, DegradedShare(context.degraded, limit, pairs))
 
 

@@ -506,7 +506,8 @@ class FailoverPolicy:
         if not better:
             return None
         best = paths[min(better, key=lambda path: better[path])].link
-        return replace(_make_move(paths, best, *text.relief(current, troubles, best)), degraded=True)
+        move = _make_move(paths, best, *text.relief(current, troubles, best))
+        return replace(move, degraded=True, heavy_loss=self.quality.loses_heavily(current.pair, current.path))
 
     def failback_blocker(self, target: Candidate, in_use: LinkStatus) -> FailbackBlocker | None:
         if not target.proven:

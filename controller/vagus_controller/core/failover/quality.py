@@ -106,6 +106,13 @@ class QualityTracker:
         state = self._paths.get((pair, path))
         return () if state is None else state.kinds
 
+    def loses_heavily(self, pair: Pair, path: str) -> bool:
+        """Return whether the path's loss has lasted long enough to justify a move, and is at least `heavy_loss`."""
+        if Impairment.LOSS not in self.troubles(pair, path):
+            return False
+        reading = self._paths[pair, path].reading
+        return reading is not None and 0 < self._settings.heavy_loss <= reading.loss_60s
+
     def has_been_better(self, pair: Pair, path: str, than: str) -> bool:
         """Return whether `path` has been better than the path `than`, by the configured margin and for long enough."""
         candidate = self._paths.get((pair, path))

@@ -200,3 +200,7 @@ def test_instructions_omit_a_password_that_was_changed(vps: Vps, started: Config
     text = page_access.instructions(vps, started)
     assert "as operator with your password" in text
     assert "vagus-controller users set-password operator" in text
+
+
+def test_new_fleet_lets_heavy_loss_move_pairs(settings: Path) -> None:
+    assert load(settings).failover.quality.heavy_loss == 0.1
