@@ -58,7 +58,7 @@ def test_moves_share_one_line_even_if_blocked_moves_come_in_between(page: Page, 
 
 def test_node_with_dead_overlay_appears_as_one_warning_on_every_page(page: Page, site: SiteHarness) -> None:
     show_scene(page, site, scenes.node_cut)
-    expect(page.locator("#headline")).to_contain_text("This is not urgent. On tokyo-1, run")
+    expect(page.locator("#headline")).to_contain_text("On tokyo-1, run")
     expect(page.locator("#links-faults p")).to_have_count(1)
     expect(page.locator("#ledger > .history > li")).to_have_count(1)
     expect(page.locator("#ledger")).to_contain_text("tokyo-1 ↔ 17 peers")

@@ -52,6 +52,9 @@ class IncidentChecks:
         # `_unnotified` counts how often an incident gained a critical problem that no notification has reported yet.
         self._critical: dict[tuple[str, int, int], set[tuple[str, str]]] = {}
         self._unnotified: Counter[tuple[str, int, int]] = Counter()
+        # The incidents that have reopened since their recovery was sent. If such an incident ends at once, the channel
+        # gets only another recovery.
+        self._reopened: set[tuple[str, int, int]] = set()
         self._inbox = NotificationInbox(world, self._is_real_fault)
         self._last: dict[tuple[str, int, int], Notification] = {}
         world.network.watchers.append(lambda a, b, path: self._mark_disturbed("wire", *sorted((a, b)), path))
@@ -103,6 +106,8 @@ class IncidentChecks:
         }
         self._unnotified[key] += any(kind != "link" for kind, _ in critical - self._critical.get(key, critical))
         self._critical[key] = critical
+        if view.state == "open" and self._notified.get(key, (None, False))[1]:
+            self._reopened.add(key)
         if view.id and key not in self._known:
             self._known.add(key)
             if not self._has_recent_cause(controller, view.cause):
@@ -134,12 +139,14 @@ class IncidentChecks:
                 "update": was_over
                 or (
                     not notification.recovered
+                    and set(last.advice).issuperset(notification.advice)
                     and (last.faults, last.severity) == (notification.faults, notification.severity)
                 ),
                 "lasts": was_over,
                 "back": not was_over,
-                "over": was_over,
+                "over": was_over and key not in self._reopened,
             }[notification.what]
+            self._reopened.discard(key)
             if duplicate:
                 self._fail("notified-once", f"{controller.name} repeats {notification.what!r}: {notification.title}")
             if notification.what in ("back", "update"):

@@ -47,6 +47,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
+from vagus_controller.core.fleet.cards import public_ports
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
@@ -461,7 +462,9 @@ class Engine:
         card = self.rosters.on_card(node, text)
         if isinstance(card, Rejected):
             self.outbox.warn(node, engine_text.unsigned_card(node, card))
-        elif card.epoch > self.leadership.epoch:
+            return
+        self.fleet.nodes[node].public_ports = public_ports(card.member)
+        if card.epoch > self.leadership.epoch:
             # The node has seen a higher epoch (leader's term number) than this controller has. The node would therefore
             # reject every peer list that this controller signs in its current epoch.
             self._apply_leadership(self.leadership.on_refused(self.leadership.epoch, card.epoch), now)

@@ -18,10 +18,12 @@ from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.quorum.facts import VoterStatus
 from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
 from vagus_controller.core.incidents import advice_text
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
@@ -36,6 +38,13 @@ _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
 _MAX_IN_SUMMARY: Final = 3
 _BAD: Final = (Severity.WARNING, Severity.CRITICAL)
+# With these statuses, no agent reports on the etcd member, so the member itself may well answer.
+_UNREPORTED: Final = (
+    VoterStatus.NO_AGENT,
+    VoterStatus.AGENT_STOPPED,
+    VoterStatus.AGENT_STARTING,
+    VoterStatus.AGENT_SILENT,
+)
 
 
 class _FaultDraft(NamedTuple):
@@ -147,7 +156,7 @@ def _by_state(verdicts: Iterable[Verdict]) -> Iterable[list[Verdict]]:
     return same.values()
 
 
-def _node_fault(kind: FaultKind, verdicts: Sequence[Verdict], wording: text.FaultText) -> _FaultDraft:
+def _node_fault(engine: Engine, kind: FaultKind, verdicts: Sequence[Verdict], wording: text.FaultText) -> _FaultDraft:
     nodes = tuple(verdict.subject for verdict in verdicts)
     return _FaultDraft(
         kind,
@@ -156,7 +165,7 @@ def _node_fault(kind: FaultKind, verdicts: Sequence[Verdict], wording: text.Faul
         "node",
         nodes,
         nodes,
-        min(verdict.since for verdict in verdicts),
+        min(map(engine.incidents.tracker.started_at, verdicts)),
         hit_traffic=verdicts[0].state == LivenessState.DOWN,
     )
 
@@ -180,7 +189,7 @@ def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[_FaultD
         for scope, targets, verdicts in parts:
             if verdicts:
                 relayed = sum(lost_relays[verdict.subject] for verdict in verdicts)
-                fault = _node_fault("liveness", verdicts, text.liveness(scope, targets, verdicts, relayed))
+                fault = _node_fault(engine, "liveness", verdicts, text.liveness(scope, targets, verdicts, relayed))
                 yield fault._replace(scope=scope, targets=targets, pairs=relayed)
 
 
@@ -191,11 +200,11 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[_FaultDraft]:
         return (each for each in verdicts if each.subject not in gone and not is_silent(engine, each.subject, now))
 
     for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in _BAD)):
-        yield _node_fault("load", same, text.load(same))
+        yield _node_fault(engine, "load", same, text.load(same))
     for same in _by_state(
         current(each for each in engine.machines.verdicts.values() if each.severity is not Severity.OK)
     ):
-        yield _node_fault("machine", same, text.machine(same))
+        yield _node_fault(engine, "machine", same, text.machine(same))
     drift = {
         name: state.observed.drift[0]
         for name, state in engine.fleet.nodes.items()
@@ -285,7 +294,8 @@ class _LinkFaults:
             traffic = self._traffic(group.pairs, primary)
             wording = text.on_backup(group.scope, group.targets, primary, traffic, primary_is_up=is_up)
             started_at = min(engine.failover.intents[pair].since for pair in group.pairs)
-            yield self._fault("move", Severity.INFO, wording, group)._replace(started_at=started_at, path=primary)
+            severity = Severity.WARNING if traffic.lost else Severity.INFO
+            yield self._fault("move", severity, wording, group)._replace(started_at=started_at, path=primary)
         for group in groups(list(filter(self._is_unexplained, engine.failover.recommended()))):
             yield self._fault("approval", Severity.WARNING, text.approval(group.scope, group.targets), group)
         for group in groups([pair for pair in engine.fleet.pairs() if len(engine.fleet.paths_of(pair)) < 2]):
@@ -323,7 +333,8 @@ class _LinkFaults:
         engine = self._engine
         ends = [engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]) for path in paths]
         down = [end.at - end.link.since_s for end in ends if end is not None and end.link.state is LinkState.DOWN]
-        return max(down) if down else max(engine.links.verdicts[pair, path].since for path in paths)
+        verdicts = (engine.links.verdicts[pair, path] for path in paths)
+        return max(down or map(engine.incidents.tracker.started_at, verdicts))
 
     def _is_unexplained(self, pair: Pair) -> bool:
         return pair not in self._explained and self._gone.isdisjoint(pair) and self._engine.fleet.has(pair)
@@ -343,13 +354,20 @@ class _LinkFaults:
         links = (engine.links.status(engine.fleet, first, each, self._now) for each in ([path] if path else paths))
         obstacle = next(filter(None, map(obstacles, links)), "")
         tailscale = path == paths[0] and any(self._runs_tailscale(node) for node in first)
-        check = text.link_check(group.pairs, obstacle, tailscale=tailscale and state == Condition.DOWN)
+        is_down = state == Condition.DOWN
+        is_wide = is_down and group.scope in ("node", "site", "fleet")
+        ports = {
+            name: end.public_ports[path]
+            for name, end in engine.fleet.nodes.items()
+            if is_wide and path in end.public_ports
+        }
+        check = text.link_check(group.pairs, obstacle, tailscale=tailscale and is_down, public_ports=ports)
         traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
         wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check)
         if not path and group.scope == "node" and engine.fleet.nodes.keys().isdisjoint(group.targets):
             wording = text.unreported(group.targets, len(group.pairs))
         lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
-        fault = self._fault("link", Severity.CRITICAL if lost else Severity.WARNING, wording, group)
+        fault = self._fault("link", Severity.CRITICAL if lost or traffic.lost else Severity.WARNING, wording, group)
         return fault._replace(
             started_at=started_at,
             path=path,
@@ -384,6 +402,13 @@ class _LinkFaults:
             failback=failback,
             needs_approval=0 < stuck == sum(hold.kind == "recommend" for hold in holds),
             paused=0 < stuck == sum(hold.guard is GuardName.PAUSE for hold in holds),
+            lost=[
+                each
+                for pair, intent in moved.items()
+                for each in lost_in_a_move(engine.fleet, pair)
+                if each.finding.path in ("", intent.path)
+            ],
+            unproven=any(unproven_ends(engine.fleet, pair) for pair in moved),
         )
 
     def _is_paused(self, nodes: set[str]) -> bool:
@@ -415,7 +440,14 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
     verdict, voters = engine.quorum_verdict, engine.quorum.findings.voters
     working = tuple(each.node or each.name for each in voters if each.etcd is not None)
     missing = tuple(each.node or each.name for each in voters if each.etcd is None and not each.excused)
-    etcd = text.EtcdSummary(verdict.state, len(voters), working, missing)
+    etcd = text.EtcdSummary(
+        verdict.state,
+        len(voters),
+        working,
+        missing,
+        unreported=tuple(each.node or each.name for each in voters if each.status in _UNREPORTED),
+        replaced=tuple(each.node or each.name for each in voters if each.status is VoterStatus.OTHER_MEMBER),
+    )
     if verdict.severity in (Severity.OK, Severity.INFO):
         first = next((each for each in drafts if each.hit_traffic and each.severity in _BAD), None)
         if (
@@ -444,8 +476,9 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
             for node in missing
             if node in engine.fleet.nodes.keys() - gone_nodes(engine) and verdict.state != "unknown"
         )
+        started_at = engine.incidents.tracker.started_at(verdict)
         return [
-            _FaultDraft("quorum", verdict.severity, text.quorum(verdict, etcd), "fleet", (), silent, verdict.since),
+            _FaultDraft("quorum", verdict.severity, text.quorum(verdict, etcd), "fleet", (), silent, started_at),
             *drafts,
         ]
     wording = cause.wording._replace(advice=f"{cause.wording.advice} {text.etcd_advice(etcd)}".rstrip())

@@ -9,7 +9,9 @@ from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.incidents import advice_text
 from vagus_controller.models import phrases
 from vagus_controller.models.phrases import count
@@ -39,7 +41,8 @@ class TrafficSummary(NamedTuple):
     cannot leave the failing path. `blocker` says why the first stuck pair cannot move. `failback` is how the
     moved pairs will return to the primary path: automatically ("auto"), by an operator's command ("operator"), or when
     a pause ends ("resume"). `needs_approval` is true if all stuck pairs only wait for an operator's approval, and
-    `paused` is true if they only wait for a pause to end.
+    `paused` is true if they only wait for a pause to end. `lost` is the forwarded traffic that the moves have cut, and
+    `unproven` is true if they may have cut other traffic.
     """
 
     moved: Mapping[str, int]
@@ -49,6 +52,8 @@ class TrafficSummary(NamedTuple):
     failback: Literal["auto", "operator", "resume"]
     needs_approval: bool
     paused: bool
+    lost: Sequence[UnprotectedAt] = ()
+    unproven: bool = False
 
 
 class EtcdSummary(NamedTuple):
@@ -56,6 +61,9 @@ class EtcdSummary(NamedTuple):
 
     `leader` is "kept" if etcd has had the same leader since the fault began, and "elected" if etcd has a new leader. It
     is "" if this is not known yet.
+
+    `missing` names the voters that do not count towards the quorum. Some of them may well answer: `unreported` names
+    those whose agents do not report their state, and `replaced` those whose nodes now run another etcd member.
     """
 
     state: str
@@ -63,6 +71,13 @@ class EtcdSummary(NamedTuple):
     working: tuple[str, ...]
     missing: tuple[str, ...]
     leader: Literal["", "kept", "elected"] = ""
+    unreported: tuple[str, ...] = ()
+    replaced: tuple[str, ...] = ()
+
+    @property
+    def silent(self) -> tuple[str, ...]:
+        """The missing members that are known not to answer."""
+        return tuple(name for name in self.missing if name not in (*self.unreported, *self.replaced))
 
 
 NO_NODES: Final = "No node has reported yet"
@@ -213,13 +228,21 @@ def link(
             cause, f"Wait a few seconds for the failover. {check}", "failover is under way", "Failing over"
         )
     if moved:
-        advice = f"{advice_text.NOT_URGENT} {check} {_failback(traffic, path)}"
-        return FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}")
+        advice = f"{advice_text.NOT_URGENT * (not traffic.unproven)} {check} {_failback(traffic, path)}".lstrip()
+        return _with_lost(FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}"), traffic)
     if state not in _LINK:
         return FaultText(cause, check, label=f"Check {path}")
     exposed = "this pair has" if pairs == 1 else f"{pairs} pairs have"
     outcome = f"traffic still flows, but {exposed} no path to fail over to"
     return FaultText(cause, check, outcome, f"{_capitalize(path)} down" if state == Condition.DOWN else f"Check {path}")
+
+
+def _with_lost(fault: FaultText, traffic: TrafficSummary) -> FaultText:
+    if not traffic.lost:
+        return fault
+    first = traffic.lost[0]
+    advice = f"{unprotected_text.remedy(first)} {fault.advice}"
+    return fault._replace(advice=advice, detail=_capitalize(unprotected_text.lost(first)))
 
 
 def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
@@ -231,12 +254,14 @@ def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
     return FaultText(cause, advice, f"{count(pairs, 'pair')} {_inflect(pairs, 'is', 'are')} cut off", "No report yet")
 
 
-def link_check(pairs: Sequence[Pair], obstacle: str, *, tailscale: bool) -> str:
+def link_check(pairs: Sequence[Pair], obstacle: str, *, tailscale: bool, public_ports: Mapping[str, int]) -> str:
     """Return advice on where to look for the cause of a link fault.
 
     `obstacle` is an agent's own diagnosis of why the link fails, including the remedy. It is "" if no agent has one.
     """
-    return phrases.sentence(obstacle, pairs[0]) if obstacle else advice_text.link(pairs, tailscale=tailscale)
+    if obstacle:
+        return phrases.sentence(obstacle, pairs[0])
+    return advice_text.link(pairs, tailscale=tailscale, public_ports=public_ports)
 
 
 def _failback(traffic: TrafficSummary, path: str) -> str:
@@ -252,12 +277,14 @@ def on_backup(
     scope: FaultScope, targets: Sequence[str], primary: str, traffic: TrafficSummary, *, primary_is_up: bool
 ) -> FaultText:
     path = next(iter(traffic.moved))
-    return FaultText(
+    is_calm = traffic.failback == "auto" and not traffic.lost
+    fault = FaultText(
         f"The traffic of {_place(scope, targets)} is on {phrases.path_name(path)}",
-        f"{advice_text.NO_ACTION if traffic.failback == 'auto' else ''} {_failback(traffic, primary)}".lstrip(),
+        f"{advice_text.NO_ACTION * is_calm} {_failback(traffic, primary)}".lstrip(),
         f"{phrases.path_name(primary)} is working now" if primary_is_up and traffic.failback != "operator" else "",
         label=f"On {path}",
     )
+    return _with_lost(fault, traffic)
 
 
 def approval(scope: FaultScope, targets: Sequence[str]) -> FaultText:
@@ -338,19 +365,32 @@ def etcd_advice(etcd: EtcdSummary) -> str:
     return ""
 
 
+def _missing_members(etcd: EtcdSummary, facts: QuorumFacts) -> list[str]:
+    """Return a clause for each reason why voters do not count towards the quorum."""
+    clauses = []
+    if silent := join_names(etcd.silent):
+        clause = _inflect(
+            len(etcd.silent), f"etcd on {silent} does not answer", f"the members on {silent} do not answer"
+        )
+        if not facts.finding_leads and (oom_killed := facts.oom_killed):
+            whole = set(oom_killed) == set(etcd.silent)
+            clause += f", {OOM_KILLED}" if whole else f" ({join_names(oom_killed)} {OOM_KILLED})"
+        clauses.append(clause)
+    if etcd.replaced and not (facts.finding_leads and "stranger" in facts.problems):
+        clauses.append(f"a different etcd member runs on {join_names(etcd.replaced)}")
+    if etcd.unreported:
+        clauses.append(f"the state of etcd on {join_names(etcd.unreported)} is unknown")
+    return clauses
+
+
 def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
-    missing = join_names(etcd.missing)
-    silent = missing and _inflect(
-        len(etcd.missing), f"etcd on {missing} does not answer", f"the members on {missing} do not answer"
-    )
     facts = verdict.facts if isinstance(verdict.facts, QuorumFacts) else QuorumFacts()
+    label = "etcd down" if etcd.silent else "Check etcd"
     if facts.finding_leads:
         advice = f"{_capitalize(facts.remedy)}. {etcd_advice(etcd)}".rstrip()
-        outcome = ", and ".join(filter(None, (WRITES_REFUSED if facts.write_alarms else "", silent)))
-        return FaultText(f"etcd needs attention: {facts.brief}", advice, outcome, "etcd down")
-    if facts.oom_killed and silent:
-        whole = set(facts.oom_killed) == set(etcd.missing)
-        silent += f", {OOM_KILLED}" if whole else f" ({join_names(facts.oom_killed)} {OOM_KILLED})"
+        outcome = ", and ".join((*[WRITES_REFUSED] * bool(facts.write_alarms), *_missing_members(etcd, facts)))
+        return FaultText(f"etcd needs attention: {facts.brief}", advice, outcome, label)
+    absent = ", and ".join(_missing_members(etcd, facts))
     check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} Check the state of each member."
     if facts.oom_killed:
         stopped = join_names(facts.stopped or facts.oom_killed)
@@ -359,9 +399,9 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
         check = f"{_capitalize(facts.brief)}: {facts.remedy}."
     elif facts.stopped:
         check = f"{_capitalize(advice_text.start_etcd(join_names(facts.stopped)))}."
-    elif etcd.missing and verdict.state in ("lost", "at-risk"):
-        check = f"Check that etcd is running on {missing}."
+    elif etcd.silent and verdict.state in ("lost", "at-risk"):
+        check = f"Check that etcd is running on {join_names(etcd.silent)}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
     cause = STATES.get(verdict.state, "etcd needs attention")
-    detail = {"unknown": "", "healthy": silent or facts.brief}.get(verdict.state, silent)
-    return FaultText(f"{cause}: {detail}" if detail else cause, advice, label="etcd down")
+    detail = {"unknown": "", "healthy": absent or facts.brief}.get(verdict.state, absent)
+    return FaultText(f"{cause}: {detail}" if detail else cause, advice, label=label)

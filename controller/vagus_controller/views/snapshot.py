@@ -82,7 +82,7 @@ class EngineSnapshot:
     def head(self) -> FleetView:
         engine, now = self._engine, self._now
         text, severity = headline(engine, self._faults)
-        quorum = quorum_view(engine.quorum, engine.quorum_verdict, engine.fleet, now)
+        quorum = quorum_view(engine.quorum, _dated(engine, engine.quorum_verdict), engine.fleet, now)
         members = {each.node: self.node(each.node) for each in quorum.members if each.node in engine.fleet.nodes}
         view = FleetView(
             fleet=engine.config.fleet,
@@ -135,6 +135,12 @@ class EngineSnapshot:
         pairs = (pair for name in names for pair in fleet.pairs_of(name) if fleet.has(pair))
         moved = (pair for pair in self._engine.failover.intents if fleet.has(pair))
         return names, list(dict.fromkeys((*moved, *pairs))), count
+
+
+def _dated(engine: Engine, verdict: Verdict) -> Verdict:
+    """Return the verdict with the start time of its problem, which may be older than this run of the controller."""
+    started_at = engine.incidents.tracker.started_at(verdict)
+    return verdict if started_at == verdict.since else replace(verdict, since=started_at)
 
 
 def verdict_view(verdict: Verdict, now: float) -> VerdictView:
@@ -192,9 +198,11 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         name=name,
         site=state.site,
         online=presence is not None and presence.online,
-        liveness=verdict_view(liveness, now) if liveness is not None else unknown,
-        load=verdict_view(load, now) if load is not None else unknown,
-        machine=verdict_view(machine, now) if machine is not None and machine.severity is not Severity.OK else None,
+        liveness=verdict_view(_dated(engine, liveness), now) if liveness is not None else unknown,
+        load=verdict_view(_dated(engine, load), now) if load is not None else unknown,
+        machine=verdict_view(_dated(engine, machine), now)
+        if machine is not None and machine.severity is not Severity.OK
+        else None,
         version=presence.version if presence is not None else "",
         reflex=presence.reflex if presence is not None else "",
         addresses=presence.addresses if presence is not None else (),
@@ -303,7 +311,7 @@ def _path_view(engine: Engine, candidate: Candidate, now: float) -> PathView:
     first, second = fleet.link(a, b, path), fleet.link(b, a, path)
     return PathView(
         path=path,
-        verdict=verdict_view(verdict, now) if verdict is not None else _unevaluated_verdict(pair, path),
+        verdict=verdict_view(_dated(engine, verdict), now) if verdict is not None else _unevaluated_verdict(pair, path),
         ends=(
             LinkEnd(node=a, link=first.link if first is not None else None),
             LinkEnd(node=b, link=second.link if second is not None else None),

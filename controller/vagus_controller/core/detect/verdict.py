@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Relay
 
@@ -55,6 +56,12 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     # The nodes of the pair that might lose some of their traffic if the pair moved to another path. This field is set
     # only for an unhealthy link on the primary path.
     unproven_ends: tuple[str, ...] = ()
+    # The forwarded traffic that is known to be lost after such a move. Set under the same condition.
+    lost_in_a_move: tuple[UnprotectedAt, ...] = ()
+    # For a link that is down: the codes of the causes that the agents have diagnosed, and (node, UDP port) for each end
+    # whose tunnel has a public endpoint.
+    obstacles: tuple[str, ...] = ()
+    public_ports: tuple[tuple[str, int], ...] = ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

@@ -90,6 +90,12 @@ def parse_address(text: str) -> Address:
     return parsed
 
 
+def public_ports(member: Member) -> dict[str, int]:
+    """Map each path on which the member's tunnel has a public endpoint to the endpoint's UDP port."""
+    endpoints = {path: tunnel.endpoint for path, tunnel in member.tunnels.items()}
+    return {path: int(text.rpartition(":")[2]) for path, text in endpoints.items() if _ENDPOINT.fullmatch(text)}
+
+
 def endpoint_host(endpoint: str) -> Address | str:
     """Return the IP address or lower-case host name in HOST:PORT. Raise `InvalidCardValue` if it is not usable."""
     parts = _ENDPOINT.fullmatch(endpoint)

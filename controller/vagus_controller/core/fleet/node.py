@@ -58,6 +58,7 @@ class NodeState:
         "payload",
         "presence",
         "presence_at",
+        "public_ports",
         "rebooted_at",
         "report_at",
         "seq",
@@ -70,6 +71,8 @@ class NodeState:
         self.name = name
         self.presence: Presence | None = None
         self.presence_at: float | None = None
+        # Maps each path on which the node's tunnel has a public endpoint to the endpoint's UDP port.
+        self.public_ports: dict[str, int] = {}
         # When the agent started again after a clean shutdown.
         self.started_at: float | None = None
         self.report_at: float | None = None

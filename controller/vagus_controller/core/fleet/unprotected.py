@@ -12,6 +12,8 @@ UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARD
 # These findings mean only that a move would reset open sessions. The agent reports each open session as a separate
 # finding.
 HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH,)
+# These findings mean that the traffic is lost for as long as the pair is off its primary path.
+_LOST: Final = (UnprotectedCode.FORWARDING_BLOCKED, UnprotectedCode.FORWARDING_OFF)
 
 
 class UnprotectedAt(NamedTuple):
@@ -33,6 +35,14 @@ def findings_for_pair(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
 def open_sessions(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
     """Return the pair's open connections that tailscaled itself serves, such as Tailscale SSH. A move resets them."""
     return [each for each in findings_for_pair(fleet, pair) if each.finding.code == UnprotectedCode.TAILSCALE_SESSION]
+
+
+def lost_in_a_move(fleet: Fleet, pair: Pair) -> tuple[UnprotectedAt, ...]:
+    """Return the pair's forwarded traffic that is known not to get through after a move.
+
+    A finding with a `path` applies only while the pair is on that path.
+    """
+    return tuple(each for each in findings_for_pair(fleet, pair) if each.finding.code in _LOST)
 
 
 def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:

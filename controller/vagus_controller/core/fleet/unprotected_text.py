@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.phrases import join_limited
+from vagus_controller.models.phrases import join_limited, path_name
 from vagus_protocol.messages import UnprotectedCode as Code
 
 _SSH_PORT = 22
@@ -52,6 +52,15 @@ def describe_all(findings: Sequence[UnprotectedAt]) -> str:
     others = list(dict.fromkeys(located.node for located in findings if located.node != findings[0].node))
     own = " ".join(describe(located) for located in findings if located.node == findings[0].node)
     return f"{own} The same applies to {join_limited(others, 8)}." if others else own
+
+
+def lost(located: UnprotectedAt) -> str:
+    """Return a clause about forwarded traffic that is lost now, because its pair has moved."""
+    node, finding = located
+    cause = f"{node} has IP forwarding turned off"
+    if finding.code == Code.FORWARDING_BLOCKED:
+        cause = f"the firewall of {node} drops it on {path_name(finding.path)}"
+    return f"forwarded traffic of {join_limited(finding.networks)} is lost, because {cause}"
 
 
 def remedy(located: UnprotectedAt) -> str:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.models.phrases import join_limited
 
 NO_ACTION: Final = "No action is needed."
 NOT_URGENT: Final = "This is not urgent."
@@ -35,13 +36,30 @@ def liveness(state: str, place: str, node: str) -> str:
     return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node)
 
 
-def link(pairs: Iterable[Pair], *, tailscale: bool) -> str:
-    """Return advice about failing links. It names the node that has the most of them."""
+def link(pairs: Iterable[Pair], *, tailscale: bool, public_ports: Mapping[str, int] = {}) -> str:
+    """Return advice about failing links. It names the node that has the most of them.
+
+    `public_ports` maps each node with a public endpoint to its UDP port. Such a node wins a tie, because the other
+    nodes need it to find each other. Pass the ports only if links are down for a whole node, site or fleet.
+    """
     failures = Counter(node for pair in pairs for node in pair)
-    node = min(failures, key=lambda name: (-failures[name], name))
+    node = min(failures, key=lambda name: (-failures[name], name not in public_ports, name))
+    if node in public_ports:
+        return (
+            f"Check that UDP port {public_ports[node]} is open on {node}, and at its provider or router. "
+            f"If it is, run `sudo vagus-agent doctor` on {node}."
+        )
     if tailscale:
         return f"On {node}, run `tailscale status`, then `sudo vagus-agent doctor` to see what to try."
     return f"On {node}, run `sudo vagus-agent doctor`."
+
+
+def approve(pairs: Sequence[str]) -> str:
+    """Return how to approve the moves that `pairs`, named as "a--b", are waiting for."""
+    others = f" Do the same for {join_limited(pairs[1:])}." if pairs[1:] else ""
+    return (
+        f"Traffic does not move until you approve: run `vagusctl approve {pairs[0]}`, or use the Failover page.{others}"
+    )
 
 
 def blocked(waiting: Decision) -> str:

@@ -10,9 +10,10 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from vagus_controller.core.detect.link.status import condition_rank
-from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents import timeline_text as timeline
@@ -139,6 +140,10 @@ class Incident:
         self.causes = 0
         # The incident's faulty links that currently carry traffic.
         self.in_use: set[Key] = set()
+        # The forwarded traffic that is lost because pairs have left the incident's faulty links.
+        self.lost: tuple[UnprotectedAt, ...] = ()
+        # The incident's pairs whose move needs an operator's approval.
+        self.awaiting: set[tuple[str, str]] = set()
         # The last time at which one of the incident's problems had the state that the title names, such as "node down".
         self.title_state_seen_at = now
         # `acted` is true if vagus moved traffic for this incident. `joined` is true if the incident gained new problems
@@ -242,7 +247,7 @@ class Incident:
         `carries(pair, path)` returns whether the pair's traffic uses that path.
         """
         active = self.active_troubles()
-        self.in_use = self._in_use(carries)
+        self.in_use, self.lost = self._in_use(carries), self._lost(carries)
         spike_causes = (
             cause
             for trouble in active
@@ -268,6 +273,8 @@ class Incident:
         self.severity = max(
             (_severity(trouble, self.in_use, stopped=stopped) for trouble in active), key=SEVERITY_ORDER.index
         )
+        if self.lost and not stopped:
+            self.severity = Severity.CRITICAL
         self.causes = sum(map(self.is_cause, active))
         if self.record.id:
             record = self.record
@@ -313,6 +320,16 @@ class Incident:
             if trouble.key[0] == "link" and carries(*parse_link(trouble.key[1]))
         }
 
+    def _lost(self, carries: Callable[[tuple[str, str], str], bool]) -> tuple[UnprotectedAt, ...]:
+        lost: dict[UnprotectedAt, None] = {}
+        for trouble in self.active_troubles():
+            if isinstance(facts := trouble.facts, LinkFacts) and facts.lost_in_a_move:
+                pair, path = parse_link(trouble.key[1])
+                for each in () if carries(pair, path) else facts.lost_in_a_move:
+                    if not each.finding.path or carries(pair, each.finding.path):
+                        lost[each] = None
+        return tuple(lost)
+
     def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
         """Mark the incident as changed if traffic has moved onto or off its faulty links, or if its title is outdated.
 
@@ -323,7 +340,7 @@ class Incident:
             self.title_state_seen_at = now
         elif now - self.title_state_seen_at >= _RENAME_S:
             self.record.called, self.changed = "", True
-        self.changed = self.changed or self.in_use != self._in_use(carries)
+        self.changed = self.changed or (self.in_use, self.lost) != (self._in_use(carries), self._lost(carries))
 
     def _choose_title_state(self, active: list[Trouble]) -> None:
         """Choose which state, such as "node down", appears in the incident's title.
@@ -555,6 +572,9 @@ class Incident:
             harmless=self.is_harmless,
             moved=bool(self.moved),
             ending="" if active else self._ending(),
+            lost=self.lost,
+            awaiting=tuple(sorted(map("--".join, self.awaiting))),
+            as_of=now,
         )
 
     def brief(self, now: float) -> IncidentBrief:

@@ -34,7 +34,7 @@ from typing import Final
 import msgspec
 
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import advice_text, spikes, timeline_text
@@ -342,11 +342,13 @@ class Incidents:
         due = now >= self._review_at
         if due:
             self._review_at = now + _REVIEW_S
+        recommended = set(self._failover.recommended() if due else ())
         for incident in list(self._correlation.live.values()):
             if id(incident) not in self._correlation.live or (incident.record.id and not due):
                 continue
             if incident.record.id:
                 incident.review(self._carries, now)
+                incident.changed = incident.changed or incident.awaiting != recommended & incident.pairs
                 self._end_removed_nodes(incident, now, at)
             elif now - incident.opened < SETTLE_S:
                 continue
@@ -558,7 +560,7 @@ class Incidents:
         return next((incident for incident in incidents if pair in incident.moved), None)
 
     def _describe_response(self, incident: Incident) -> str:
-        """Return a sentence that describes what vagus did about the incident."""
+        """Note which of the incident's pairs have moved or await approval, and describe that in a sentence."""
         moved_by_path: dict[str, int] = {}
         trial = back = 0
         awaiting_approval = set()
@@ -582,6 +584,7 @@ class Incidents:
                         moved_by_path[intent.path] = moved_by_path.get(intent.path, 0) + 1
             elif pair in incident.moved:
                 back += 1
+        incident.awaiting = awaiting_approval
         cannot_move = len(stuck - awaiting_approval) if incident.cause.kind != "liveness" else 0
         return timeline_text.response(ResponseCounts(moved_by_path, trial, back, cannot_move, len(awaiting_approval)))
 
@@ -720,6 +723,13 @@ class Incidents:
     def briefs(self, now: float) -> tuple[IncidentBrief, ...]:
         return tuple(incident.brief(now) for incident in self._sorted_open()[:_MAX_SHOWN])
 
+    def started_at(self, verdict: Verdict) -> float:
+        """Return when the verdict's problem began. Unlike `verdict.since`, this survives a restart."""
+        trouble = self._correlation.active_trouble((verdict.kind, verdict.subject))
+        if trouble is None or trouble.detected_at > self._restored_at or classify_verdict(verdict) == "good":
+            return verdict.since
+        return min(trouble.started_at, verdict.since)
+
     def _sorted_open(self) -> list[Incident]:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
         return sorted(shown, key=lambda each: (-SEVERITY_ORDER.index(each.severity), -each.record.id))
@@ -791,6 +801,18 @@ class Incidents:
                 self._stuck[key[1]] = active.state
         return ""
 
+    def add_downtime(self, downtime_s: float) -> None:
+        """Make the restored, ongoing incidents older by the time that passed between saving and restoring them."""
+        for incident in self._correlation.live.values():
+            restored = [trouble for trouble in incident.troubles.values() if trouble.detected_at <= self._restored_at]
+            if not (incident.is_open and any(trouble.ended_at is None for trouble in restored)):
+                continue
+            incident.opened -= downtime_s
+            incident.since -= downtime_s
+            for trouble in restored:
+                trouble.started_at -= downtime_s
+            self._changed[incident.record.id] = incident
+
 
 def _facts_differ(old: Facts, new: Facts) -> bool:
     """Return whether a problem's details have changed enough that the incident's text must be written again.
@@ -801,6 +823,8 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
     if causes := spikes.causes(new, include_all=True):
         return set(causes) != set(spikes.causes(old, include_all=True))
     if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _title_facts(old) != _title_facts(new):
+        return True
+    if isinstance(old, LinkFacts) and isinstance(new, LinkFacts) and old.unproven_ends != new.unproven_ends:
         return True
     return (old.brief, old.remedy, old.problems) != (new.brief, new.remedy, new.problems)
 

@@ -49,6 +49,8 @@ class _SavedIncidentState(msgspec.Struct):
     incidents: msgspec.Raw
     notices: NotificationState
     unsent: list[Notification]
+    # The Unix time of the save, or None if it is unknown. All other times are saved as ages.
+    saved_at: float | None = None
 
 
 class IncidentManager:
@@ -67,12 +69,20 @@ class IncidentManager:
         # The state must also be saved when one of two things changes: the epoch (leadership term), or the set of
         # incidents that caused a move but are not shown to operators yet. This holds both values from the last tick.
         self._pending: tuple[object, ...] = ()
+        # Unix time minus monotonic time, now and as the restored state implies it. The two differ by the time between
+        # the last save and the restart.
+        self._wall_offset: float | None = None
+        self._restored_offset: float | None = None
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
         """Update the incidents and send the notifications that are due.
 
         `wall` is None if the Unix time is unknown. The incidents then get 0 as their timestamps.
         """
+        self._wall_offset = None if wall is None else wall - now
+        if self._wall_offset is not None and self._restored_offset is not None:
+            self.tracker.add_downtime(max(self._wall_offset - self._restored_offset, 0.0))
+            self._restored_offset = None
         changed = self.tracker.tick(now, wall or 0.0)
         for report in changed:
             # A dict keeps insertion order. Remove the incident and add it again, so that incidents are published in the
@@ -102,10 +112,12 @@ class IncidentManager:
 
         `final` is true for the last save before the controller stops, after which no more notifications are sent.
         """
+        offset = self._wall_offset if self._restored_offset is None else self._restored_offset
         saved = _SavedIncidentState(
             incidents=msgspec.Raw(self.tracker.dump_state(now)),
             notices=self.policy.snapshot(now, final=final),
             unsent=self._outbox.unsent(),
+            saved_at=None if offset is None else now + offset,
         )
         self._outbox.save_incidents(msgspec.json.encode(saved))
         for view in self._changed.values():
@@ -127,6 +139,7 @@ class IncidentManager:
         if damage := self.tracker.restore(bytes(saved.incidents), now):
             return damage
         self.policy.restore(saved.notices, self.tracker.reports(now), now)
+        self._restored_offset = None if saved.saved_at is None else saved.saved_at - now
         self._outbox.notify(saved.unsent)
         self._published = {incident.id: _significant_fields(incident) for incident in self.tracker.open(now)}
         return ""

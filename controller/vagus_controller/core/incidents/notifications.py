@@ -9,8 +9,11 @@ Each event sends one notification per channel. A channel can receive these kinds
   - "worse": The incident has become more severe since the last notification, or has a new loss.
   - "back": The incident has reopened after an "over" notification, or the same loss has happened again.
   - "update": A fault has appeared or ended since the last notification, and this change has lasted for some time.
+    New advice also causes an update: a move now needs approval, or an agent has found out why a link is down.
   - "lasts": The incident is still open and not acknowledged. The last notification was `repeat_s` seconds ago.
   - "over": The incident has ended, or an operator has resolved it. The notification includes the duration.
+
+If an incident's faults clear before its first notification, the channel gets only the "over" notification.
 
 Every new loss causes a notification, even if the channel already knows the incident. A lost quorum is sent at once to
 every channel that subscribes to quorum incidents. When other losses happen together, they share one notification.
@@ -40,7 +43,7 @@ import msgspec
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
 from vagus_controller.core.incidents import notifications_text as text
@@ -83,7 +86,7 @@ class Notification(Struct, frozen=True, kw_only=True):
     recipient can see the delay from `at`.
 
     `cause`, `faults` and `recovered` hold the same information as `text`, but as structured data. `faults` maps each
-    fault to its state.
+    fault to its state. `advice` holds a key for each approval and each diagnosis that the text offers.
     """
 
     channel: str
@@ -97,6 +100,7 @@ class Notification(Struct, frozen=True, kw_only=True):
     cause: CauseView | None = None
     faults: dict[str, str] = {}
     recovered: tuple[str, ...] = ()
+    advice: tuple[str, ...] = ()
 
 
 class _SentRecord(Struct, kw_only=True):
@@ -119,6 +123,15 @@ class _SentRecord(Struct, kw_only=True):
     # the leader to send it.
     ours: bool = True
     unconfirmed: bool = False
+    # True if the incident's faults cleared before the channel was notified of them. Only "over" is then left to send.
+    # `over` stays true meanwhile, and `title` is "" if the channel has never been notified of this incident.
+    missed: bool = False
+    # The keys of the advice (see `_advice`) that the channel has received since the incident opened.
+    advice: set[str] = set()
+
+    @property
+    def awaits_end(self) -> bool:
+        return self.missed or not self.over
 
 
 class NotificationState(Struct, kw_only=True):
@@ -274,6 +287,10 @@ class NotificationPolicy:
         )
         if suppression_reason(due) is not None:
             return None
+        if kind != "over" and not view.faults:
+            sent = self._sent.setdefault((channel.name, view.id), _unsent(view, now))
+            sent.missed, sent.severity = True, view.severity
+            return None
         return self._notify(channel, view, kind, now, wall)
 
     def _notify(
@@ -286,7 +303,7 @@ class NotificationPolicy:
         recoveries.
         """
         key = (channel.name, view.id)
-        sent = self._sent.setdefault(key, _SentRecord(severity=view.severity, at=now, over=True, ours=False))
+        sent = self._sent.setdefault(key, _unsent(view, now))
         previous, faults = sent.faults or {}, _reported_faults(view)
         new = [] if sent.over else [view.faults[item] for item in faults if previous.get(item) != faults[item]]
         recovered = [item for item in previous if not self._is_still_active(channel.name, item, closing=kind == "over")]
@@ -294,16 +311,22 @@ class NotificationPolicy:
         self._loss_seen_at |= {_loss_key(channel.name, item): now for item in _losses(view)}
         self._worse_since.pop(key, None)
         self._differs_since.pop(key, None)
+        missed, sent.missed, more_severe = sent.missed, False, _is_more_severe(view, sent)
         sent.severity, sent.at, sent.over, sent.title = view.severity, now, kind == "over", view.title
         sent.faults = {} if sent.over else previous | faults
+        advice = _advice(view)
+        is_news = bool(new) or not sent.advice.issuperset(advice)
+        sent.advice = set() if sent.over else sent.advice | advice
         sent.updates = 0 if sent.over else sent.updates + (kind == "update")
         for (name, _), other in self._sent.items():
             if name == channel.name and other.faults:
                 for item in recovered:
                     other.faults.pop(item, None)
-        if not channel.recovery and (kind == "over" or (kind == "update" and not new)):
+        if not channel.recovery and ((kind == "over" and not missed) or (kind == "update" and not is_news)):
             return None
-        title, body = text.describe(view, kind, new, recovered, self._url)
+        title, body = text.describe(
+            view.aged(now), kind, new, recovered, self._url, more_severe=more_severe, missed=missed
+        )
         notification = Notification(
             channel=channel.name,
             incident=view.id,
@@ -316,6 +339,7 @@ class NotificationPolicy:
             cause=view.cause,
             faults=faults,
             recovered=tuple(recovered),
+            advice=tuple(sorted(advice)),
         )
         local = any(item.kind in ("controller", "store") for item in view.troubles)
         if self._leads_since <= now or local or (sent.ours and kind != "lasts"):
@@ -341,12 +365,16 @@ class NotificationPolicy:
         self, channel: config.Channel, view: IncidentReport, sent: _SentRecord | None, now: float
     ) -> NotificationKind | None:
         if view.state != "open":
-            return "over" if sent is not None and not sent.over else None
+            return "over" if sent is not None and sent.awaits_end else None
         wanted = view.severity in channel.severities and self._is_routed_to(channel, view)
-        if sent is None:
+        if sent is None or (sent.missed and not sent.title):
             return "began" if wanted else None
         if sent.over:
             return "back" if wanted else None
+        if not view.faults:
+            # The incident is about to close, and "over" is the only notification that reports a recovery.
+            self._differs_since.pop((channel.name, view.id), None)
+            return None
         if wanted and (worse := self._escalation_kind(channel.name, view, sent, now)):
             return worse
         if wanted and (channel.name, view.id) in self._worse_since:
@@ -354,7 +382,7 @@ class NotificationPolicy:
             return None
         if self._is_outdated(channel.name, view, sent, now, wanted=wanted):
             return "update"
-        if not (wanted and view.faults) or view.acknowledged_by:
+        if not wanted or view.acknowledged_by:
             return None
         confirms = sent.unconfirmed and now - max(sent.at, self._leads_since) >= _CONFIRM_S
         return "lasts" if confirms or 0 < channel.repeat_s <= now - sent.at else None
@@ -384,6 +412,8 @@ class NotificationPolicy:
             else:
                 urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
                 waits[key] = _NEW_FAULT_DELAY_S if urgent and not fault.lingers else slow
+        if wanted:
+            waits |= dict.fromkeys(_advice(view) - sent.advice, _NEW_FAULT_DELAY_S)
         if not waits:
             return False
         since = self._differs_since[channel, view.id] = {key: previous.get(key, now) for key in waits}
@@ -405,7 +435,7 @@ class NotificationPolicy:
                 for loss in lost
                 if loss == _QUORUM or "--" in loss or _loss_key(channel, loss) not in self._loss_seen_at
             ]
-        more_severe = SEVERITY_ORDER.index(view.severity) > SEVERITY_ORDER.index(sent.severity)
+        more_severe = _is_more_severe(view, sent)
         if not (lost or more_severe):
             self._worse_since.pop((channel, view.id), None)
             return None
@@ -494,13 +524,14 @@ class NotificationPolicy:
                 self._sent[channel.name, into] = sent
             else:
                 other.faults = (sent.faults or {}) | (other.faults or {})
+                other.advice |= sent.advice
                 other.ours, other.unconfirmed = other.ours or sent.ours, other.unconfirmed or sent.unconfirmed
 
     def _prune(self, now: float) -> None:
         ended = [view.id for view in self._incidents.values() if view.state != "open"]
         for each in ended:
             records = [sent for channel in self._channels if (sent := self._sent.get((channel.name, each))) is not None]
-            if all(sent.over for sent in records):
+            if not any(sent.awaits_end for sent in records):
                 del self._incidents[each]
         self._sent = {
             key: sent for key, sent in self._sent.items() if key[1] in self._incidents or now - sent.at < _REMEMBER_S
@@ -528,7 +559,7 @@ class NotificationPolicy:
             sent=sent,
             quorum=lost,
             ended=[
-                msgspec.structs.replace(view, faults={}, timeline=(), notes=())
+                msgspec.structs.replace(view, faults={}, timeline=(), notes=(), lost=())
                 for view in self._incidents.values()
                 if view.state != "open"
             ],
@@ -556,9 +587,26 @@ class NotificationPolicy:
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
 
 
+def _unsent(view: IncidentReport, now: float) -> _SentRecord:
+    return _SentRecord(severity=view.severity, at=now, over=True, ours=False)
+
+
+def _is_more_severe(view: IncidentReport, sent: _SentRecord) -> bool:
+    return SEVERITY_ORDER.index(view.severity) > SEVERITY_ORDER.index(sent.severity)
+
+
 def _reported_faults(view: IncidentReport) -> dict[str, str]:
     """Return the faults that a notification about the incident lists, with the state of each."""
     return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.implied}
+
+
+def _advice(view: IncidentReport) -> set[str]:
+    """Return a key for each piece of advice that often becomes known only after an incident's first notification."""
+    if view.state != "open":
+        return set()
+    links = (fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied)
+    diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
+    return diagnoses | {f"approve:{pair}" for pair in view.awaiting}
 
 
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, now: float) -> bool:

@@ -8,6 +8,7 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
 from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts
+from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import advice_text as advice
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, quorum_name
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
@@ -45,11 +46,19 @@ _RECURRING_SPIKE: Final = (
 
 
 def describe(
-    view: IncidentReport, kind: NotificationKind, new: Sequence[IncidentFault], recovered: Sequence[str], url: str
+    view: IncidentReport,
+    kind: NotificationKind,
+    new: Sequence[IncidentFault],
+    recovered: Sequence[str],
+    url: str,
+    *,
+    more_severe: bool = True,
+    missed: bool = False,
 ) -> tuple[str, str]:
     """Return the title and body of a notification about an incident.
 
-    `new` and `recovered` list the faults that appeared or cleared since the previous notification.
+    `new` and `recovered` list the faults that appeared or cleared since the previous notification. `more_severe` is
+    true if the severity has risen since then. `missed` is true if the incident ended before it could be reported.
     """
     duration = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
     response = _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
@@ -61,9 +70,14 @@ def describe(
             f"{view.resolved_by} closed this incident." if by_hand else f"This problem is over. {advice.NO_ACTION}"
         ]
         problem = "" if what == view.title else _sentences(view, view.title)
-        parts = {"Reported as": problem, "Note": view.resolution, "During the incident": response}
+        parts = {
+            "Problem" if missed else "Reported as": problem,
+            "Note": view.resolution,
+            "During the incident": response,
+        }
     else:
-        title, lines = f"{_LABEL.get(kind, '')}{view.severity.value}: {view.title}", []
+        label = "new problem, still " if kind == "worse" and not more_severe else _LABEL.get(kind, "")
+        title, lines = f"{label}{view.severity.value}: {view.title}", []
         parts = {
             "Impact": impact(view),
             "To do": remedy(view),
@@ -165,8 +179,11 @@ def _outages(view: IncidentReport, faults: list[IncidentFault]) -> list[str]:
     ]
     if stuck:
         effects.append(f"no traffic gets through for {join_limited(stuck)}")
-    elif not effects and (broken or (view.cause.kind == "link" and view.severity is Severity.CRITICAL)):
+    elif not effects and (
+        broken or (view.cause.kind == "link" and view.severity is Severity.CRITICAL and not view.lost)
+    ):
         effects.append("traffic that uses this path is interrupted")
+    effects += limit_lines(list(dict.fromkeys(map(unprotected_text.lost, view.lost))), 3)
     return effects
 
 
@@ -208,15 +225,21 @@ def _impact_of_move(links: Sequence[IncidentFault]) -> str:
     Some connections may not survive a move. The text therefore contains "no traffic is lost" only if the agents have
     checked that all connections can use the new path.
     """
-    nodes = sorted(
-        {node for fault in links if isinstance(fault.facts, LinkFacts) for node in fault.facts.unproven_ends}
-    )
+    nodes = _unproven_ends(links)
     if not nodes:
         return "no traffic is lost, but only one working path is left"
     return (
         f"the nodes reach each other, but there is no other path to fail over to. Some connections of "
         f"{join_limited(nodes)} may not have survived the move; the Survival page lists them"
     )
+
+
+def _link_facts(faults: Iterable[IncidentFault]) -> Iterator[LinkFacts]:
+    return (fault.facts for fault in faults if isinstance(fault.facts, LinkFacts))
+
+
+def _unproven_ends(faults: Iterable[IncidentFault]) -> list[str]:
+    return sorted({node for facts in _link_facts(faults) for node in facts.unproven_ends})
 
 
 def remedy(view: IncidentReport) -> str:
@@ -226,7 +249,8 @@ def remedy(view: IncidentReport) -> str:
         return advice.NO_ACTION
     own = [item for item in faults if not item.implied]
     # What blocks a failover comes first, because ending that restores the traffic.
-    blocked = next((item.facts.remedy for item in own if item.kind == "stuck" and item.facts.remedy), "")
+    held = (item for item in own if item.kind == "stuck" and item.subject not in view.awaiting)
+    blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
     known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
     etcd = _etcd(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
@@ -235,8 +259,10 @@ def remedy(view: IncidentReport) -> str:
     calm = view.severity is Severity.WARNING and all(item.kind == "link" and not item.in_use for item in faults)
     return _sentences(
         view,
-        advice.NOT_URGENT * calm,
+        advice.NOT_URGENT * (calm and not _unproven_ends(faults) and not view.awaiting),
+        advice.approve(view.awaiting) if view.awaiting else "",
         blocked,
+        *map(unprotected_text.remedy, view.lost[:1]),
         stopped,
         *(limit_lines(known, 3) or [_check(view, faults)]),
         advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum" or at_risk)),
@@ -257,7 +283,10 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
             return advice.liveness(first.state, place, first.subject) or f"check {first.subject}: {reason}"
         case "link" | "stuck":
             pairs = (parse_link(subject)[0] for subject in same)
-            return advice.link(pairs, tailscale=first.state in DEAD and view.cause.path == "overlay")
+            is_wide = view.cause.scope in ("node", "site", "fleet")
+            ports = dict(port for facts in _link_facts(causes) for port in facts.public_ports if is_wide)
+            tailscale = first.state in DEAD and view.cause.path == "overlay"
+            return advice.link(pairs, tailscale=tailscale, public_ports=ports)
         case "controller":
             return advice.CONTROLLER
         case "quorum":

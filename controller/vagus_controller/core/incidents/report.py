@@ -6,8 +6,10 @@ from enum import Enum, auto
 from typing import Literal, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_controller.core.detect.verdict import Facts
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.records import IncidentView
 
 NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
@@ -41,12 +43,25 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     `faults` holds all ongoing problems, with keys of the form "kind:subject". An `IncidentView` lists only the first
     few problems. `harmless` is true for a load spike that has affected neither etcd nor a link. `moved` is true if
     traffic left its primary path during the incident. `ending` says how the cause ended, once no problem is left.
+
+    `lost` is the forwarded traffic that the incident's moves have cut. `awaiting` names the pairs whose move needs an
+    operator's approval. `as_of` is the monotonic time at which the report was made.
     """
 
     faults: dict[str, IncidentFault]
     harmless: bool
     moved: bool = False
     ending: str = ""
+    lost: tuple[UnprotectedAt, ...] = ()
+    awaiting: tuple[str, ...] = ()
+    as_of: float | None = None
+
+    def aged(self, now: float) -> IncidentReport:
+        """Return the report with its durations brought up to `now`. A new report is made only after a change."""
+        if self.state != "open" or self.as_of is None or self.lasted_s is None:
+            return self
+        passed_s = now - self.as_of
+        return replace(self, duration_s=self.duration_s + passed_s, lasted_s=self.lasted_s + passed_s, as_of=now)
 
     def view(self) -> IncidentView:
         """Return the plain `IncidentView` that is stored and displayed."""

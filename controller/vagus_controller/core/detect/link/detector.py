@@ -23,7 +23,7 @@ from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, cu
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
-from vagus_controller.core.fleet.unprotected import unproven_ends
+from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 
@@ -242,6 +242,8 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         # direct or relayed. Use what its ends report now.
         last_connection = reported_connection([seen.link for seen in link.ends if seen is not None])
     reason, brief = text.describe(link)
+    may_move = not healthy and link.path == fleet.paths_of(link.pair)[0]
+    codes = (code for seen in link.ends if seen is not None for code in seen.link.obstacles)
     facts = LinkFacts(
         brief=brief,
         remedy=text.obstacles(link) if link.defect or link.outage else "",
@@ -250,13 +252,21 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         relays=() if last_connection.tailscale_relay else last_connection.relays,
         step=link.figures.step if link.condition in ANSWERING else None,
         starting=link.condition is Condition.UNPROVEN and _is_starting(link.ends, link.at),
-        unproven_ends=() if healthy or link.path != fleet.paths_of(link.pair)[0] else unproven_ends(fleet, link.pair),
+        unproven_ends=unproven_ends(fleet, link.pair) if may_move else (),
+        lost_in_a_move=lost_in_a_move(fleet, link.pair) if may_move else (),
+        obstacles=tuple(codes) if link.outage else (),
+        public_ports=_public_ports(fleet, link) if link.outage else (),
     )
     severity = Severity.WARNING if healthy and obstructed else link.severity
     subject, evidence = f"{'--'.join(link.pair)}/{link.path}", () if healthy else text.evidence(link)
     return next_verdict(
         cache.verdict, "link", subject, link.condition.value, severity, reason, evidence, link.at, facts
     )
+
+
+def _public_ports(fleet: Fleet, link: LinkStatus) -> tuple[tuple[str, int], ...]:
+    ends = (fleet.nodes[node] for node in link.pair if node in fleet.nodes)
+    return tuple((end.name, end.public_ports[link.path]) for end in ends if link.path in end.public_ports)
 
 
 def _is_starting(ends: Ends, now: float) -> bool:

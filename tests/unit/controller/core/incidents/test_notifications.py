@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+import wording
 from seed_share import examples
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
@@ -116,14 +117,26 @@ def test_notification_names_the_node_on_which_to_run_the_doctor_command(
     assert "`sudo vagus-agent doctor`" in notification.text
 
 
-def test_notification_of_an_outage_that_already_ended_suggests_no_action() -> None:
+@pytest.mark.parametrize("recovery", [True, False])
+def test_each_outage_that_ends_before_it_is_reported_sends_one_notification(recovery: bool) -> None:
+    harness = NotificationHarness(channel(recovery=recovery))
+    for _ in range(2):
+        harness.incident_harness.cut("overlay")
+        harness.run(3.5)
+        harness.incident_harness.heal()
+        [notification] = harness.run(90)
+        assert notification.title == f"[harbour] resolved after 3.5 s: the overlay has {wording.RECOVERED}"
+        assert "No action is needed.\nProblem: The overlay is down" in notification.text
+
+
+def test_outage_that_returns_before_its_incident_closes_is_reported_as_new() -> None:
     harness = NotificationHarness()
     harness.incident_harness.cut("overlay")
-    harness.run(3)
+    harness.run(3.5)
     harness.incident_harness.heal()
-    notification = harness.run(10)[0]
-    assert notification.severity is Severity.WARNING
-    assert notification.text.startswith("Impact: The problem has already cleared.\nTo do: No action is needed.\n")
+    assert harness.run(10) == []
+    harness.incident_harness.cut("overlay")
+    assert notification_kinds(harness.run(10)) == ["began"]
 
 
 def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> None:

@@ -188,7 +188,7 @@ def test_short_outage_just_before_a_controller_restart_is_notified_after_the_res
     assert harness.run(1) == []
     assert harness.incident_harness.incidents.unannounced()
     harness.restart()
-    assert notification_kinds(harness.run(60)) == ["began", "over"]
+    assert notification_kinds(harness.run(60)) == ["over"]
 
 
 def test_new_leader_sends_reminder_and_summary_of_open_incidents() -> None:
