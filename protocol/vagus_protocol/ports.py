@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 
 # These limits keep a message within one probe packet.
 MAX_PREFIXES: Final = 24
+FORWARD: Final = "forward"
 MAX_PORTS: Final = 64
 
 # The `Firewall.kind` of a node that admits only vagus' own ports, because it has never had Tailscale's access rules.
@@ -31,7 +32,7 @@ class Firewall(Struct, frozen=True, kw_only=True):
     # True if the interface is a tunnel. Only the fleet's nodes can send through a tunnel, so it is safe to open all
     # ports on the interface.
     tunnel: bool = True
-    # The family, table and chain, if the firewall is nftables.
+    # The family, table and chain, if the firewall is nftables. `FORWARD` if ufw blocks a forwarded port.
     chain: _ShellSafeText = ""
     # True if an explicit rule denies the traffic, rather than the default policy.
     explicit: bool = False

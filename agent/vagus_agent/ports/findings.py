@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from vagus_agent.links.obstacle import Obstacle, add_capability
-from vagus_protocol.ports import NO_ACCESS_RULES, Firewall
+from vagus_protocol.ports import FORWARD, NO_ACCESS_RULES, Firewall
 
 _KNOWN_FIREWALLS: Final = ("ufw", "firewalld", "nftables", "iptables")
 
@@ -86,7 +86,8 @@ def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
             restriction = (
                 "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             )
-            return f"ufw {'prepend ' if firewall.explicit else ''}allow {direction} on {interface}{restriction}"
+            ufw = "ufw route" if firewall.chain == FORWARD else "ufw"
+            return f"{ufw} {'prepend ' if firewall.explicit else ''}allow {direction} on {interface}{restriction}"
 
 
 def _format_ports(ports: Sequence[int]) -> str:

@@ -12,9 +12,14 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from vagus_protocol.ports import Firewall
+from msgspec.structs import replace
 
-_RELEVANT: Final = re.compile(r"^\s*(table |chain |type filter |:)|\b(accept|drop|reject|jump|goto)\b| -[jg] ", re.I)
+from vagus_protocol.ports import FORWARD, Firewall
+
+_RELEVANT: Final = re.compile(
+    r"^\s*(table |chain |type filter |:)|\b(accept|drop|reject|jump|goto|dnat)\b| -[jg] ", re.I
+)
+_DNAT: Final = re.compile(r"\bdnat\b", re.I)
 # Matches the rules of Kubernetes, Calico and Tailscale, which this module skips. A cluster has thousands of these
 # rules. Tailscale's drop rule is reported by a separate check.
 _FOREIGN: Final = re.compile(r"KUBE-|cali-|\bts-")
@@ -45,7 +50,27 @@ def is_relevant(line: str) -> bool:
 def identify(
     nft: Iterable[str], iptables: Iterable[str], interface: str, ports: Collection[int], hook: str, *, ipv6: bool
 ) -> Firewall:
-    """Return the firewall that most likely blocks `ports` on `interface`. `hook` is "input" or "output"."""
+    """Return the firewall that most likely blocks `ports` on `interface`. `hook` is "input" or "output".
+
+    A container's published port is forwarded, so ufw filters it with its `route` rules instead of its input rules.
+    """
+    nft, iptables = list(nft), list(iptables)
+    if hook == "input" and _is_published((*nft, *iptables), ports):
+        forwarding = _identify(nft, iptables, interface, ports, FORWARD, ipv6=ipv6)
+        if forwarding.kind == "ufw":
+            return replace(forwarding, chain=FORWARD)
+    return _identify(nft, iptables, interface, ports, hook, ipv6=ipv6)
+
+
+def _is_published(rules: Iterable[str], ports: Collection[int]) -> bool:
+    """Return whether DNAT rules redirect all of `ports`."""
+    redirects = (match[1] for rule in rules if _DNAT.search(rule) and (match := _PORTS.search(rule)))
+    return {port for ranges in redirects for port in _ports_in_ranges(ports, ranges)} == set(ports)
+
+
+def _identify(
+    nft: Iterable[str], iptables: Iterable[str], interface: str, ports: Collection[int], hook: str, *, ipv6: bool
+) -> Firewall:
     candidates = []
     for name, table in (("", _parse_iptables(iptables)), *_parse_nftables(nft).items()):
         if name.startswith("ip " if ipv6 else "ip6 "):
