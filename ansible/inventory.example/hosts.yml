@@ -14,7 +14,7 @@ vagus_nodes:
       vagus_site: Frankfurt
       # The addresses that vagus protects: the node's own in Tailscale, as `tailscale ip` prints them there.
       vagus_service_addresses: [100.64.0.4, "fd7a:115c:a1e0::4"]
-      vagus_backup_addresses: [10.88.0.4, "fd88::4"]
+      vagus_backup_addresses: [10.87.0.4, "fd87::4"]
       # One reachable node is enough: the others find each other through it, and it relays where they cannot connect.
       vagus_backup_endpoint: 203.0.113.7
       # With flannel's wireguard-native, which has port 51820:
@@ -26,16 +26,16 @@ vagus_nodes:
       ansible_host: tokyo.example.org
       vagus_site: Tokyo
       vagus_service_addresses: [100.64.0.1, "fd7a:115c:a1e0::1"]
-      vagus_backup_addresses: [10.88.0.1, "fd88::1"]
+      vagus_backup_addresses: [10.87.0.1, "fd87::1"]
     austin:
       ansible_host: austin.example.org
       vagus_site: Austin
       vagus_service_addresses: [100.64.0.2, "fd7a:115c:a1e0::2"]
-      vagus_backup_addresses: [10.88.0.2, "fd88::2"]
+      vagus_backup_addresses: [10.87.0.2, "fd87::2"]
     berlin:
       ansible_host: berlin.example.org
       vagus_site: Berlin
       vagus_service_addresses: [100.64.0.3, "fd7a:115c:a1e0::3"]
-      vagus_backup_addresses: [10.88.0.3, "fd88::3"]
+      vagus_backup_addresses: [10.87.0.3, "fd87::3"]
       # A LAN behind this node, which fails over with it. Tailscale must route it too.
       # vagus_prefixes: [192.168.30.0/24]

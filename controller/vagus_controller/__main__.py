@@ -148,7 +148,7 @@ def _build_parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="release directory for nodes to install (default: this one)",
     )
-    setup_parser.add_argument("--backup-network", default="", metavar="NETWORK", help="instead of 10.88.0.0/24")
+    setup_parser.add_argument("--backup-network", default="", metavar="NETWORK", help="instead of 10.87.0.0/24")
     setup_parser.add_argument(
         "--broker",
         action="append",

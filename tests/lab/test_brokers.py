@@ -26,7 +26,7 @@ HOSTS = (
     HostSpec("pi2"),
 )
 NODES = ("pi1", "pi2")
-NETWORKS = {"service_networks": ["10.118.0.0/24", "fd76::/64"], "backup_networks": ["10.88.0.0/24"]}
+NETWORKS = {"service_networks": ["10.118.0.0/24", "fd76::/64"], "backup_networks": ["10.87.0.0/24"]}
 
 
 class ControllerSite:

@@ -18,6 +18,7 @@ from typing import Final
 import psutil
 
 from vagus_agent.config import Config, Network, PathConfig, Peer
+from vagus_agent.diagnostics import podman
 from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat
 from vagus_agent.diagnostics.model import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
 from vagus_agent.kernel import conntrack, wireguard
@@ -63,6 +64,7 @@ async def read(config: Config, kernel: Kernel, links: PeerPaths) -> HostFacts:
     return HostFacts(
         families=kernel.families,
         lans=await threads.run("facts", partial(_lans, config)),
+        podman_network=await threads.run("facts", podman.default_network) if tunnels else None,
         marked=await _marked_exits(kernel, earlier_rules, peers.values()),
         vpn_exits=await _vpn_exits(config, kernel, tunnels) if await rules_ahead(kernel, config, rules) else {},
         conntrack_error=await threads.run("facts", conntrack_error) if config.steering.flush_conntrack else "",

@@ -130,6 +130,8 @@ class HostFacts:
     address_units: Mapping[str, str] = field(default_factory=dict)
     # Maps each of this machine's local networks, other than the paths' networks, to its interface.
     lans: Mapping[Network, str] = field(default_factory=dict)
+    # Podman's default network, if Podman is installed.
+    podman_network: Network | None = None
     families: tuple[int, ...] = (4, 6)
     # Another program's routing rule may come before vagus's rule and match on a firewall mark. The key is (a peer's
     # service address, such a rule). The value is the interface that marked packets to this address would use.

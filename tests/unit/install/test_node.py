@@ -290,7 +290,7 @@ def test_new_fleet_picks_unused_networks_and_ports(machine):
     assert parsed["join"] == {
         "address": "austin.example.org",
         "service_networks": ["10.99.0.0/24", "fd99::/64"],
-        "backup_networks": ["10.87.0.0/24", "fd88::/64"],
+        "backup_networks": ["10.87.0.0/24", "fd87::/64"],
         "broker_port": 8884,
     }
     assert parsed["mqtt"]["brokers"][0]["port"] == 8884
@@ -301,6 +301,13 @@ def test_new_fleet_picks_unused_networks_and_ports(machine):
     ):
         with pytest.raises(InstallError):
             controller.new_settings(invalid, [], set())
+
+
+@pytest.mark.parametrize(("used", "chosen"), [([], "10.87.0.0/24"), (["10.87.0.0/16"], "10.86.0.0/24")])
+def test_new_fleet_leaves_room_for_podman_even_before_it_is_installed(used, chosen):
+    networks = [survey.UsedNetwork(ip_network(network), "eth0") for network in used]
+    text = controller.new_settings(controller.FleetOptions("home", "austin.example.org"), networks, set())
+    assert tomllib.loads(text)["join"]["backup_networks"][0] == chosen
 
 
 def test_installer_bundle_needs_only_the_standard_library():

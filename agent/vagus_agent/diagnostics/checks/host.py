@@ -53,6 +53,26 @@ def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Ob
         )
 
 
+def check_network_overlap(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+    """Yield an obstacle if the network of a WireGuard backup overlaps a local network, or Podman's default network.
+
+    Other kinds of path may overlap a local network on purpose. For example, Wi-Fi and a cable can lead to the same LAN.
+    """
+    if path.name == config.paths[0].name or path.interface not in facts.tunnels:
+        return
+    podman = facts.podman_network
+    for own in path.networks:
+        overlaps = f"the network {own} of {path.name} overlaps"
+        if podman is not None and podman.overlaps(own):
+            text = f"{overlaps} Podman's default network {podman}, so containers may get no network"
+            remedy = "set default_subnet under [network] in /etc/containers/containers.conf to a free network"
+            yield Obstacle("network-overlap", f"path {path.name}", text, remedy)
+        for network, device in facts.lans.items():
+            if network != podman and network.overlaps(own):
+                text = f"{overlaps} {network} on {device}, so addresses in both are reachable on only one of them"
+                yield Obstacle("network-overlap", f"path {path.name}", text, f"give {device} another network")
+
+
 def check_address_placement(address: Address, devices: Iterable[str], unit: str) -> Obstacle | None:
     """Return an obstacle if a service address is not on lo, the only interface that never disappears.
 

@@ -70,6 +70,7 @@ CHECKS: Final = (
     Check("managed peers", link=wireguard.check_peer_unreachable),
     Check("shared path", link=tailscale.check_shared_path),
     Check("interface", path=host.check_mtu),
+    Check("interface", path=host.check_network_overlap),
     Check("routing", peer=routes.check_shadowing_rules, link=routes.check_link_shadowing_rules),
     Check("routing", peer=routes.check_misrouted, link=routes.check_link_misrouted),
     Check("traffic", peer=routes.check_prefix_overlap),

@@ -17,7 +17,7 @@ argument_specs:
         type: list
         elements: str
         required: true
-        description: The backup's networks, such as `[10.88.0.0/24, "fd88::/64"]`, the same on all nodes.
+        description: The backup's networks, such as `[10.87.0.0/24, "fd87::/64"]`, the same on all nodes.
       vagus_backup_addresses:
         type: list
         elements: str
@@ -34,7 +34,7 @@ argument_specs:
         default: 51820
         description: >-
           UDP listen port. On a node without an endpoint, the default is derived from the first backup address: 52005
-          for 10.88.0.5.
+          for 10.87.0.5.
       vagus_backup_relay:
         type: bool
         default: true
