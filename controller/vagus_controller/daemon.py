@@ -37,7 +37,6 @@ from vagus_controller.config import Config
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import TICK_S, Engine, next_tick
 from vagus_controller.core.incidents.notifications import Notification
-from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import restore_marker
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.availability import Availability, AvailabilityMeter
@@ -253,9 +252,6 @@ class Controller:
         loop.set_default_executor(ThreadPoolExecutor(4 * MAX_READERS))
         self._store.start()
         self.clock.start()
-        self._store.close_open_outcomes(
-            OPEN, "unknown: the controller stopped before this ended; anything ongoing is reported again"
-        )
         self._archive.start()
         accounts = asyncio.ensure_future(threads.run("accounts", self._read_accounts))
         settings = asyncio.ensure_future(threads.run("settings", self._settings.read))

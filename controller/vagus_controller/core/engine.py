@@ -11,6 +11,7 @@ The caller is the daemon, or a simulation in virtual time. The caller creates an
 then calls these methods:
 
 - `restore` and `incidents.restore`, with the state that the previous run saved.
+- `interrupted.add`, with the ledger entries that earlier runs left open.
 - `on_session`, whenever the connection to the broker starts or ends.
 - `on_message`, for every message that matches `topics.controller_subscriptions`, including the engine's own messages.
   An empty payload means that a retained message was cleared.
@@ -63,7 +64,8 @@ from vagus_controller.core.leader.orders import OrderLog
 from vagus_controller.core.leader.predecessor import Predecessor
 from vagus_controller.core.moves.assignments import Assignments, Term
 from vagus_controller.core.moves.drills import Drills
-from vagus_controller.core.moves.plans import Plans
+from vagus_controller.core.moves.interrupted import InterruptedEntries
+from vagus_controller.core.moves.plans import PlanRecord, Plans
 from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
@@ -123,6 +125,7 @@ class _EngineState(msgspec.Struct):
     orders: Orders | None = None
     memory: PolicyState = PolicyState()
     drills: dict[str, LastDrill] = {}
+    plans: dict[int, PlanRecord] = {}
 
 
 class Engine:
@@ -167,6 +170,8 @@ class Engine:
         self.cluster = KubernetesDetector()
         self.certificates = CertificateDetector(config.fleet, now)
         self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, self.outbox)
+        # Bypass the incident tracker, which would take an old entry for a move that has just happened.
+        self.interrupted = InterruptedEntries(self.fleet, self.failover, self.plans, outbox.outcome)
         liveness_verdicts = self.liveness.verdicts
         self.drills = Drills(
             self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
@@ -255,6 +260,7 @@ class Engine:
             self.handover.adopt(state.orders, now)
         self.failover.restore(state.memory, now)
         self.drills.restore({pair: last for name, last in state.drills.items() if (pair := parse_pair(name))})
+        self.plans.records = state.plans
         return ""
 
     def on_restored_from_backup(self) -> None:
@@ -269,6 +275,7 @@ class Engine:
             orders=self.handover.orders(now),
             memory=self.failover.snapshot(now),
             drills=self.drills.snapshot(),
+            plans=self.plans.records,
         )
         return msgspec.json.encode(saved)
 
@@ -640,6 +647,7 @@ class Engine:
             self.announce()
         if self._settled:
             self._lead_or_wait(now)
+            self.interrupted.tick(self.handover.plan, self.handover.other_leader, now)
         if self._settled and self.leadership.leads:
             for node in sorted(self._overwritten & self._assignments.sent.keys()):
                 self._send_desired(node, self._assignments.sent[node].payload)

@@ -8,6 +8,7 @@ from time import monotonic
 from typing import Final
 
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.views.guide import Guide
@@ -33,6 +34,7 @@ class StatePersistence:
             log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
         if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
             log.error("the saved state is corrupt (%s): starting from the broker's retained messages", error)
+        engine.interrupted.add(self._store.open_entries(OPEN))
         if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):
             log.error("load baselines are corrupt (%s): relearning them", error)
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):

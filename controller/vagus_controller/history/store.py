@@ -267,16 +267,12 @@ class HistoryStore:
             self._unsaved[key] = value
             self._wake.notify()
 
-    def close_open_outcomes(self, open_outcomes: Collection[str], outcome: str) -> None:
-        """Give `outcome` to the recent ledger entries that were still unfinished when the controller last stopped.
-
-        An entry is unfinished if its outcome is one of `open_outcomes`.
-        """
+    def open_entries(self, open_outcomes: Collection[str]) -> list[LedgerEntry]:
+        """Return the recent ledger entries on disk whose outcome is one of `open_outcomes`, oldest first."""
         ledger = journals.ledger.c
-        newest = sa.select(ledger.id, ledger.outcome).order_by(ledger.id.desc()).limit(journals.MAX_WAITING)
-        for row in self._read(newest):
-            if row["outcome"] in open_outcomes:
-                self.update_outcome(row["id"], outcome)
+        recent = sa.select(journals.ledger).where(ledger.id >= self._ledger.next_id - journals.MAX_WAITING)
+        rows = self._read(recent.where(ledger.outcome.in_(open_outcomes)).order_by(ledger.id))
+        return [from_row(row, LedgerEntry) for row in rows]
 
     def wait_for_state(self, key: str, within_s: float) -> bool:
         """Wait up to `within_s` for the latest value of `key` to reach the disk. Return True if the value is on disk.

@@ -84,6 +84,8 @@ class Handover:
         # than ours, and is applied at the next change of leadership.
         self._newer: Orders | None = None
         self._overwritten = False
+        # The name of the last other controller whose state this controller has adopted since it started, or "".
+        self.other_leader = ""
         # True if a published pause, maintenance window, plan or drill has ended, but `invalidate_old_orders` has not
         # been called yet. Until that call, a later leader could find the older published state and treat the item as
         # still active.
@@ -123,10 +125,14 @@ class Handover:
         return self._order_log.term[1]
 
     @property
+    def plan(self) -> PlanOrder | None:
+        """The multi-pair plan that the leader is running or that the next leader will resume, or None."""
+        return self._plans.order or (self._inherited or _NO_WORK).plan
+
+    @property
     def _content(self) -> OrdersContent:
-        inherited = self._inherited or _NO_WORK
-        plan, drill = self._plans.order or inherited.plan, self._drills.order or inherited.drill
-        return OrdersContent(tuple(self._pauses.active), plan, drill, self._rosters.members, self.windows)
+        drill = self._drills.order or (self._inherited or _NO_WORK).drill
+        return OrdersContent(tuple(self._pauses.active), self.plan, drill, self._rosters.members, self.windows)
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
         """Return the previous leader's name and maintenance windows once. Later calls return None."""
@@ -168,6 +174,8 @@ class Handover:
                         text.pause_overruled(pause, orders.controller, same_name=same_name), pause.target
                     )
         self._order_log.adopt(orders)
+        if orders.controller != self._order_log.controller:
+            self.other_leader = orders.controller
         self._newer = None
         self._pauses.restore(orders.pauses, now)
         if orders.members:  # release 0.1 does not publish the member list

@@ -10,7 +10,8 @@ actions, always in this order:
 
 New moves and rollbacks are sent to the nodes at once. Confirmations are collected, and `flush` sends them together.
 There may be thousands of confirmations at once, and a short delay is safe because agents wait several seconds for a
-confirmation.
+confirmation. A plan with several pairs that succeeds sends its last confirmations before step 2. Otherwise the next
+leader could find unconfirmed moves without their plan, and would never report the plan as done.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, Literal
+
+from msgspec import Struct
 
 from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
@@ -45,12 +48,26 @@ from vagus_controller.core.moves.transaction import (
 from vagus_controller.core.moves.unfinished import Unfinished, plan_order
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import LedgerEntry, PlanView, Severity, StageView, StepView
-from vagus_protocol.messages import Observed, PlanOrder
+from vagus_protocol.messages import Observed, PlanOrder, StepOrder
 
 UNDER_WAY: Final = "under way"
 # The outcome texts that mark a move or plan in the ledger as still unfinished.
 OPEN: Final = (text.ON_TRIAL, UNDER_WAY)
 _MAX_INHERITED: Final = 10
+# The number of plan records to save. Each crash during a plan leaves one more ledger entry that needs its record.
+_MAX_RECORDS: Final = 10
+
+
+class PlanRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The saved facts from which `interrupted.py` completes a plan's ledger entry after a crash.
+
+    While the plan runs, the record holds its `steps` and the number of pairs that were moved `before` it was resumed.
+    Afterwards it holds only the `outcome`, because the saved state can reach the disk earlier than the ledger does.
+    """
+
+    steps: tuple[StepOrder, ...] = ()
+    before: int = 0
+    outcome: str = ""
 
 
 class Plans:
@@ -82,6 +99,8 @@ class Plans:
         self._entries: dict[Pair, LedgerEntry] = {}
         # The ledger entry of each running plan that has several steps, by plan ID.
         self._plan_entries: dict[int, LedgerEntry] = {}
+        # The records of the most recent plans that have a ledger entry, by the entry's ID.
+        self.records: dict[int, PlanRecord] = {}
         # The pairs whose move has been verified, but whose nodes have not been sent the confirmation yet.
         self._unsent: set[Pair] = set()
         # After an automatic plan fails, new automatic plans must wait (a cool-down). These fields hold the number of
@@ -130,10 +149,7 @@ class Plans:
         Several moves get one entry for the whole plan. A single move has only its own entry.
         """
         if len(plan.steps) > 1:
-            entry = self._outbox.decision(
-                plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
-            )
-            self._plan_entries[plan.id] = entry
+            entry = self._record_start(plan)
             self._start([plan], now)
             return entry
         self._start([plan], now)
@@ -203,9 +219,7 @@ class Plans:
             resumed=True,
             before=remaining.moved,
         )
-        self._plan_entries[plan.id] = self._outbox.decision(
-            plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
-        )
+        self._record_start(plan)
         self._start([plan], now)
         if paused:
             waiting = {step.pair for step in remaining.waiting}
@@ -297,6 +311,8 @@ class Plans:
             elif isinstance(action, SendBack):
                 self._failover.roll_back(action.step.pair, text.WAS_A_DRILL, now, failed=False)
                 touched.update(action.step.pair)
+        if any(isinstance(action, Finished) and action.plan.count > 1 and not action.stopped for action in actions):
+            self.flush()
         if not all(action.plan.urgent for action in actions):
             self._publish_orders(now)
         terms = {node: self._publish_desired(node) for node in sorted(touched)}
@@ -346,6 +362,20 @@ class Plans:
         self._cooldown_until = now + retry_s(self._failure_streak)
         self._cooldown_reason = action.stopped
 
+    def _record_start(self, plan: MovePlan) -> LedgerEntry:
+        entry = self._plan_entries[plan.id] = self._outbox.decision(
+            plan.who, "plan", plan_subject(plan), f"{describe_plan(plan.summary)}: {plan.reason}", outcome=UNDER_WAY
+        )
+        steps = tuple(StepOrder(*step.pair, step.path, step.origin) for step in plan.steps)
+        self.keep_record(entry.id, PlanRecord(steps=steps, before=plan.before))
+        return entry
+
+    def keep_record(self, entry_id: int, record: PlanRecord) -> None:
+        """Save the record of the plan whose ledger entry has the ID `entry_id`, and forget the oldest records."""
+        self.records.pop(entry_id, None)
+        self.records = dict([*self.records.items(), (entry_id, record)][-_MAX_RECORDS:])
+        self._outbox.save()
+
     def _record_finish(self, action: Finished) -> None:
         plan = action.plan
         run = next((run for run in self.executor.recent if run.plan is plan), None)
@@ -353,6 +383,7 @@ class Plans:
         entry = self._plan_entries.pop(plan.id, None)
         if entry is not None:
             self._outbox.outcome(entry, message)
+            self.keep_record(entry.id, PlanRecord(outcome=message))
         severity = Severity.WARNING if action.stopped else Severity.INFO
         self._outbox.event(
             "controller",

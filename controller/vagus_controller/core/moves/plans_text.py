@@ -25,6 +25,7 @@ DEFAULT_REASON: Final = "no reason given"
 ON_TRIAL: Final = "on trial at both ends"
 MOVED_OTHERWISE: Final = "another move superseded it"
 WAS_A_DRILL: Final = "it was a drill"
+RESULT_UNKNOWN: Final = "unknown: the controller stopped before it recorded the result"
 _SKIP_REASONS: Final = {
     SkipReason.PAIR: "is unknown",
     SkipReason.PATH: "no longer has {path}",
@@ -144,6 +145,19 @@ def nothing_left(skipped: Sequence[SkippedStep]) -> str:
 
 def given_up(moved: int, pairs: int, reason: str) -> str:
     return f"aborted because the controller stopped: {reason}. {moved} of {pairs} pairs moved"
+
+
+def move_interrupted(path: str, successor: str) -> str:
+    return f"traffic now uses {path_name(path)}. {_interruption(successor)}"
+
+
+def plan_interrupted(moved: int, pairs: int, successor: str) -> str:
+    return f"the planned path is now used by {moved} of {count(pairs, 'pair')}. {_interruption(successor)}"
+
+
+def _interruption(successor: str) -> str:
+    takeover = f", and {successor} took over: see the ledger of {successor}" if successor else ""
+    return f"The controller stopped before it recorded the result{takeover}"
 
 
 def _skipped_steps(skipped: Sequence[SkippedStep]) -> str:

@@ -77,12 +77,13 @@ def test_ledger_outcome_can_be_updated_before_and_after_flush(opened: StoreOpene
     assert opened(database).ledger(HistoryQuery(1))[0].outcome == "both ends applied"
 
 
-def test_ledger_entries_left_open_by_previous_run_are_closed(opened: StoreOpener, database: DatabaseFile) -> None:
+def test_ledger_entries_left_open_by_previous_run_can_be_closed(opened: StoreOpener, database: DatabaseFile) -> None:
     store = opened(database)
     done, open_ = record_decision(store, outcome="done"), record_decision(store, outcome="under way")
     store.stop()
     reopened = opened(database)
-    reopened.close_open_outcomes(("under way", "on trial"), "not known")
+    assert reopened.open_entries(("under way", "on trial")) == [open_]
+    reopened.update_outcome(open_.id, "not known")
     fresh = record_decision(reopened, outcome="under way")
     expected = {done.id: "done", open_.id: "not known", fresh.id: "under way"}
     assert {entry.id: entry.outcome for entry in reopened.ledger(HistoryQuery(10))} == expected

@@ -20,7 +20,8 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.leader.orders import REFRESH_S, OrderLog, OrdersContent
-from vagus_controller.core.moves import plans_text
+from vagus_controller.core.moves import drills_text, plans_text
+from vagus_controller.core.moves.interrupted import MAX_WAIT_S
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.core.moves.transaction import RESUME_TIMEOUT_S
 from vagus_controller.models.records import DrillRequest, LedgerEntry, PauseView, Refused, Severity
@@ -33,6 +34,7 @@ from vagus_protocol.signing import open_orders, orders_key, seal_orders
 
 PAIRS = ("a--b", "a--c", "b--c")
 ORDERS = topics.orders("test", "brain")
+MOVED_TO_BACKUP = plans_text.move_interrupted("backup", "")
 
 
 class ControllerCrash(Exception):
@@ -50,6 +52,8 @@ class CrashingOutbox(MemoryOutbox):
         super().__init__()
         self.writes_left: int | None = None
         self.disk = b""
+        # If true, outcomes do not reach the ledger before the crash. The real store writes them with a delay.
+        self.loses_outcomes = False
         self.harness: HandoverHarness | None = None
         self.warnings: list[str] = []
 
@@ -69,6 +73,10 @@ class CrashingOutbox(MemoryOutbox):
         self._count_write()
         if self.harness is not None:
             self.disk = self.harness.engine.dump_state(self.harness.now)
+
+    def outcome(self, entry: LedgerEntry, outcome: str) -> None:
+        if not self.loses_outcomes:
+            super().outcome(entry, outcome)
 
     def warn(self, who: str, text: str) -> None:
         self.warnings.append(text)
@@ -115,12 +123,9 @@ class HandoverHarness(ControllerHarness):
         `takeover` is "disk" for a restart with saved state, "bare" for a restart without it, or "standby" for a
         takeover by another controller.
         """
-        self.outbox.writes_left = None
+        self.outbox.writes_left, self.outbox.loses_outcomes = None, False
         self.restarts += 1
-        for entry in list(self.outbox.ledger.values()):
-            if entry.outcome in OPEN:
-                # The real store does the same at startup: it marks the decisions that have no recorded outcome.
-                self.outbox.outcome(entry, "left open")
+        left_open = [entry for entry in self.outbox.ledger.values() if entry.outcome in OPEN]
         will = self.engine.presence(online=False)
         self.outbox.retained[will[0]] = will[1]
         self.now += 1.0
@@ -128,6 +133,8 @@ class HandoverHarness(ControllerHarness):
             self.config = build.config(name=f"second{self.restarts}", failover=self.config.failover)
         disk = self.outbox.disk if takeover == "disk" else b""
         self.start(disk, session=f"s{self.restarts + 1}")
+        if takeover == "disk":
+            self.engine.interrupted.add(left_open)
         self.run(TAKEOVER_S + 1.5)
         assert self.engine.leadership.leads
 
@@ -164,7 +171,7 @@ def crash_points(failing_node: str = "") -> Iterator[HandoverHarness]:
         harness = HandoverHarness()
         harness.trial_response[failing_node] = "failed" if failing_node else harness.trial_response["a"]
         harness.trial_response.pop("", None)
-        harness.outbox.writes_left = writes
+        harness.outbox.writes_left, harness.outbox.loses_outcomes = writes, True
         try:
             harness.plan("ann", path="backup", scope="fleet", reason="new overlay keys")
             harness.run(5)
@@ -185,8 +192,13 @@ def test_plan_completes_after_controller_crash_at_any_step(takeover: str) -> Non
     for harness in crash_points():
         started = any(harness.is_assigned(name, "backup") for name in PAIRS)
         in_orders = harness.orders().plan is not None
+        assert in_orders or not started or harness.is_settled("backup"), "the plan was dropped before its confirmations"
         harness.replace_controller(takeover)
         harness.run(RESUME_TIMEOUT_S)
+        if takeover == "disk" and started:
+            assert {entry.outcome for entry in harness.entries("plan")} == {plans_text.finished(moved=3, pairs=3)}
+            for entry in harness.entries("switchover"):
+                assert entry.outcome == MOVED_TO_BACKUP or entry.outcome.startswith(wording.MOVE_DONE), entry
         if not in_orders and not started:
             assert harness.is_settled("overlay"), "the new leader never learned of the plan"
             continue
@@ -647,6 +659,89 @@ def test_drill_is_aborted_and_reported_when_controller_stops(takeover: str, afte
     harness.run(60)
     assert harness.is_settled("overlay"), "the drill leaves no pair on the backup"
     assert harness.orders().drill is None
+
+
+# --- Ledger entries that a crash left open ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("response", "path"), [("verified", "backup"), ("failed", "overlay")])
+@pytest.mark.parametrize("ended", [False, True], ids=["on trial", "ended"])
+def test_interrupted_move_names_the_path_that_the_pair_ends_up_on(response: str, path: str, ended: bool) -> None:
+    harness = HandoverHarness()
+    harness.trial_response["b"] = response
+    harness.outbox.loses_outcomes = True
+    harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="work")
+    if ended:
+        harness.run(1)
+    harness.replace_controller("disk")
+    assert harness.entries("switchover")[0].outcome == plans_text.move_interrupted(path, "")
+
+
+@pytest.mark.parametrize("failing_node", ["a", "c"], ids=["first stage", "second stage"])
+def test_plan_that_stopped_just_before_a_crash_keeps_its_outcome(failing_node: str) -> None:
+    outcomes = []
+    for crashes in (False, True):
+        harness = HandoverHarness()
+        harness.trial_response[failing_node] = "failed"
+        harness.outbox.loses_outcomes = crashes
+        harness.plan("ann", path="backup", scope="fleet", reason="work")
+        harness.run(2)
+        if crashes:
+            harness.replace_controller("disk")
+        outcomes.append(harness.last_plan().outcome)
+    assert outcomes[0] == outcomes[1] not in OPEN
+
+
+def test_interrupted_plan_counts_the_pairs_that_moved_even_after_a_second_crash() -> None:
+    harness = HandoverHarness()
+    harness.plan("ann", path="backup", scope="fleet", reason="work")
+    harness.cut("backup", "b--c")
+    for _ in range(2):
+        harness.replace_controller("disk")
+        assert harness.entries("plan")[0].outcome in OPEN, "the resumed plan is still waiting for b--c"
+    harness.run(RESUME_TIMEOUT_S)
+    outcomes = [entry.outcome for entry in harness.entries("plan")[:2]]
+    assert outcomes == 2 * [plans_text.plan_interrupted(moved=1, pairs=3, successor="")]
+
+
+@pytest.mark.parametrize("failed_back", [False, True])
+def test_restarted_controller_closes_the_entries_of_a_plan_that_the_standby_finished(failed_back: bool) -> None:
+    harness = HandoverHarness()
+    harness.plan("ann", path="backup", scope="fleet", reason="work")
+    config, disk, left_open = harness.config, harness.outbox.disk, list(harness.outbox.ledger.values())
+    harness.replace_controller("standby")
+    if failed_back:
+        harness.plan("ann", path="overlay", scope="fleet", reason="finished")
+        harness.run(2)
+    harness.config = config
+    harness.start(disk, session="s3")
+    harness.engine.interrupted.add(left_open)
+    harness.run(TICK_S, answering=False)
+    assert not harness.engine.leadership.leads
+    plan, move = (harness.outbox.ledger[entry.id].outcome for entry in left_open)
+    assert plan == (plans_text.plan_interrupted(0, 3, "second1") if failed_back else plans_text.finished(3, 3))
+    assert move == plans_text.move_interrupted("overlay" if failed_back else "backup", "second1")
+
+
+def test_interrupted_drill_entries_are_closed_as_aborted() -> None:
+    harness = HandoverHarness()
+    harness.commands.drill(DrillRequest(scope="fleet"), harness.now, who="ann")
+    harness.replace_controller("disk")
+    assert [entry.outcome for entry in harness.entries("drill")[:2]] == 2 * [drills_text.CONTROLLER_ENDED]
+
+
+def test_result_is_unknown_only_for_a_pair_that_never_reappears_or_a_plan_without_a_record() -> None:
+    harness = HandoverHarness()
+    harness.outbox.decision("ann", "switchover", "a--gone", "work", outcome=plans_text.ON_TRIAL)
+    harness.outbox.decision("ann", "plan", "fleet", "written by release 0.4", outcome="under way")
+    harness.replace_controller("disk")
+    assert harness.last_plan().outcome == plans_text.RESULT_UNKNOWN
+    assert harness.entries("switchover")[0].outcome in OPEN
+    harness.run(MAX_WAIT_S)
+    assert harness.entries("switchover")[0].outcome == plans_text.RESULT_UNKNOWN
+
+
+# --- Size of the handover message ------------------------------------------------------------------------------------
 
 
 def test_plan_with_15_000_pairs_fits_in_the_handover_message() -> None:
