@@ -7,6 +7,7 @@ outcome.
 from __future__ import annotations
 
 import contextlib
+import json
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -17,6 +18,8 @@ import pytest
 
 import wording
 from lab.second_controller import has_event, run_second_controller, using_controller
+from vagus_controller.core.moves.plans import OPEN
+from vagus_controller.core.moves.plans_text import RESULT_UNKNOWN
 from vagus_lab.fleet import (
     DEFAULT_TIMEOUT_S,
     FOUR_HOSTS,
@@ -41,12 +44,15 @@ from vagus_lab.fleet import (
 from vagus_lab.harness import Lab
 from vagus_lab.harness.services import FLEET
 from vagus_protocol import topics
+from vagus_protocol.messages import Orders
+from vagus_protocol.signing import open_orders, orders_key
 
 PAIR = ("pi1", "pi2")
 DOWNTIME_S = 1.0
 REASON = "the overlay gets new keys"
 TAKEOVER_MODES = ("again", "without its database", "standby")
 PLAN = {"path": "backup", "scope": "fleet", "reason": REASON}
+LEDGER = "/api/v1/ledger?limit=1000"
 
 
 @pytest.fixture(scope="module")
@@ -94,17 +100,40 @@ def kill_on_trial(lab: Lab, many: bool, start: Callable[[], object]) -> bool:
 
 
 @contextlib.contextmanager
-def frozen_agents(lab: Lab) -> Iterator[None]:
-    """Suspend all agents, so that no move can be verified.
+def watching_plans(lab: Lab) -> Iterator[Callable[[], bool]]:
+    """Yield a function that waits for the first controller's death, and returns whether it left a plan behind."""
+    name = fleet(lab)["controller"]
+    orders_topic, presence_topic = topics.orders(FLEET, name), topics.controller(FLEET, name)
+    with LabMqttClient(lab, "controller", orders_topic, presence_topic) as client:
 
-    A whole plan takes only a fraction of a second. On a busy machine, it could otherwise end before the kill arrives.
-    """
-    with contextlib.ExitStack() as stack:
-        for name in lab.hosts:
-            agent = lab.process(name, "agent")
-            agent.freeze()
-            stack.callback(agent.thaw)
-        yield
+        def left_a_plan() -> bool:
+            # The broker publishes the last will after everything else that the controller has sent.
+            until(
+                lambda: any(
+                    message.topic == presence_topic
+                    and not message.retained
+                    and not json.loads(message.payload)["online"]
+                    for message in client.received
+                ),
+                "the controller's last will",
+            )
+            payload = [message.payload for message in client.received if message.topic == orders_topic][-1]
+            orders = open_orders(payload, orders_key(lab.fleet_key), FLEET)
+            assert isinstance(orders, Orders), orders
+            return orders.plan is not None
+
+        yield left_a_plan
+
+
+def closed_ledger(lab: Lab) -> list[Any]:
+    """Wait until every ledger entry has an outcome, check that none is unknown, and return the entries."""
+    until(
+        lambda: not any(entry["outcome"] in OPEN for entry in lab.api(LEDGER)),
+        lambda: f"every entry has an outcome: {lab.api(LEDGER)}",
+    )
+    entries: list[Any] = lab.api(LEDGER)
+    assert [entry for entry in entries if entry["outcome"] == RESULT_UNKNOWN] == []
+    return entries
 
 
 @contextlib.contextmanager
@@ -153,25 +182,29 @@ def test_new_controller_finishes_a_fleet_wide_move_that_a_crash_interrupted(
     until_healthy(lab)
     all_pairs, epoch = pairs(lab), fleet(lab)["epoch"]
     with standby_if_needed(lab, mode):
-        with frozen_agents(lab) if stage == "canary" else contextlib.nullcontext():
+        with watching_plans(lab) as left_a_plan:
             killed = kill_on_trial(lab, stage == "rest", lambda: start_operation(lab, "plans", PLAN))
-        assert killed, f"no trial started: {describe_state(lab)}"
+            assert killed, f"no trial started: {describe_state(lab)}"
+            # A whole plan takes only a fraction of a second, so it can end before the kill arrives. Only a controller
+            # that still has its database can then report the plan.
+            handed_over = left_a_plan()
         with next_leader(lab, mode, epoch):
             until_settled(lab, "backup", all_pairs)
             assert {entry["status"] for entry in fleet(lab)["pairs"]} == {"held"}, (
                 "an operator's switchover must stay in effect"
             )
-            if stage == "canary":
+            if handed_over and mode != "again":
                 done = until(
                     lambda: [entry for entry in lab.api("/api/v1/plans") if entry["state"] == "done"],
                     "the plan is reported as done",
                 )
                 assert REASON in done[0]["reason"]
-                line = next(entry for entry in lab.api("/api/v1/ledger?limit=200") if entry["action"] == "plan")
-                assert [entry for entry in lab.api("/api/v1/ledger?limit=200") if entry["outcome"] == "under way"] == []
-                assert line["outcome"] == f"done: {len(all_pairs)} of {len(all_pairs)} pairs moved"
+            plans = [entry for entry in closed_ledger(lab) if entry["action"] == "plan"]
+            if handed_over or mode == "again":
+                assert plans[0]["outcome"] == f"done: {len(all_pairs)} of {len(all_pairs)} pairs moved"
             heal(lab)
     until_healthy(lab)
+    closed_ledger(lab)
 
 
 @pytest.mark.parametrize("mode", TAKEOVER_MODES)
@@ -217,8 +250,7 @@ def test_drill_is_rolled_back_and_reported_as_aborted_after_a_controller_crash(f
         assert last is not None
         assert not last["ok"]
         assert wording.DRILL_ABORTED in last["words"]
-        lines = [entry for entry in lab.api("/api/v1/ledger?limit=200") if entry["action"] == "drill"]
+        lines = [entry for entry in closed_ledger(lab) if entry["action"] == "drill"]
         assert lines[0]["outcome"] == "aborted"
-        assert not [entry for entry in lines if entry["outcome"] == "under way"]
         assert lab.api("/api/v1/drills")[0]["state"] == "stopped"
     until_healthy(lab)
