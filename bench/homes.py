@@ -32,6 +32,7 @@ import table
 from vagus_lab.fleet import HistorySince, LabMqttClient, pairs, until, until_settled
 from vagus_lab.harness import LabError, LabHost, TcpStream, UdpStream
 from vagus_lab.harness.services import FLEET
+from vagus_lab.polling import PollTimeout
 from vagus_lab.tailscale.reference import HOMES, ReferenceLab
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
@@ -66,7 +67,7 @@ class Results:
 
 def wait(ready: Callable[[], object], timeout_s: float) -> None:
     """Wait until `ready()` is true, but ignore a timeout: the caller reports how far the fleet got."""
-    with contextlib.suppress(AssertionError):
+    with contextlib.suppress(PollTimeout):
         until(ready, timeout_s=timeout_s, every_s=1.0)
 
 

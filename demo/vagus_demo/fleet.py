@@ -98,9 +98,13 @@ class DemoFleet:
     def _wait_until(self, ready: Callable[[], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
-            with contextlib.suppress(urllib.error.URLError, ConnectionError, TimeoutError):
+            try:
                 if ready():
                     return
+            except urllib.error.HTTPError as error:
+                raise StartupError(f"the controller answered with status {error.code}") from None
+            except (urllib.error.URLError, ConnectionError, TimeoutError):
+                pass  # The controller is not listening yet.
             for process in self._processes:
                 if process.poll() is not None:
                     raise StartupError(f"{' '.join(map(str, process.args[1:4]))} exited")  # type: ignore[index]

@@ -50,7 +50,7 @@ CONTROLLER: Settings = {
 }
 
 
-# Keep polling while the controller is temporarily unreachable.
+# Keep polling while the controller is unreachable or refuses a request. Status 500 ends the wait with `ServerError`.
 until = partial(polling.until, every_s=0.15, ignoring=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 

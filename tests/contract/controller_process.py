@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 import urllib.error
-import urllib.request
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from typing import Any
 import httpx
 
 from contract.vagusctl import vagusctl
+from vagus_lab.api_client import call_api
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
@@ -75,7 +75,9 @@ class ControllerProcess:
         assert self.process.poll() is None, self.log
         if not is_listening(self.port):
             return ""
-        return httpx.get(f"http://127.0.0.1:{self.port}/healthz", timeout=DEFAULT_TIMEOUT_S).text
+        response = httpx.get(f"http://127.0.0.1:{self.port}/healthz", timeout=DEFAULT_TIMEOUT_S)
+        assert response.status_code != 500, self.log
+        return response.text
 
     @property
     def log(self) -> str:
@@ -83,11 +85,8 @@ class ControllerProcess:
 
 
 def fetch_events(controller: ControllerProcess) -> list[Any]:
-    url = f"http://127.0.0.1:{controller.port}/api/v1/events"
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}"})
     try:
-        with urllib.request.urlopen(request, timeout=10) as response:
-            return list(json.load(response))
+        return list(call_api(f"http://127.0.0.1:{controller.port}/api/v1/events", TOKEN))
     except urllib.error.URLError:
         # The controller is not listening yet.
         assert controller.process.poll() is None, controller.log
@@ -104,6 +103,7 @@ class CtlController(ControllerProcess):
 
         def succeeded() -> bool:
             attempts.append(vagusctl(*arguments, env=env, stdin=stdin))
+            assert "internal error" not in attempts[-1].stderr, self.log
             return attempts[-1].returncode == 0
 
         until(succeeded, lambda: attempts[-1].stderr + self.log, every_s=0.2)

@@ -25,13 +25,13 @@ import sys
 import tempfile
 import threading
 import time
-import urllib.request
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import FrameType, TracebackType
 from typing import Any, Self
 
 from vagus_demo import forward
+from vagus_lab.api_client import call_api
 from vagus_lab.harness import faults, hosts, services, tailscale_rules
 from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, HostSpec, LabHost, PathName
 from vagus_lab.harness.internet import MAX_HOSTS, Internet, PathFlow, relay_port, relay_script
@@ -708,14 +708,8 @@ class Lab:
 
     def api(self, path: str, *, method: str = "GET", body: object = None, timeout_s: float = 30.0) -> Any:
         """Call the controller's REST API with the operator's token, and return the decoded JSON."""
-        request = urllib.request.Request(
-            f"{self.urls['controller']}/{path.lstrip('/')}",
-            method=method,
-            data=None if body is None else json.dumps(body).encode(),
-            headers={"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"},
-        )
-        with urllib.request.urlopen(request, timeout=timeout_s) as response:
-            return json.loads(response.read() or b"null")
+        url = f"{self.urls['controller']}/{path.lstrip('/')}"
+        return call_api(url, self.token, method=method, body=body, timeout_s=timeout_s)
 
 
 def sweep() -> list[str]:

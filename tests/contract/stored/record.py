@@ -34,6 +34,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from vagus_lab.api_client import call_api
+
 STORED = Path(__file__).parent
 STATE_FILES = ("vagus.db", "vagus.db-wal", "vagus-history.db", "vagus-history.db-wal", "accounts.json", "sessions.json")
 DATABASES = ("vagus.db", "vagus-history.db")
@@ -45,9 +47,7 @@ VAULT_PASSWORD = "the vault's password"
 
 
 def api_get(url: str, token: str, path: str) -> Any:
-    request = urllib.request.Request(url + path, headers={"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request, timeout=20) as response:
-        return json.loads(response.read())
+    return call_api(url + path, token)
 
 
 def common_parts(first: Any, second: Any) -> Any:
