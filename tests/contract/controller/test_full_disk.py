@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import subprocess
-import time
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -41,6 +41,8 @@ def test_store_reports_full_disk_keeps_working_and_recovers(
 ) -> None:
     store = opened(DatabaseFile(small_disk / "vagus.db"))
     assert save_state(store, b"before")
+    # The first write is followed by a cleanup, which would free some space again if it ran after the disk is filled.
+    until(lambda: store._prune_at, "the store has truncated its write-ahead log")
     ballast = small_disk / "ballast"
     fill_disk(ballast)
     with caplog.at_level(logging.WARNING, "vagus.store"):
@@ -48,9 +50,13 @@ def test_store_reports_full_disk_keeps_working_and_recovers(
         until(lambda: store.problem != "", "the problem is told")
         assert "full" in store.problem
         assert wording.MAKE_ROOM in store.problem
-        started = time.monotonic()
-        assert not save_state(store, b"while full")
-        assert time.monotonic() - started < 0.5
+        store.save_state("controller", b"while full")
+        # This wait has no deadline, so it ends only if the store gives up because the disk is full.
+        saved: list[bool] = []
+        threading.Thread(
+            target=lambda: saved.append(store.wait_for_state("controller", threading.TIMEOUT_MAX)), daemon=True
+        ).start()
+        assert until(lambda: saved, "the store stops waiting for the full disk") == [False]
         assert store.load_state("controller") == b"while full"
         assert [entry.id for entry in store.events(HistoryQuery(5))] == ids[:-6:-1]
         attempts = [save_state(store, b"still full") for _ in range(50)]
