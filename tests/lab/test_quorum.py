@@ -43,25 +43,27 @@ def test_pair_on_a_relayed_overlay_moves_to_the_backup_when_etcd_loses_quorum(la
         )
 
     until_quorum("healthy")
+    # Stop only followers. Killing the leader would cause an election, and a slow election is itself a loss of quorum.
+    leader = until(lambda: fleet(lab)["quorum"]["leader"], "etcd has a leader")
+    frozen, killed = (host.name for host in lab.with_role("etcd") if host.name != leader)
+    relayed = (leader, frozen)
     since = HistorySince(lab)
-    lab.degrade(*PAIR, delay_s=0.02, jitter_s=0.005)
-    until(lambda: verdict(lab, *PAIR, "overlay")["state"] == "relayed", "pi1--pi2 is relayed")
+    lab.degrade(*relayed, delay_s=0.02, jitter_s=0.005)
+    until(lambda: verdict(lab, *relayed, "overlay")["state"] == "relayed", f"{pair_name(*relayed)} is relayed")
     try:
-        lab.process("pi3", "etcd").kill()
-        until_quorum(
-            "at-risk", "pi3"
-        )  # The reason may name another member first: if the leader dies, reads fail everywhere for a second.
+        lab.process(killed, "etcd").kill()
+        until_quorum("at-risk", killed)
         assert not since.moves()
-        lab.process("pi2", "etcd").freeze()
+        lab.process(frozen, "etcd").freeze()
         until_quorum("lost", "needs 2 of its 3 members")
-        until_settled(lab, "backup", [PAIR])
-        assert {subject for _, subject in since.moves()} == {pair_name(*PAIR)}
+        until_settled(lab, "backup", [relayed])
+        assert {subject for _, subject in since.moves()} == {pair_name(*relayed)}
         assert "etcd lost quorum" in since.ledger("failover")[0]["reason"]
-        lab.process("pi2", "etcd").thaw()
+        lab.process(frozen, "etcd").thaw()
         until_quorum("at-risk")
     finally:
-        lab.process("pi2", "etcd").thaw()
-        lab.restart_etcd("pi3")
+        lab.process(frozen, "etcd").thaw()
+        lab.restart_etcd(killed)
     until_quorum("healthy")
 
 

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from vagus_lab.fleet import HistorySince, settled_on, until
+from vagus_lab.fleet import HistorySince, settled_on, until, until_healthy
 from vagus_lab.harness import Lab
 from vagus_lab.harness.measure import TcpStream
 
@@ -15,18 +15,17 @@ STALLS_S = (0.15, 0.4, 0.6, 0.25, 2.0, 0.5, 0.3, 0.6)
 
 @pytest.mark.alone
 def test_wifi_stalls_cause_no_failover_but_a_real_cut_does(lab: Lab) -> None:
+    # One process forwards all of pi1's packets, so a single signal stalls both tunnels. With a signal for each tunnel,
+    # this test could lose the CPU in between, and one tunnel would really be down while the other works.
+    radio = lab.internet.delay(lab["pi1"], 0.0)
+    until_healthy(lab)
     # Keep traffic flowing, because an idle pair is rarely probed.
     with TcpStream(lab, "pi1", "pi2"):
         since = HistorySince(lab)
-        tunnels = [lab.process("pi1", f"wireguard-{path}") for path in ("overlay", "backup")]
         for stall_s in 2 * STALLS_S:
-            for tunnel in tunnels:
-                tunnel.freeze()
+            radio.freeze()
             time.sleep(stall_s)
-            # Alternate which tunnel resumes first.
-            tunnels.reverse()
-            for tunnel in tunnels:
-                tunnel.thaw()
+            radio.thaw()
             time.sleep(0.4)
         assert since.moves() == set()
         assert since.downs() == []

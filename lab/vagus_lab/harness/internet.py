@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from vagus_lab.harness.hosts import HERE, INTERNET, INTERNET6, PORT, LabHost, PathName
-from vagus_lab.harness.namespaces import LabError, Namespace
+from vagus_lab.harness.namespaces import LabError, LabProcess, Namespace
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 MAX_HOSTS = 200
@@ -108,8 +108,11 @@ class Internet(Namespace):
         settings += [f"net.bridge.bridge-nf-call-{tables}=0" for tables in ("iptables", "ip6tables")]
         self.run(["sh", "-ec", f"sysctl -eqw {' '.join(settings)}\nip route add {prefix6} via {via}"])
 
-    def delay(self, subscriber: InternetSubscriber, seconds: float) -> None:
-        """Delay a host's or router's packets by `seconds` each way. Call this again after every `connect`."""
+    def delay(self, subscriber: InternetSubscriber, seconds: float) -> LabProcess:
+        """Delay a host's or router's packets by `seconds` each way. Call this again after every `connect`.
+
+        Return the process that forwards the packets. While it is frozen, they wait in a queue.
+        """
         n = subscriber.number
         script = f"ip link set h{n} master br{n}"
         if f"distance{n}" not in self.processes:
@@ -125,6 +128,7 @@ ip link set a{n} master br{n} up
 ip link set b{n} master inet0 up
 {script}"""
         self.run(["sh", "-ec", script])
+        return self.processes[f"distance{n}"]
 
     def filter(self, cut: Iterable[PathFlow], loss: Mapping[PathFlow, float], narrow: Mapping[PathFlow, int]) -> float:
         """Replace all drop rules in one transaction.
