@@ -76,7 +76,6 @@ NEEDS_OPERATOR = "this requires the operator role"
 TOKEN_FORBIDDEN = "cannot change accounts"
 NEW_PASSWORD = "password changed; sessions ended"
 USER_REMOVED = "including sessions and tokens"
-FIRST_PASSWORD = "shown only once"
 
 # Messages from rollouts and playbooks.
 NO_ROLLOUT = "cannot start a rollout"

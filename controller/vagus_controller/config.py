@@ -72,8 +72,8 @@ class HttpConfig(Section, frozen=True, kw_only=True):
     token_file: str = "/var/lib/vagus-controller/token"
     # Directory for users, API tokens and sessions. If empty, the directory of `token_file` is used.
     accounts_dir: str = ""
-    # File with the password of the user `operator`, mode 0600. If empty, a random password is generated and logged at
-    # the first start.
+    # File with the password of the user `operator`, mode 0600. If empty, the first start writes a random password to
+    # the file `first-password`, beside the accounts.
     password_file: str = ""
     # A session expires after this many seconds without use (an open page counts as use), and always after `session_s`.
     session_idle_s: float = 86_400.0

@@ -12,7 +12,7 @@ from hosts import BootedHost, Hosts
 
 _BUSY_STATES = ("overloaded", "slow", "reordering", "degraded", "one-way-loss")
 _BUSY_MACHINE = re.compile(rf"^vagus: \S+ (load:|machine:|link: ({'|'.join(_BUSY_STATES)}):|session: .*stalled)")
-# The first password is logged as a warning so that it appears at every log level.
+# The hint about the first password is logged as a warning, so that it appears at every log level.
 _FIRST_PASSWORD = "vagus.accounts: first start:"
 
 

@@ -102,7 +102,7 @@ def test_all_agents_get_their_reporting_settings_from_the_controller(admin: Admi
 
 def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
     admin.follow("Collect a bug report")
-    password = admin.run_on("austin", r"journalctl -u vagus-controller | grep -oP 'with the password \K[^ ,]+'").strip()
+    password = admin.run_on("austin", "cat /var/lib/vagus-controller/first-password").strip()
     for name, program in (("austin", "controller"), ("tokyo", "agent")):
         host = admin.hosts[name]
         report = host.ssh(f"cat vagus-{program}-report.txt").stdout

@@ -7,7 +7,6 @@ join line exactly as the page or `vagusctl nodes add` shows it.
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -88,12 +87,11 @@ class JoiningUser:
 
     def sign_in(self, page: Page) -> None:
         """Sign in through the SSH tunnel, with the password of the controller's first start."""
-        output = self.hosts["austin"].ssh("journalctl -u vagus-controller | grep password").stdout
-        match = re.search(r"operator with the password (\S+),", output)
-        assert match is not None, output
+        password = self.hosts["austin"].ssh("cat /var/lib/vagus-controller/first-password").stdout.strip()
+        assert password not in self.hosts["austin"].ssh("journalctl -u vagus-controller").stdout
         page.goto("http://127.0.0.1:8118")
         page.get_by_label("User").fill("operator")
-        page.get_by_label("Password").fill(match[1])
+        page.get_by_label("Password").fill(password)
         page.get_by_role("button", name="Sign in").click()
 
     def add_node(self, name: str, *options: str) -> str:

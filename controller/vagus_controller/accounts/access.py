@@ -157,15 +157,27 @@ class AccessManager:
         if password:
             self._ensure_operator(password)
         elif not self._file.exists():
-            password = secrets.token_urlsafe(12)
-            self._ensure_operator(password)
-            # Log at a level high enough that the password appears whatever the configured log level is.
-            log.log(
-                max(logging.WARNING, log.getEffectiveLevel()),
-                "first start: sign in on the page as %s with the password %s, which is shown only once",
-                model.FIRST_USER,
-                password,
+            self._create_first_operator()
+
+    def _create_first_operator(self) -> None:
+        """Create the user `operator` with a random password, and write the password to a private file.
+
+        The password is never logged, because more people can read the log, and it is often copied to other machines.
+        """
+        password, file = secrets.token_urlsafe(12), self._file.first_password_path
+        try:
+            write(file, f"{password}\n".encode())
+        except OSError as error:
+            # Create no user whose password nobody knows. The next start then tries again.
+            self._accounts_error = (
+                f"{file}: cannot be written ({error.strerror}): nobody can sign in until you fix this and restart"
             )
+            log.error("%s", self._accounts_error)
+            return
+        self._ensure_operator(password)
+        # Log at a level high enough that the hint appears whatever the configured log level is.
+        level = max(logging.WARNING, log.getEffectiveLevel())
+        log.log(level, "first start: sign in on the page as %s; the password is in %s", model.FIRST_USER, file)
 
     def _ensure_operator(self, password: str) -> None:
         """Ensure that the user `operator` exists, with the operator role and this password."""

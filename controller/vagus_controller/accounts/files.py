@@ -5,6 +5,8 @@ is not in the database, so users can still sign in when the database is corrupt,
 
 To change an account, a process takes a lock, reads the current file, and writes the changed file. The change takes
 effect only after it is on disk.
+
+`first-password` holds the password that the controller generated for the first user, until that password is changed.
 """
 
 from __future__ import annotations
@@ -18,13 +20,14 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.accounts.model import Accounts
+from vagus_controller.accounts.model import FIRST_USER, Accounts
 from vagus_controller.accounts.sessions import SessionState
 from vagus_runtime.durable import open_directory, write
 from vagus_runtime.versioned_file import compatible_path, read
 
 ACCOUNTS_FILE: Final = "accounts.json"
 SESSIONS_FILE: Final = "sessions.json"
+FIRST_PASSWORD_FILE: Final = "first-password"
 VERSION: Final = 1
 
 
@@ -32,6 +35,7 @@ class AccountsFile:
     def __init__(self, directory: Path) -> None:
         self.path = compatible_path(directory / ACCOUNTS_FILE, VERSION)
         self.newer_path = directory / ACCOUNTS_FILE if self.path.name != ACCOUNTS_FILE else None
+        self.first_password_path = directory / FIRST_PASSWORD_FILE
         self._stamp: tuple[int, ...] | None = None
         self._accounts = Accounts()
 
@@ -74,7 +78,16 @@ class AccountsFile:
             new = change(old)
             write(self.path, msgspec.json.format(msgspec.json.encode(new), indent=1) + b"\n")
             self._stamp, self._accounts = self._read_stamp(), new
+            if _invalidates_first_password(old, new):
+                # The change is already on disk, and a file that stays behind holds only an invalid password.
+                with contextlib.suppress(OSError):
+                    self.first_password_path.unlink()
         return old, new
+
+
+def _invalidates_first_password(old: Accounts, new: Accounts) -> bool:
+    before, after = old.find_user(FIRST_USER), new.find_user(FIRST_USER)
+    return before is not None and (after is None or after.serial != before.serial)
 
 
 def read_sessions(path: Path) -> SessionState:

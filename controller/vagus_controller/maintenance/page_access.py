@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
-from typing import Final
 from urllib.parse import urlsplit
 
 from vagus_controller.accounts.files import AccountsFile
@@ -16,11 +14,8 @@ from vagus_controller.maintenance import machine
 from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import consent, survey, toml_text
 from vagus_install.apply import InstallChange, InstallRun
-from vagus_install.machine import CONTROLLER
 from vagus_install.system import LocalSystem
-
-# The generated password in the log entry of the controller's first start.
-_LOGGED_PASSWORD: Final = re.compile(r"password ([\w-]{16})(?![\w-])")
+from vagus_runtime.settings import read_line
 
 
 def tailscale_address(system: LocalSystem) -> str:
@@ -64,13 +59,13 @@ def instructions(system: LocalSystem, config: Config) -> str:
         where = "on any device in your tailnet" if http.tailnet_address else "in your browser"
         blocks = [
             f"Open the web page {where}:\n  {http.url}",
-            _sign_in_text(system, http),
+            _sign_in_text(http),
             f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}",
         ]
     else:
         blocks = [
             f"To open the web page, run this on your computer and go to {tunnel_url}:\n{tunnel}",
-            _sign_in_text(system, http),
+            _sign_in_text(http),
         ]
         if http.is_local_only and tailscale_address(system):
             blocks.append("To open it from your phone, run setup at a terminal and agree to use the tailnet.")
@@ -79,26 +74,29 @@ def instructions(system: LocalSystem, config: Config) -> str:
     return "\n\n".join(blocks)
 
 
-def _sign_in_text(system: LocalSystem, http: HttpConfig) -> str:
+def _sign_in_text(http: HttpConfig) -> str:
     if http.password_file:
         return f"Sign in as {FIRST_USER} with the password in {http.password_file}."
+    accounts = AccountsFile(http.accounts)
     try:
-        users = AccountsFile(http.accounts).read().users
+        users = accounts.read().users
     except ConfigError as error:
         return f"Nobody can sign in: {error}"
     operators = {user.name: user for user in users if user.role == "operator"}
     if not operators:
         return "To sign in, create a user:\n  sudo vagus-controller users add NAME --role operator"
     user = operators.get(FIRST_USER) or next(iter(operators.values()))
-    password = _logged_password(system, user.password)
+    password = _first_password(accounts.first_password_path, user.password)
     return (
         f"Sign in as {user.name} with {f'the password {password}' if password else 'your password.'}\n"
         f"To set a new password:\n  sudo vagus-controller users set-password {user.name}"
     )
 
 
-def _logged_password(system: LocalSystem, password_hash: str) -> str:
-    """Return the password that the controller logged at its first start, or "" if it is gone or no longer valid."""
-    system.call("journalctl", "--sync")
-    log = system.call("journalctl", "--quiet", "--output=cat", f"--unit={CONTROLLER}", "--grep=password").stdout
-    return next((found for found in _LOGGED_PASSWORD.findall(log)[-1:] if verify_password(found, password_hash)), "")
+def _first_password(file: Path, password_hash: str) -> str:
+    """Return the password that the controller generated at its first start, or "" if it is gone or no longer valid."""
+    try:
+        password = read_line(file)
+    except ConfigError:
+        return ""
+    return password if verify_password(password, password_hash) else ""

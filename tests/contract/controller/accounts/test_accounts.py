@@ -523,23 +523,28 @@ def start_access(directory: Path, **http: Any) -> AccessManager:
     return access
 
 
-def test_initial_password_is_logged_only_on_first_start(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_first_password_goes_to_a_private_file_and_not_to_the_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.ERROR, "vagus")
     start_access(tmp_path)
-    [password] = re.findall(rf"as operator with the password (\S+), which is {wording.FIRST_PASSWORD}", caplog.text)
-    file = tmp_path / "accounts.json"
-    assert password not in file.read_text()
-    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    file, accounts = tmp_path / "first-password", tmp_path / "accounts.json"
+    password = file.read_text().strip()
+    assert str(file) in caplog.text
+    assert password not in caplog.text + accounts.read_text()
+    assert {stat.S_IMODE(path.stat().st_mode) for path in (file, accounts)} == {0o600}
     caplog.clear()
     start_access(tmp_path)
     assert caplog.text == ""
     with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client, "operator", password)
+        assert file.exists(), "other changes to the accounts must keep the file"
+        change = {"old": password, "new": "a password of my own"}
+        assert client.post("/api/v1/me/password", json=change, headers=PAGE_HEADERS).is_success
+    assert not file.exists()
 
 
-def test_password_that_comes_from_a_file_cannot_be_changed_through_the_api(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_password_that_comes_from_a_file_cannot_be_changed_through_the_api(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.touch(0o600)
     for password in ("the first one", "the second one"):
@@ -553,7 +558,7 @@ def test_password_that_comes_from_a_file_cannot_be_changed_through_the_api(
                 client.delete("/api/v1/users/operator", headers=PAGE_HEADERS), 409
             )
             client.close()
-    assert wording.FIRST_PASSWORD not in caplog.text
+    assert not (tmp_path / "first-password").exists()
     file.write_text("short")
     with pytest.raises(ConfigError, match="10 to 200 characters") as error:
         start_access(tmp_path, password_file=str(file))
@@ -580,9 +585,7 @@ def test_api_token_still_works_when_the_accounts_file_is_corrupt(tmp_path: Path,
     assert file.read_text() == damage
 
 
-def test_accounts_written_by_a_newer_release_survive_a_downgrade(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_accounts_written_by_a_newer_release_survive_a_downgrade(tmp_path: Path) -> None:
     """Simulate a rollback to an older release, a restart, and then another upgrade to the newer release."""
     with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
         signed_in(client)
@@ -591,15 +594,14 @@ def test_accounts_written_by_a_newer_release_survive_a_downgrade(
         file.write_text(json.dumps(json.loads(file.read_text()) | {"v": 2, "groups": {"night": ["vera"]}}))
     untouched = [file.read_bytes() for file in files]
     access = start_access(tmp_path)
-    password = re.search(r"as operator with the password (\S+),", caplog.text)
-    assert password is not None
+    password = (tmp_path / "first-password").read_text().strip()
     [note] = access.notes
     assert f"{files[0]}: {wording.NEWER_FORMAT}" in note
     for _ in range(2):
         with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
             response = sign_in(client, VIEWER, VIEWER_PASSWORD)
             assert (response.status_code, "users can sign in" in response.text) == (403, True)
-            assert sign_in(client, "operator", password[1]).status_code == 303
+            assert sign_in(client, "operator", password).status_code == 303
             assert (api_server.access.problems, api_server.access.notes) == ([], [note])
     assert [file.read_bytes() for file in files] == untouched
     for file in files:
@@ -609,13 +611,24 @@ def test_accounts_written_by_a_newer_release_survive_a_downgrade(
         assert api_server.access.notes == []
 
 
-def test_operator_account_exists_even_if_directory_is_unwritable(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    access = start_access(tmp_path / "nowhere")
-    assert wording.FIRST_PASSWORD in caplog.text
+def test_operator_account_exists_even_if_directory_is_unwritable(tmp_path: Path) -> None:
+    file = tmp_path / "password"
+    file.touch(0o600)
+    file.write_text("the first one\n")
+    access = start_access(tmp_path / "nowhere", password_file=str(file))
     assert access.user("operator") is not None
     assert "users will be lost on restart" in access.problems[0]
+
+
+def test_first_operator_is_created_only_once_its_password_can_be_saved(tmp_path: Path) -> None:
+    file = tmp_path / "first-password"
+    file.mkdir()
+    [problem] = start_access(tmp_path).problems
+    assert f"{file}: cannot be written" in problem
+    assert not (tmp_path / "accounts.json").exists()
+    file.rmdir()
+    assert start_access(tmp_path).user("operator") is not None
+    assert file.is_file()
 
 
 def test_corrupt_sessions_file_is_replaced(tmp_path: Path) -> None:

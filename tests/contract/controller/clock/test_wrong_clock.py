@@ -49,10 +49,10 @@ def test_history_tokens_and_sessions_survive_a_wrong_clock(tmp_path: Path, offse
         get = lambda path: client.get(f"/api/v1/{path}").raise_for_status().json()  # noqa: E731
         controller.start(faketime_environment(clock))
         try:
-            # Retry, because accounts load in the background during startup.
+            # Retry until the controller listens, which it does only after it has loaded the accounts.
             body = {"name": "x", "role": "viewer", "expires_in_s": 86400}
-            token = until(lambda: (reply := client.post("/api/v1/tokens", json=body)).is_success and reply.json())
-            password = controller.log.partition("with the password ")[2].partition(",")[0]
+            token = until(lambda: client.post("/api/v1/tokens", json=body).raise_for_status().json())
+            password = (tmp_path / "first-password").read_text().strip()
             login = client.post("/login", data={"user": "operator", "password": password})
             session = login.headers["set-cookie"].partition(f"{SESSION_COOKIE}=")[2].partition(";")[0]
             before = until(lambda: get("events"))

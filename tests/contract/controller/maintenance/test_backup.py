@@ -8,7 +8,6 @@ from __future__ import annotations
 import gzip
 import io
 import os
-import re
 import shutil
 import sqlite3
 import tarfile
@@ -188,10 +187,12 @@ def test_controller_bug_report_includes_state_but_no_secrets(
 ) -> None:
     folder, report = controller.folder, tmp_path / "report.txt"
     urls = (folder / "state/channels").iterdir()
-    fake_journalctl(tmp_path, monkeypatch, folder / "log", folder / "fleet.key", folder / "state/token", *urls)
+    # Releases before 0.5 logged the first password.
+    password, old_log = "3qV0cX1mT8wLh2Zk", tmp_path / "old-log"
+    old_log.write_text(f"first start: sign in on the page as operator with the password {password}, which is shown\n")
+    fake_journalctl(tmp_path, monkeypatch, old_log, folder / "log", folder / "fleet.key", folder / "state/token", *urls)
     assert main(["bug-report", str(report), "--config", str(folder / "controller.toml")]) == 0
     text = report.read_text()
-    [password] = re.findall(r"first start.* password (\S+?),? ", controller.log)
     assert [secret for secret in (*SECRETS.values(), TOKEN, "abababab", password) if secret in text] == []
     for expected in ('"name": "ops"', "first start", "session with broker", f"vagus-controller {__version__}"):
         assert expected in text

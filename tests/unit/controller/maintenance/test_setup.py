@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
-from collections.abc import Iterator
 from pathlib import Path
 from subprocess import CompletedProcess
 
@@ -30,13 +28,13 @@ PAGE_URL = f"http://{TAILSCALE}:8118"
 
 
 class Vps(LocalSystem):
-    """A machine that answers questions about its addresses, Tailscale, its agent and its journal."""
+    """A machine that answers questions about its addresses, Tailscale and its agent."""
 
     def __init__(self) -> None:
         super().__init__()
         self.interfaces = {"lo": ["127.0.0.1"], "tailscale0": [TAILSCALE], "eth0": ["2001:db8::7", PUBLIC]}
         self.tailscale_endpoints: list[str] = []
-        self.journal = self.agent_unit = ""
+        self.agent_unit = ""
 
     def call(self, *command: str) -> CompletedProcess[str]:
         devices = [
@@ -46,7 +44,6 @@ class Vps(LocalSystem):
         answers = {
             "ip": json.dumps(devices),
             "tailscale": json.dumps({"Self": {"Addrs": self.tailscale_endpoints}}),
-            "journalctl": self.journal,
             "systemctl": self.agent_unit,
         }
         return CompletedProcess(command, 0, answers[command[0]], "")
@@ -66,13 +63,11 @@ def settings(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def started(vps: Vps, settings: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Config]:
-    """Yield the settings of a controller that has started once, and has logged its first password."""
+def started(settings: Path) -> Config:
+    """Return the settings of a controller that has started once, and has generated its first password."""
     config = load(settings)
-    with caplog.at_level(logging.INFO):
-        AccessManager(config.http, "token", lambda *_, **__: None).start()
-        vps.journal = caplog.text
-        yield replace(config, http=replace(config.http, url=PAGE_URL))
+    AccessManager(config.http, "token", lambda *_, **__: None).start()
+    return replace(config, http=replace(config.http, url=PAGE_URL))
 
 
 def test_new_fleet_keeps_tailscale_addresses_and_uses_the_public_address(vps: Vps, tmp_path: Path) -> None:
@@ -186,17 +181,23 @@ def test_instructions_have_link_password_and_tunnel(vps: Vps, started: Config, m
     monkeypatch.setenv("SUDO_USER", "ines")
     text = page_access.instructions(vps, started)
     password = text.partition("with the password ")[2].split()[0]
-    assert password in vps.journal
+    assert password == (started.http.accounts / "first-password").read_text().strip()
     assert f"  {PAGE_URL}\n" in text
     assert f"  ssh -L 8118:127.0.0.1:8118 ines@{PUBLIC}\n" in text
     assert max(map(len, text.splitlines())) <= 80
 
 
-def test_instructions_omit_a_password_that_was_changed(vps: Vps, started: Config) -> None:
+@pytest.mark.parametrize("file_stays", [False, True], ids=["by this release", "by an older release"])
+def test_instructions_omit_a_password_that_was_changed(vps: Vps, started: Config, file_stays: bool) -> None:
+    file = started.http.accounts / "first-password"
+    first_password = file.read_text()
     new_hash = hash_password("another password")
     AccountsFile(started.http.accounts).change(
         lambda accounts: model.change_user(accounts, "operator", password=new_hash, serial="2")
     )
+    assert not file.exists()
+    if file_stays:
+        file.write_text(first_password)
     text = page_access.instructions(vps, started)
     assert "as operator with your password" in text
     assert "vagus-controller users set-password operator" in text
