@@ -21,6 +21,7 @@ import tomllib
 import types
 from collections.abc import Callable, Iterator
 from enum import EnumType
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
 from unittest import mock
@@ -115,10 +116,14 @@ def describe_commands(tree: Path) -> dict[str, Any]:
         else:
             options[f"scripts/{script.name}"] = {}
     for name, file in programs.items():
-        options |= _describe_argparse(
-            capture_parser(lambda file=file: runpy.run_path(str(file), run_name="__main__")), name
-        )
+        options |= _describe_argparse(capture_parser(partial(_run_script, file)), name)
     return options
+
+
+def _run_script(file: Path) -> None:
+    """Run `file` as `python FILE` would, so that it can import its neighbours. `capture_parser` restores sys.path."""
+    sys.path.insert(0, str(file.parent))
+    runpy.run_path(str(file), run_name="__main__")
 
 
 def _describe_argparse(parser: argparse.ArgumentParser, name: str) -> dict[str, Any]:
