@@ -1,4 +1,4 @@
-"""Tests a fleet in the middle of an upgrade, in which some nodes still run release 0.3."""
+"""Tests a fleet in the middle of an upgrade, in which some nodes still run an earlier release."""
 
 from __future__ import annotations
 
@@ -6,32 +6,36 @@ import contextlib
 import os
 import time
 
+import pytest
+
 from lab.copies import assert_arrives, assert_blocked, copies_of, frozen
 from playbook_fleet import extract_source
 from vagus_lab.fleet import fleet, until, until_healthy, until_settled
 from vagus_lab.harness import TcpStream, UdpStream
 from vagus_lab.tailscale.reference import ReferenceLab
 
-RELEASE_0_3 = "e7067cb60534"
+COMMITS = {"0.3.0": "e7067cb60534", "0.4.0": "909896fe3c26"}
 OLD_NODES = ("a1", "c1")
 # Each pair has one node of each release.
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 BOTH_NEW = ("a2", "b1")
 
 
-def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path, monkeypatch):
-    old = extract_source(RELEASE_0_3, tmp_path / "old")
+@pytest.mark.parametrize("version", COMMITS)
+def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path, monkeypatch, version):
+    old = extract_source(COMMITS[version], tmp_path / "old")
     with ReferenceLab(etcd=False) as lab, contextlib.ExitStack() as stack:
         lab.start(*(lab.hosts.keys() - set(OLD_NODES)))
         with monkeypatch.context() as patch:
             patch.setenv("PYTHONPATH", os.pathsep.join(str(old / part) for part in ("agent", "protocol", "runtime")))
             lab.start_agents(*OLD_NODES)
         until_healthy(lab)
-        assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == "0.3.0"} == set(OLD_NODES)
+        assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == version} == set(OLD_NODES)
         until(lambda: not lab.detours(), lab.detours, every_s=0.5)
         streams = [stack.enter_context(TcpStream(lab, *pair, interval_s=0.25)) for pair in (LAN, DIRECT, RELAYED)]
 
-        assert_only_new_nodes_get_copies(lab)
+        if version == "0.3.0":
+            assert_only_new_nodes_get_copies(lab)
 
         lab.cut_tailscale()
         until_settled(lab, "backup")
