@@ -86,8 +86,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
             config = with_roster(config)
         from vagus_agent.cluster.service import with_pods
+        from vagus_agent.uplink.claim_guard import saved_refusals
+        from vagus_agent.uplink.claims import without_refused
 
-        config = with_pods(config)
+        config = without_refused(with_pods(config), saved_refusals(config))
         if options.command == "doctor":
             from vagus_agent.diagnostics import doctor
 

@@ -64,6 +64,7 @@ from vagus_agent.settings.loader import AgentKeys, load
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
+from vagus_agent.uplink.claim_guard import ClaimGuard
 from vagus_agent.uplink.client import Uplink
 from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.events import EventPublisher, HealthEvents
@@ -99,6 +100,7 @@ class Agent:
     _uplink: Uplink
     _system: SystemProbe
     _cluster: ClusterService
+    _claims: ClaimGuard
     _copies: CopyService
     _selector: PathSelector
     _failover: FailoverDriver
@@ -121,7 +123,7 @@ class Agent:
             config,
             keys,
             notifier=self._notifier,
-            add_dynamic_peers=lambda base: self._cluster.add_pod_prefixes(self._membership.add_peers(base)),
+            add_dynamic_peers=lambda base: self._claims.add_peers(base),
             apply=self._reconfigure,
             apply_report=lambda settings: self._system.reconfigure(settings),
             publish=partial(self._events.publish, EventKind.AGENT),
@@ -130,6 +132,9 @@ class Agent:
             config,
             self._settings.update_peers_soon,
             partial(self._events.warn_rate_limited, "cluster", EventKind.STEERING),
+        )
+        self._claims = ClaimGuard(
+            config, self._membership, self._cluster.add_pod_prefixes, self._settings.update_peers_soon
         )
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -142,6 +147,7 @@ class Agent:
         restored = await threads.run("restorer", self._restorer.restore)
         if not await self._wait_for_addresses():
             return 0
+        await self._claims.start()
         await self._membership.start()
         await self._cluster.start()
         config = self._settings.start()
@@ -257,6 +263,8 @@ class Agent:
             loops.append(self._membership.run(self._reporter.publish_presence))
         if config.tailscale is not None:
             loops += [self._tailscale.run(), self._access.run()]
+            warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
+            loops.append(self._claims.run(self._reporter.publish_presence, warn))
         return loops
 
     async def _reconfigure(self, config: Config) -> None:
@@ -333,6 +341,7 @@ class Agent:
             config,
             blocked=lambda: self._cluster.kept_out,
             on_peers=self._on_tailscale_peers,
+            on_devices=self._claims.set_devices,
             warn=partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING),
             on_change=self._on_tailscale_change,
         )
@@ -464,6 +473,7 @@ class Agent:
             selector=self._selector,
             saver=self._saver,
             membership=self._membership,
+            claims=self._claims,
             controllers=self._controllers,
         )
         self._reporter = Reporter(

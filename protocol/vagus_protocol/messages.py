@@ -67,6 +67,33 @@ class PeerOffer(Message, frozen=True, kw_only=True):
     prefixes: tuple[str, ...] = ()
 
 
+class ClaimCode(StrEnum):
+    """Why a node may not use an address or a network. Sent as text, because later releases may add more values."""
+
+    # Tailscale sends the address to another device. The node is not accepted as a peer.
+    ADDRESS = "address"
+    # The prefix or pod subnet contains the Tailscale address of another device. Only this network is left out.
+    PREFIX = "prefix"
+    # Tailscale routes the pod subnet to another device. Only this subnet is left out.
+    POD_SUBNET = "pod-subnet"
+    # The controller's own findings: the node joined with other Tailscale addresses, or another node has the address.
+    NOT_JOINED = "not-joined"
+    OTHER_NODE = "other-node"
+
+
+# The maximum number of `RefusedClaim` entries in one message.
+MAX_REFUSED_CLAIMS: Final = 256
+
+
+class RefusedClaim(Message, frozen=True, kw_only=True):
+    """An address or a network that `peer` may not use. `code` is a `ClaimCode`, and `owner` names the real holder."""
+
+    peer: Name
+    code: Text
+    network: Text
+    owner: Text = ""
+
+
 # The `reason` in every agent's MQTT last will. It distinguishes a lost connection from a clean shutdown. Programs
 # compare this exact text, so never change it.
 LAST_WILL: Final = "connection lost"
@@ -100,6 +127,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     card: Annotated[str, Meta(max_length=8192)] = ""
     # The name of the peer that hosts the broker, or "" if the node's settings name no such peer.
     broker_peer: Text = ""
+    # The addresses and networks of other nodes that this node refuses to use.
+    refused: Annotated[tuple[RefusedClaim, ...], Meta(max_length=MAX_REFUSED_CLAIMS)] = ()
 
     @property
     def is_last_will(self) -> bool:
@@ -874,6 +903,13 @@ class Tunnel(Message, frozen=True, kw_only=True):
     lan: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
+class TailscaleLogin(Message, frozen=True, kw_only=True):
+    """A device in the tailnet: its ID in Tailscale's status, and its host name in lower case."""
+
+    id: Text
+    name: Text = ""
+
+
 class Member(Message, frozen=True, kw_only=True):
     """The data that other nodes need to add this node as a peer.
 
@@ -885,6 +921,8 @@ class Member(Message, frozen=True, kw_only=True):
     addresses: tuple[str, ...]
     paths: dict[Name, tuple[str, ...]]
     tunnels: dict[Name, Tunnel] = {}
+    # The Tailscale device that the node says it is. None without Tailscale, and in releases before 0.5.
+    tailscale: TailscaleLogin | None = None
 
 
 class Card(Payload, frozen=True, kw_only=True):
@@ -924,6 +962,8 @@ class Roster(Payload, frozen=True, kw_only=True):
     # `former_brokers` lists hosts that no longer run a broker.
     brokers: tuple[BrokerAddress, ...] = ()
     former_brokers: tuple[Text, ...] = ()
+    # The members whose service addresses are those that the controller recorded when they joined.
+    joined: tuple[Name, ...] = ()
 
 
 class Redirect(Payload, frozen=True, kw_only=True):

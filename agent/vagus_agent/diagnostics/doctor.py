@@ -43,6 +43,8 @@ from vagus_agent.routing import layout
 from vagus_agent.routing.steering import rules_ahead
 from vagus_agent.settings import loader
 from vagus_agent.unprotected import findings as unprotected_findings
+from vagus_agent.uplink.claim_guard import saved_refusals
+from vagus_protocol import claims_text
 from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport
 from vagus_protocol.path_names import path_name
 from vagus_protocol.phrases import count, join_names
@@ -77,6 +79,7 @@ async def run_checks(config: Config) -> list[Finding]:
     findings = [
         *_check_keys(config),
         *_check_addresses(config, address_devices),
+        *check_claims(config),
         *_check_pressure(),
         *_check_networkd(),
         *check_saved_ruleset(),
@@ -171,6 +174,11 @@ async def check_brokers(config: Config) -> list[Finding]:
         )
         for broker, login_failure in results.items()
     ]
+
+
+def check_claims(config: Config) -> Iterator[Finding]:
+    for claim in saved_refusals(config):
+        yield Finding("problem", claim.peer, claims_text.describe(claim), claims_text.remedy(claim), "claim-refused")
 
 
 def check_pods(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:

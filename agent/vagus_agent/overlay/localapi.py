@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -29,6 +29,7 @@ from vagus_agent.overlay.checks import (
     TailscaleServices,
     TailscaleView,
 )
+from vagus_agent.overlay.devices import ListedDevice
 from vagus_protocol.messages import Relay, Tailscale, Transport
 
 # Maximum response size in bytes. The status of a tailnet with thousands of nodes takes several MB.
@@ -39,6 +40,7 @@ _WEB_CLIENT_PORT: Final = 5252
 _MAX_HEALTH: Final = 16
 _MAX_TEXT: Final = 1024
 _MAX_REGION: Final = 32
+_MAX_NAME: Final = 64
 _PRIVATE: Final = tuple(
     map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "169.254.0.0/16", "fc00::/7", "fe80::/10"))
 )
@@ -47,6 +49,9 @@ _PRIVATE: Final = tuple(
 class _PeerStatus(Struct, rename="pascal"):
     """The fields that we use from PeerStatus in Tailscale's ipn/ipnstate. Go encodes an empty list as null."""
 
+    id: str = msgspec.field(name="ID", default="")
+    host_name: str = ""
+    os: str = msgspec.field(name="OS", default="")
     tailscale_ips: list[str] | None = msgspec.field(name="TailscaleIPs", default=None)
     allowed_ips: list[str] | None = msgspec.field(name="AllowedIPs", default=None)
     primary_routes: list[str] | None = None
@@ -93,16 +98,24 @@ class _ServeConfig(Struct, rename="pascal"):
 
 _decoder = msgspec.json.Decoder(_LocalApiStatus)
 
+DevicesCallback = Callable[[tuple[ListedDevice, ...]], None]
+
 
 class TailscaleProbe:
     """Queries tailscaled.
 
     `other_networks` maps each of the other paths to its IP networks. If Tailscale reaches a peer at an address in these
-    networks, then Tailscale is running on top of the backup.
+    networks, then Tailscale is running on top of the backup. `on_devices` is passed to `parse_status`.
     """
 
-    def __init__(self, tailscale: config.TailscaleConfig, other_networks: Mapping[str, Sequence[Network]]) -> None:
+    def __init__(
+        self,
+        tailscale: config.TailscaleConfig,
+        other_networks: Mapping[str, Sequence[Network]],
+        on_devices: DevicesCallback | None = None,
+    ) -> None:
         self._config = tailscale
+        self._on_devices = on_devices
         self._other_networks = [network for networks in other_networks.values() for network in networks]
 
     async def read(
@@ -125,7 +138,7 @@ class TailscaleProbe:
             return _error_result(f"{path}: {error.strerror or error}")
         except http.HttpError as error:
             return _error_result(f"{path} {error}")
-        return parse_status(response, peers, self._other_networks, time.time(), blocked)
+        return parse_status(response, peers, self._other_networks, time.time(), blocked, self._on_devices)
 
 
 async def read_self(tailscale: config.TailscaleConfig) -> TailscaleSelf | None:
@@ -197,6 +210,7 @@ def parse_status(
     other_networks: Sequence[Network],
     wall: float,
     blocked: Sequence[Network] = (),
+    on_devices: DevicesCallback | None = None,
 ) -> tuple[Tailscale, dict[str, TailscaleConnection], dict[str, int]]:
     """Return Tailscale's state, how Tailscale reaches each peer, and the bytes exchanged with each peer.
 
@@ -204,6 +218,8 @@ def parse_status(
 
     `blocked` lists the networks into which vagus does not let Tailscale send. Tailscale may still list a peer's
     endpoint in one of these networks. Such an endpoint cannot work, so the peer does not count as directly connected.
+
+    `on_devices` receives the tailnet's devices, but only if Tailscale is running and logged in.
 
     If `status_json` is malformed, the returned state has `error` set. No exception is raised.
     """
@@ -217,6 +233,9 @@ def parse_status(
         key_expires_s=_key_seconds_left(status.self, wall) if status.self is not None else None,
         exit_node=status.exit_node_status is not None,
     )
+    if on_devices is not None and status.backend_state == "Running" and status.self and status.self.tailscale_ips:
+        others = (_device(peer) for peer in (status.peer or {}).values() if peer.id)
+        on_devices((_device(status.self, is_self=True), *others))
     connections: dict[str, TailscaleConnection] = {}
     carried: dict[str, int] = {}
     # A backend that is not running still lists its peers, but with stale data.
@@ -234,6 +253,22 @@ def parse_status(
                 )
                 carried[name] = carrier.rx_bytes + carrier.tx_bytes
     return state, connections, carried
+
+
+def _device(peer: _PeerStatus, *, is_self: bool = False) -> ListedDevice:
+    addresses = tuple(peer.tailscale_ips or ())
+    # This node's own routes are left out, because it may be the subnet router for a peer that has no Tailscale.
+    allowed = () if is_self else dict.fromkeys((*(peer.allowed_ips or ()), *(peer.primary_routes or ())))
+    name = peer.host_name[:_MAX_NAME].lower()
+    return ListedDevice(
+        id=peer.id[:_MAX_NAME],
+        name=name if name.isprintable() else "".join(filter(str.isprintable, name)),
+        os=peer.os[:_MAX_NAME].lower(),
+        addresses=addresses,
+        routes=tuple(route for route in allowed if route.partition("/")[0] not in addresses),
+        online=peer.online,
+        is_self=is_self,
+    )
 
 
 def _health(status: _LocalApiStatus) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from vagus_agent.config import Config, Network
 from vagus_agent.overlay.checks import TailscaleConnection
-from vagus_agent.overlay.localapi import TailscaleProbe
+from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
 from vagus_protocol.messages import Tailscale
 
 # Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
@@ -20,7 +20,7 @@ class TailscaleWatch:
 
     `blocked()` returns the networks into which vagus does not let Tailscale send. `on_peers` is awaited after each
     poll. `warn` receives a message when tailscaled's state changes, and `on_change` is called after any change that can
-    affect which paths work.
+    affect which paths work. `on_devices` receives the tailnet's devices after each poll of a running Tailscale.
     """
 
     def __init__(
@@ -29,12 +29,14 @@ class TailscaleWatch:
         *,
         blocked: Callable[[], Sequence[Network]],
         on_peers: PeersCallback,
+        on_devices: DevicesCallback,
         warn: Callable[[str], None],
         on_change: Callable[[], None],
     ) -> None:
         self._config = config
         self._blocked = blocked
         self._on_peers = on_peers
+        self._on_devices = on_devices
         self._warn = warn
         self._on_change = on_change
         self._due = asyncio.Event()
@@ -54,7 +56,7 @@ class TailscaleWatch:
         settings = self._config.tailscale
         assert settings is not None
         other_networks = {path.name: path.networks for path in self._config.paths if path.name != settings.path}
-        probe = TailscaleProbe(settings, other_networks)
+        probe = TailscaleProbe(settings, other_networks, self._on_devices)
         while True:
             before = self.status
             peers = {peer.name: peer.addresses for peer in self._config.peers}

@@ -23,7 +23,7 @@ from vagus_agent.settings.loader import load_keys
 from vagus_agent.uplink import roster
 from vagus_agent.wireguard import peers
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import Card, Member, Roster
+from vagus_protocol.messages import Card, Member, Roster, TailscaleLogin
 from vagus_protocol.signing import open_roster, seal_card
 from vagus_runtime import threads
 
@@ -53,8 +53,9 @@ class Membership:
         self._file = RosterFile(config.state_dir)
         self.roster: Roster | None = None
         self._member: Member | None = None
+        self._login: TailscaleLogin | None = None
         self._unsaved = b""
-        self._roster_received = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     async def start(self) -> None:
         """Load the saved list of the fleet's nodes.
@@ -91,7 +92,7 @@ class Membership:
         if self.roster is last:
             return None
         self._unsaved = payload
-        self._roster_received.set()
+        self._wakeup.set()
         return ""
 
     def add_peers(self, config: Config) -> Config:
@@ -101,6 +102,12 @@ class Membership:
         for name, reason in merged.refused.items():
             log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, reason)
         return replace(config, peers=merged.config.peers)
+
+    def set_login(self, login: TailscaleLogin | None) -> None:
+        """Set the Tailscale device that this node names in its card."""
+        if login != self._login:
+            self._login = login
+            self._wakeup.set()
 
     @property
     def card(self) -> str:
@@ -112,6 +119,7 @@ class Membership:
     async def run(self, on_card: Callable[[], None]) -> None:
         """Save new rosters, and call `on_card` when the addresses or keys that this node publishes have changed."""
         while True:
+            self._wakeup.clear()
             if self._unsaved:
                 payload, self._unsaved = self._unsaved, b""
                 try:
@@ -124,9 +132,8 @@ class Membership:
                     )
             if await self._refresh_member():
                 on_card()
-            self._roster_received.clear()
             try:
-                await asyncio.wait_for(self._roster_received.wait(), _POLL_INTERVAL_S)
+                await asyncio.wait_for(self._wakeup.wait(), _POLL_INTERVAL_S)
             except TimeoutError:
                 continue
 
@@ -147,7 +154,7 @@ class Membership:
                 continue
             if state is not None and state.key:
                 devices[path.name] = state.key, state.port
-        return roster.own_member(self._config, interface_addresses(()), devices)
+        return replace(roster.own_member(self._config, interface_addresses(()), devices), tailscale=self._login)
 
     def _accept_roster(self, payload: bytes) -> str:
         received = open_roster(payload, self._key, self._config.fleet, self._config.node)

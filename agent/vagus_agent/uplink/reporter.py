@@ -8,6 +8,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
 
+from msgspec.structs import replace
+
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.certificates import to_report
@@ -29,6 +31,7 @@ from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
 from vagus_agent.uplink.channel import BrokerSession, UplinkChannel
+from vagus_agent.uplink.claim_guard import ClaimGuard
 from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.events import EventPublisher, HealthEvents
 from vagus_agent.uplink.link_reporter import LinkReporter
@@ -62,6 +65,7 @@ class ReportSources:
     selector: PathSelector
     saver: StateSaver
     membership: Membership
+    claims: ClaimGuard
     controllers: ControllerTracker
 
 
@@ -105,7 +109,7 @@ class Reporter:
         presence = report.online_presence(
             self._config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
         )
-        self._uplink.publish_retained("presence", encode(presence))
+        self._uplink.publish_retained("presence", encode(replace(presence, refused=self._sources.claims.refused)))
 
     async def run(self) -> None:
         sources = self._sources

@@ -590,6 +590,8 @@ class Engine:
             self._start_term(now)
         else:
             self.failover.stand_by()
+            # Only the leader reads new cards, so a standby would not notice that a claim was corrected.
+            self.fleet.set_refusals("", ())
             self.handover.step_down(change.reason, now)
 
     def _start_term(self, now: float) -> None:
@@ -662,6 +664,7 @@ class Engine:
             members = self.rosters.members
             for node, reason in self.rosters.process_cards():
                 self.outbox.warn(node, f"{node}: {reason}")
+            self.fleet.set_refusals("", self.rosters.refusals)
             if self.rosters.members != members:
                 # Save the list of nodes, so that backups include the list. Without the list, a restored controller
                 # would know only the first nodes that reconnect. Those nodes would then get peer lists without all
@@ -671,6 +674,7 @@ class Engine:
             self.renew_permits(now)
             for node, roster in self.rosters.due(self.leadership.epoch):
                 self._send_roster(node, roster)
+        self.machines.set_refusals(self.fleet.refusals(), now)
         self.links.members, self.links.timers = self.members(), self.quorum.timers
         observed = {name: state.observed for name, state in self.fleet.nodes.items() if state.observed is not None}
         reflex_pairs = [ordered(name, peer) for name, message in observed.items() for peer in message.reflex]

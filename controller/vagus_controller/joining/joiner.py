@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from vagus_controller.config import Config, JoinConfig
+from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.history.database import START_TIMEOUT_S
 from vagus_controller.joining import endpoints, registry, registry_file, replica
 from vagus_controller.joining.progress import JoinProgress
@@ -174,6 +175,13 @@ class Joiner:
     @property
     def names(self) -> tuple[str, ...]:
         return tuple(entry.name for entry in self._registry.nodes)
+
+    @property
+    def records(self) -> dict[str, JoinRecord]:
+        """Return the addresses that each node got when it joined."""
+        return {
+            entry.name: JoinRecord(entry.addresses, entry.inner) for entry in self._registry.nodes if entry.addresses
+        }
 
     @property
     def removed(self) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ class FleetMembership:
         self._joiner = joiner
         self._replica = replica
         self._restart = restart
+        engine.rosters.set_records(joiner.records)
 
     def joining(self) -> JoiningView:
         return self._joiner.joining()
@@ -44,6 +45,7 @@ class FleetMembership:
         """Expire old join commands, and apply the node additions and removals that other controllers made."""
         self._joiner.tick(now)
         added, removed = self._joiner.replicate(self._replica)
+        self._engine.rosters.set_records(self._joiner.records)
         for name in added:
             self._engine.add(name)
         for name in sorted(removed):

@@ -316,7 +316,7 @@ PURE_MODULES = (
     *within(
         AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
     ),
-    *within(f"{AGENT}.overlay", "checks ranges mtu firewall_text policy"),
+    *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text policy"),
     *within(f"{AGENT}.access", "plan"),
     *within(f"{AGENT}.links", "link prober pace route_check obstacle table"),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
@@ -327,7 +327,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
     *within(f"{AGENT}.unprotected", "peers findings"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
-    *within(f"{AGENT}.uplink", "backlog report roster"),
+    *within(f"{AGENT}.uplink", "backlog claims report roster"),
     *within(f"{AGENT}.diagnostics", "model checks schedule silence volume"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),

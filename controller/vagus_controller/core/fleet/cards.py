@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
@@ -22,9 +22,11 @@ from vagus_controller.core.fleet.facts import (
     CardFlaw,
     IgnoredCardValue,
     InvalidCardValue,
+    JoinRecord,
 )
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import Card, Member, Tunnel
+from vagus_protocol.messages import Card, ClaimCode, Member, RefusedClaim, Tunnel
+from vagus_protocol.tailscale import TAILSCALE_RANGES
 
 Address = IPv4Address | IPv6Address
 
@@ -69,6 +71,47 @@ def validate(member: Member) -> CheckedCard:
     except InvalidCardValue as error:
         return CheckedCard(None, (error,))
     return CheckedCard(usable, tuple(faults))
+
+
+def find_false_claim(
+    member: Member, members: Sequence[Member], records: Mapping[str, JoinRecord]
+) -> RefusedClaim | None:
+    """Return the first address in a valid card that the node may not use, or None.
+
+    `members` is the current roster, and `records` holds the nodes that joined with a join line.
+
+    A node that joined with its Tailscale addresses may not claim any others. It keeps those that it already has in the
+    roster, because earlier releases allowed any change. The agents check all other addresses against Tailscale's list.
+    """
+    name, record = member.name, records.get(member.name)
+    owners = {
+        address: node for node, each in records.items() for address in (*each.addresses, *each.backup_addresses)
+    } | {address: each.name for each in members for address in addresses_of(each)}
+    for address in addresses_of(member):
+        if (owner := owners.get(address, name)) != name:
+            return RefusedClaim(peer=name, code=ClaimCode.OTHER_NODE.value, network=address, owner=owner)
+    if record is None or not any(map(_is_tailscale_address, record.addresses)):
+        return None
+    allowed = {*record.addresses, *record.backup_addresses}
+    allowed.update(address for each in members if each.name == name for address in _on_backup(each))
+    for address in _on_backup(member):
+        if address not in allowed and _is_tailscale_address(address):
+            return RefusedClaim(peer=name, code=ClaimCode.NOT_JOINED.value, network=address)
+    return None
+
+
+def addresses_of(member: Member) -> tuple[str, ...]:
+    """Return the member's service addresses, and its addresses on all paths."""
+    return (*member.addresses, *(address for addresses in member.paths.values() for address in addresses))
+
+
+def _is_tailscale_address(address: str) -> bool:
+    return any(ip_address(address) in network for network in TAILSCALE_RANGES)
+
+
+def _on_backup(member: Member) -> tuple[str, ...]:
+    """Return the addresses that peers accept through a tunnel. A path without a tunnel may be Tailscale itself."""
+    return (*member.addresses, *(address for path in member.tunnels for address in member.paths.get(path, ())))
 
 
 def parse_address(text: str) -> Address:

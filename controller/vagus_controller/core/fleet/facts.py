@@ -9,6 +9,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import NamedTuple
 
+from vagus_protocol.messages import RefusedClaim
+
 
 class SessionChange(NamedTuple):
     connected: bool
@@ -79,10 +81,28 @@ class IgnoredCardValue(NamedTuple):
 
 
 class ClaimConflict(NamedTuple):
-    """An address or key in a card that already belongs to another node."""
+    """A WireGuard key in a card that already belongs to another node."""
 
     owner: str
     claim: str
 
 
-CardFault = InvalidCardValue | IgnoredCardValue | ClaimConflict
+class JoinRecord(NamedTuple):
+    """The service addresses and the addresses in the backup network that a node got when it joined."""
+
+    addresses: tuple[str, ...]
+    backup_addresses: tuple[str, ...] = ()
+
+
+class ClaimRefusal(NamedTuple):
+    """A claim that the agent on `node` refuses. `node` is "" if the controller refused the claim.
+
+    `excludes` is True if the claimant does not work as a peer at all until the claim is corrected.
+    """
+
+    claim: RefusedClaim
+    node: str
+    excludes: bool
+
+
+CardFault = InvalidCardValue | IgnoredCardValue | ClaimConflict | RefusedClaim

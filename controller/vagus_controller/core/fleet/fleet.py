@@ -31,6 +31,7 @@ from vagus_controller.core.fleet.copies import Rescue
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.facts import (
     Arrival,
+    ClaimRefusal,
     DroppedEvents,
     FleetEvent,
     Offline,
@@ -42,7 +43,7 @@ from vagus_controller.core.fleet.facts import (
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.records import Severity
-from vagus_protocol.messages import Event, EventKind, Observed, Presence, Report
+from vagus_protocol.messages import ClaimCode, Event, EventKind, Observed, Presence, Report
 
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]
 Pair = tuple[str, str]
@@ -96,6 +97,10 @@ class Fleet:
         self._offered_paths: dict[str, dict[str, tuple[str, ...]]] = {}
         # Maps each node to the other nodes that list it as a peer.
         self._watchers: dict[str, set[str]] = {}
+        # The claims to an address that are refused, by the node that refuses them. The key "" is the controller.
+        self._refusals: dict[str, tuple[ClaimRefusal, ...]] = {}
+        # A (refusing node, refused node) tuple for each refusal that excludes a node as a peer.
+        self._excluded: set[tuple[str, str]] = set()
         # Maps each node to the value that `_change_count` had when the node last changed. The most recently changed
         # node comes last.
         self._changed_at: dict[str, int] = {}
@@ -231,6 +236,8 @@ class Fleet:
             state.started_at = now
         if presence.online or previous is None:
             state.presence = presence
+            refusals = (ClaimRefusal(each, state.name, each.code == ClaimCode.ADDRESS) for each in presence.refused)
+            self.set_refusals(state.name, tuple(refusals))
             self._update_topology(state)
         else:
             # An offline message (an MQTT last will or a clean shutdown) may omit the node's paths and peers. Keep the
@@ -244,6 +251,25 @@ class Fleet:
             # the broker. The liveness detector warns if the node stays away.
             notices.append(Notice("offline", state.name, Offline(presence.reason), Severity.INFO))
         return tuple(notices)
+
+    def set_refusals(self, node: str, refusals: tuple[ClaimRefusal, ...]) -> None:
+        """Record the claims that `node` refuses, or that the controller refuses if `node` is "".
+
+        An excluded node forms no pair with the node that refuses it. Their probes fail, but that is not an outage.
+        """
+        if refusals == self._refusals.get(node, ()):
+            return
+        self._refusals[node] = refusals
+        if not refusals:
+            del self._refusals[node]
+        before = self._excluded
+        self._excluded = {
+            (each.node, each.claim.peer) for some in self._refusals.values() for each in some if each.excludes
+        }
+        if self._excluded != before:
+            for state in self._nodes.values():
+                self._update_topology(state)
+                self._mark_dirty(state.name)
 
     def on_event(self, event: Event, now: float) -> tuple[Notice, ...]:
         """Store the link states from a link event, if the event is newer than the node's last report."""
@@ -292,6 +318,16 @@ class Fleet:
             self._nodes = dict(sorted(self._nodes.items()))
             self._sorted = True
         return self._nodes
+
+    def refusals(self) -> dict[str, tuple[ClaimRefusal, ...]]:
+        """Return the refused claims of each node. An offline node is ignored, because it cannot update its list."""
+        found: dict[str, tuple[ClaimRefusal, ...]] = {}
+        for node, refusals in sorted(self._refusals.items()):
+            presence = self._nodes[node].presence if node else None
+            for refusal in refusals if presence is None or presence.online else ():
+                if (peer := refusal.claim.peer) in self._nodes:
+                    found[peer] = (*found.get(peer, ()), refusal)
+        return found
 
     def site_of(self, node: str) -> str:
         """Return the node's site, or "" if it is unknown."""
@@ -543,7 +579,10 @@ class Fleet:
         peers = {
             peer: state.offers(peer) or ()
             for peer in offered.union(state.known_peers)
-            if peer != name and peer not in self._removed and (not self._expected or peer in self._expected)
+            if peer != name
+            and peer not in self._removed
+            and (not self._expected or peer in self._expected)
+            and self._excluded.isdisjoint(((name, peer), (peer, name), ("", name), ("", peer)))
         }
         if peers == previous or (previous is None and not state.has_named_peers):
             return

@@ -1,7 +1,8 @@
 """Tracks the fleet's members and builds the roster (the signed member list) for each node.
 
 A node becomes a member by sending a card. The card lists the node's addresses, and is signed with the node's own key.
-If two cards claim the same address, the node that claimed the address first keeps it.
+If two cards claim the same address, the node that claimed the address first keeps it. A node that joined with
+a join line may use only the Tailscale addresses that were recorded then.
 
 The leading controller signs and publishes the member list, so that the next leader can take the list over (see
 `leader/orders.py`). After a change of leader, offline nodes are therefore still members, and every address still has
@@ -10,13 +11,15 @@ the same owner.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from vagus_controller.config import JoinConfig
 from vagus_controller.core.fleet import cards
 from vagus_controller.core.fleet.facts import (
     CardFault,
     ClaimConflict,
+    ClaimRefusal,
+    JoinRecord,
 )
 from vagus_controller.core.fleet.text import card_fault
 from vagus_protocol.codec import Rejected
@@ -41,6 +44,9 @@ class Rosters:
         self.members: tuple[Member, ...] = ()
         # The latest card (signed list of addresses and keys) from each node, until `process_cards` handles it.
         self._cards: dict[str, Member] = {}
+        self._records: Mapping[str, JoinRecord] = {}
+        # The latest card of each node whose address was refused, and the reason.
+        self._refused: dict[str, tuple[Member, ClaimRefusal]] = {}
         # The errors found in nodes' cards that have not been reported yet, as (node, error).
         self._faults: list[tuple[str, CardFault]] = []
         # The nodes that have sent their addresses and keys, and are therefore sent the member list.
@@ -62,7 +68,32 @@ class Rosters:
         # spelling. Admit the members with that spelling first, so that they keep their addresses.
         checked.sort(key=lambda each: _claims(each[0]) != _claims(each[1].member or each[0]))
         for member, result in checked:
-            self._admit(member.name, result)
+            # Do not check the join records: the members have passed that check, or were admitted before it existed.
+            self._admit(member.name, result, {})
+        self._retry_refused()
+
+    @property
+    def refusals(self) -> tuple[ClaimRefusal, ...]:
+        return tuple(refusal for _, refusal in self._refused.values())
+
+    def set_records(self, records: Mapping[str, JoinRecord]) -> None:
+        """Set the addresses that the nodes got when they joined with a join line."""
+        if records != self._records:
+            joined, self._records = self._joined(), records
+            self._retry_refused()
+            if self._joined() != joined:
+                self.sent.clear()
+
+    def _retry_refused(self) -> None:
+        self._cards = {name: member for name, (member, _) in self._refused.items()} | self._cards
+
+    def _joined(self) -> tuple[str, ...]:
+        records = self._records
+        return tuple(
+            member.name
+            for member in self.members
+            if member.name in records and set(member.addresses) <= set(records[member.name].addresses)
+        )
 
     def on_card(self, node: str, text: str) -> Card | Rejected:
         card = open_card(text, self._key(node), self._fleet, node)
@@ -85,6 +116,7 @@ class Rosters:
         is_recipient = name in self._recipients
         self._recipients.discard(name)
         self._cards.pop(name, None)
+        self._refused.pop(name, None)
         self.members = tuple(member for member in self.members if member.name != name)
         self.sent.clear()
         if not is_recipient:
@@ -107,28 +139,43 @@ class Rosters:
         """
         previous, new, self._cards = self.members, self._cards, {}
         for name, member in sorted(new.items()):
-            self._admit(name, cards.validate(member))
+            checked = cards.validate(member)
+            self._refused.pop(name, None)
+            if refusal := self._admit(name, checked, self._records):
+                self._refused[name] = member, refusal
         if self.members is not previous:
             self.sent.clear()
+            # Another node may have given up the address that a refused card claims.
+            self._retry_refused()
         faults, self._faults = self._faults, []
         yield from ((name, card_fault(fault)) for name, fault in faults)
 
-    def _admit(self, name: str, checked: cards.CheckedCard) -> None:
+    def _admit(self, name: str, checked: cards.CheckedCard, records: Mapping[str, JoinRecord]) -> ClaimRefusal | None:
+        """Put a card's node into the member list, unless the card has a fault. Return the refusal of an address."""
         member = checked.member
         self._faults += [(name, fault) for fault in checked.faults]
         if member is None or member in self.members:
-            return
+            return None
+        if claim := cards.find_false_claim(member, self.members, records):
+            self._faults.append((name, claim))
+            # The peers keep the node's earlier entry. That entry still works if the card only appends addresses.
+            earlier = next((each for each in self.members if each.name == name), None)
+            works = earlier is not None and member.addresses[: len(earlier.addresses)] == earlier.addresses
+            return ClaimRefusal(claim, "", excludes=not works)
         others, claims = [each for each in self.members if each.name != name], _claims(member)
         for other in others:
             if conflicts := claims & _claims(other):
                 self._faults.append((name, ClaimConflict(other.name, min(conflicts))))
-                return
+                return None
         self.members = tuple(sorted((*others, member), key=lambda each: each.name))
+        return None
 
     def due(self, epoch: int) -> Iterator[tuple[str, bytes]]:
         """Yield (node, signed member list) for each node that has not been sent the current list."""
         self._epoch = epoch
-        for node in sorted(self._recipients - self.sent.keys()):
+        waiting = sorted(self._recipients - self.sent.keys())
+        joined = self._joined() if waiting else ()
+        for node in waiting:
             self._generation += 1
             roster = Roster(
                 v=1,
@@ -139,6 +186,7 @@ class Rosters:
                 members=self.members,
                 brokers=self._brokers,
                 former_brokers=self._former_brokers,
+                joined=joined,
             )
             self.sent[node] = seal_roster(roster, self._key(node))
             yield node, self.sent[node]
@@ -146,5 +194,4 @@ class Rosters:
 
 def _claims(member: Member) -> set[str]:
     """Return the member's addresses and keys, which no other node may use."""
-    inner = (address for addresses in member.paths.values() for address in addresses)
-    return {*member.addresses, *inner, *(tunnel.key for tunnel in member.tunnels.values())}
+    return {*cards.addresses_of(member), *(tunnel.key for tunnel in member.tunnels.values())}

@@ -20,6 +20,8 @@ from vagus_controller.core.fleet.facts import (
     TwoAgents,
 )
 from vagus_controller.models.phrases import count
+from vagus_protocol import claims_text
+from vagus_protocol.messages import RefusedClaim
 
 _ARRIVALS: Final = {
     Arrival.JOINED: "{} reported for the first time",
@@ -71,6 +73,8 @@ def invalid(error: InvalidCardValue) -> str:
 
 def card_fault(fault: CardFault) -> str:
     match fault:
+        case RefusedClaim():
+            return f"card refused: {claims_text.describe(fault)}; {claims_text.remedy(fault)}"
         case ClaimConflict(owner, claim):
             return f"card refused: {owner} already has {claim}; give each node its own addresses and WireGuard key"
         case IgnoredCardValue(path, error, endpoint):

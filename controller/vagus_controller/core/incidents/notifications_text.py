@@ -207,6 +207,10 @@ def _lesser_impact(view: IncidentReport, faults: list[IncidentFault]) -> str:
         return f"etcd works without {join_limited(_etcd(view).oom_killed)}, and tolerates fewer failures"
     if _subjects(faults, "quorum", "healthy") or _etcd(view).finding_leads:
         return "etcd has a problem that will not clear by itself"
+    if refused := _subjects(faults, "machine", "refused-address"):
+        return (
+            f"traffic of {join_limited(refused)} may not fail over, or may not arrive, until the address is corrected"
+        )
     if short := _subjects(faults, "machine", "low-memory"):
         return f"the kernel may soon kill a process on {join_limited(short)}"
     if killed := _subjects(faults, "machine", "out-of-memory"):

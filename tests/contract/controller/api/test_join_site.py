@@ -29,18 +29,22 @@ import pytest
 from msgspec.structs import replace
 
 from contract.idle_clients import idle_clients, is_closed
+from unit.controller.core.engine_harness import KEY, ControllerHarness
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.config import Config, HttpConfig, JoinConfig, MqttConfig
 from vagus_controller.joining import provision
 from vagus_controller.joining.joiner import FleetHooks, Joiner
+from vagus_controller.joining.membership import FleetMembership
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import LINE_LIFETIME_S
+from vagus_controller.joining.replica import RegistryReplica
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_install import authority
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
-from vagus_protocol.signing import node_key
+from vagus_protocol.messages import Card, Member
+from vagus_protocol.signing import node_key, seal_card
 from vagus_protocol.upgrades import download_token
 
 MACHINE, OTHER = ("1" * 64, "2" * 64)
@@ -277,6 +281,18 @@ def test_only_the_first_machine_to_use_a_join_secret_gets_keys_and_settings(join
     assert status == 409
     assert b"already used by another machine" in error
     assert join_server.ledger[-1] == ("ann", "add node", "tokyo", "joined from 127.0.0.1")
+
+
+def test_addresses_given_to_a_joining_node_cannot_be_claimed_by_another_node(join_server: JoinServer) -> None:
+    harness = ControllerHarness()
+    replica = RegistryReplica(join_server.config, KEY, lambda _topic, _payload: True)
+    membership = FleetMembership(harness.engine, join_server.joiner, replica, lambda: None)
+    claim(join_server.create_line("tokyo"), MACHINE, addresses=["127.0.0.1"])
+    membership.tick(harness.now)
+    card = Card(v=1, fleet="test", member=Member(name="a", addresses=("10.99.0.1",), paths={}))
+    harness.engine.rosters.on_card("a", seal_card(card, node_key(KEY, "a")))
+    harness.run(1)
+    assert [(each.claim.peer, each.claim.owner) for each in harness.engine.rosters.refusals] == [("a", "tokyo")]
 
 
 def test_joined_nodes_are_remembered_after_controller_restart(join_server: JoinServer) -> None:

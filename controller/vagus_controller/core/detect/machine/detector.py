@@ -6,7 +6,8 @@ The problems are:
 - undervoltage or overheating;
 - processes killed for lack of memory (OOM kills);
 - disk use, memory use or a sensor value above its threshold;
-- network stalls, which are repeated brief delays of packets.
+- network stalls, which are repeated brief delays of packets;
+- an address that the controller or another node refuses, because it belongs to another device.
 
 Both nodes of a pair see the same network stalls, but only one node is blamed. If only one of them is on Wi-Fi, that
 node is blamed. Otherwise the node that has stalls with more peers is blamed.
@@ -15,11 +16,12 @@ node is blamed. Otherwise the node that has stalls with more peers is blamed.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.facts import (
+    FalseClaim,
     FullDisk,
     HighSensor,
     HighTemperature,
@@ -32,6 +34,7 @@ from vagus_controller.core.detect.machine.facts import (
 )
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import UNKNOWN_S, Facts, Hysteresis, Verdict, next_verdict
+from vagus_controller.core.fleet.facts import ClaimRefusal
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import SERVICE, OomHistory
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
@@ -81,6 +84,9 @@ class MachineDetector:
         # Each node's memory figures from its last report above the threshold. The warning shows these figures until it
         # ends.
         self._shortage: dict[str, LowMemory] = {}
+        # The problems in each node's last report, and the node's claims that others refuse.
+        self._findings: dict[str, list[_Finding]] = {}
+        self._refusals: Mapping[str, Sequence[ClaimRefusal]] = {}
 
     def pop_updates(self) -> list[Verdict]:
         """Return the machine verdicts that changed since the last call."""
@@ -131,6 +137,13 @@ class MachineDetector:
                 if device.cause == "hangs" and (device.since_s or 0.0) >= UNKNOWN_S:
                     findings.append(("unresponsive-device", Severity.WARNING, device))
         self._update_verdict(node, findings, now)
+
+    def set_refusals(self, refusals: Mapping[str, Sequence[ClaimRefusal]], now: float) -> None:
+        """Update the refused claims. This does not wait for a report, because a refused node may have no broker."""
+        before, self._refusals = self._refusals, refusals
+        for node in sorted(before.keys() | refusals.keys()):
+            if before.get(node) != refusals.get(node):
+                self._update_verdict(node, self._findings.get(node, []), now)
 
     def _check_memory(self, node: str, report: Report, now: float) -> Iterator[_Finding]:
         """Yield the node's recent OOM kills, and a lasting shortage of memory."""
@@ -228,6 +241,11 @@ class MachineDetector:
 
     def _update_verdict(self, node: str, findings: list[_Finding], now: float) -> None:
         """Update the verdict on the node's machine. Its state is the name of the first problem in `findings`."""
+        self._findings[node] = findings
+        if refusals := self._refusals.get(node):
+            claim = refusals[0].claim
+            false_claim = FalseClaim(claim, tuple(each.node for each in refusals if each.claim == claim))
+            findings = [("refused-address", Severity.WARNING, false_claim), *findings]
         state = findings[0][0] if findings else "well"
         severity = max((finding[1] for finding in findings), key=SEVERITY_ORDER.index, default=Severity.OK)
         reason = text.describe(finding[2] for finding in findings)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vagus_protocol.messages import Unread, Unwritten
+from vagus_protocol.messages import RefusedClaim, Unread, Unwritten
 from vagus_protocol.metrics import Sensor
 
 
@@ -54,6 +54,13 @@ class Stalled(NamedTuple):
     wifi: str
 
 
+class FalseClaim(NamedTuple):
+    """An address or a network that the node may not use. `refused_by` names the nodes, or "" for the controller."""
+
+    claim: RefusedClaim
+    refused_by: tuple[str, ...]
+
+
 MachineProblem = (
     Unwritten
     | Unread
@@ -65,4 +72,5 @@ MachineProblem = (
     | LowMemory
     | OutOfMemory
     | Stalled
+    | FalseClaim
 )

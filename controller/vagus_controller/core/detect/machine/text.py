@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.core.detect.machine.facts import (
+    FalseClaim,
     FullDisk,
     HighSensor,
     HighTemperature,
@@ -19,6 +20,7 @@ from vagus_controller.core.detect.machine.facts import (
 from vagus_controller.core.fleet.oom import SERVICE
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited, limit_lines
+from vagus_protocol import claims_text
 from vagus_protocol.messages import Unread, Unwritten
 
 SAVED: Final = "history is on disk"
@@ -56,6 +58,9 @@ def _problem(problem: MachineProblem) -> str:
             return f"{problem.what} cannot be written, because {cause}: {remedy}"
         case Unread():
             return f"{problem.what} is not responding: check `sudo dmesg` there, and the device's cable or server"
+        case FalseClaim(claim, refused_by):
+            sources = join_limited(node or "the controller" for node in refused_by)
+            return f"{claims_text.describe(claim)} (reported by {sources}): {claims_text.remedy(claim)}"
         case Undervoltage():
             return "under-voltage: replace the power supply or its cable"
         case Throttled(celsius):

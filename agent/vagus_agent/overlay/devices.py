@@ -1,0 +1,62 @@
+"""Describes the devices in the tailnet, and which of them holds an address."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from ipaddress import ip_address
+
+from msgspec import Struct
+
+from vagus_agent.config import Address, Network
+
+
+class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """A device in Tailscale's status. Addresses stay text, because a tailnet can have thousands of devices.
+
+    `id` is the ID of one login: a machine that logs in as a new device gets a new ID. `name` is the host name, in lower
+    case. `addresses` are the device's own Tailscale addresses, and `routes` are its approved subnet routes. `online`
+    means that the device is connected to Tailscale's control server.
+    """
+
+    id: str
+    name: str = ""
+    os: str = ""
+    addresses: tuple[str, ...] = ()
+    routes: tuple[str, ...] = ()
+    online: bool = False
+    is_self: bool = False
+
+
+class DeviceIndex:
+    def __init__(self, devices: tuple[ListedDevice, ...]) -> None:
+        self.by_id: Mapping[str, ListedDevice] = {device.id: device for device in devices}
+        self._owners = {address: device for device in devices for address in device.addresses}
+        self._routers: dict[str, list[ListedDevice]] = {}
+        for device in devices:
+            for route in device.routes:
+                self._routers.setdefault(route, []).append(device)
+
+    def owner(self, address: Address) -> ListedDevice | None:
+        """Return the device that has `address` as its own Tailscale address."""
+        return self._owners.get(str(address))
+
+    def routers(self, network: Network) -> list[ListedDevice]:
+        """Return the devices that have a route for exactly `network`."""
+        return self._routers.get(str(network), [])
+
+    def owners_inside(self, network: Network) -> Iterator[ListedDevice]:
+        """Yield the devices whose own Tailscale address lies inside `network`."""
+        return (device for address, device in self._parsed if address in network)
+
+    def is_online(self, device_id: str) -> bool:
+        return device_id in self.by_id and self.by_id[device_id].online
+
+    @cached_property
+    def _parsed(self) -> list[tuple[Address, ListedDevice]]:
+        parsed = []
+        for text, device in self._owners.items():
+            with suppress(ValueError):
+                parsed.append((ip_address(text), device))
+        return parsed
