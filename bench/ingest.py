@@ -42,6 +42,7 @@ import table
 from mqtt_flood import connect, encode_string, packet
 from vagus_controller import config
 from vagus_controller.mqtt.client import BrokerSession
+from vagus_lab.api_client import call_api
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.ports import free_port
 from vagus_protocol import topics
@@ -436,7 +437,8 @@ class ControllerProcess:
             if self.process.poll() is not None:
                 raise SystemExit(f"the controller exited:\n{self._log.read_text()}")
             with contextlib.suppress(OSError):
-                for event in json.loads(self._get(f"/api/v1/events?limit=100&subject={subject}")):
+                url = f"http://127.0.0.1:{self._http_port}/api/v1/events?limit=100&subject={subject}"
+                for event in call_api(url, self._token):
                     if event["text"].startswith(prefix):
                         return float(event["at"])
             # Poll slowly, because each request costs the controller CPU. The event carries its own timestamp anyway.
