@@ -50,7 +50,7 @@ class AccessService:
         # The last rules from a running, logged-in tailscaled, or None if this node has never had any.
         self.policy: TailnetPolicy | None = None
         self._saved: TailnetPolicy | None = None
-        self._read_at = -inf
+        self._read_at, self._read_failed = -inf, False
         self._read_error = self._kernel_error = ""
         # The plan and the state for the current settings and policy.
         self._plan: AccessPlan | None = None
@@ -106,8 +106,10 @@ class AccessService:
             if self._config.tailscale is None or monotonic() - self._read_at < _CURRENT_S:
                 return
             reading = await read_policy(self._config.tailscale)
-            self._read_at, self._read_error = monotonic(), reading.error[:1024]
-            if reading.error:
+            # A single failure is not reported, because the last rules apply and the next attempt may succeed.
+            self._read_error = reading.error[:1024] if self._read_failed or self.policy is None else ""
+            self._read_at, self._read_failed = monotonic(), bool(reading.error)
+            if self._read_error:
                 self._warn(
                     f"cannot read the tailnet's access rules: {reading.error}. Run vagus-agent doctor on this node"
                 )

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
@@ -23,12 +24,13 @@ from vagus_agent.config import TailscaleConfig
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.policy import EVERYWHERE, TailnetDevice, TailnetPolicy, parse_rule
 from vagus_protocol.json_text import from_json
+from vagus_runtime import threads
 
 ROOT_SOCKET: Final = "/run/vagus-netmap.sock"
 # The mask asks for the network map, without private keys.
 _EVENT_STREAM: Final = "watch-ipn-bus?mask=24"
-# Seconds for the answer from `ROOT_SOCKET`. systemd starts a process for each request, which is slow on a busy Pi.
-_ROOT_TIMEOUT_S: Final = 10.0
+# Seconds to wait for the map. It can be large, and for `ROOT_SOCKET` a busy Pi must first start a process.
+_MAP_TIMEOUT_S: Final = 10.0
 
 
 class PolicyReading(NamedTuple):
@@ -82,27 +84,39 @@ class _NoSource(Exception):
 async def read_policy(tailscale: TailscaleConfig, root_socket: str = ROOT_SOCKET) -> PolicyReading:
     """Ask tailscaled for this node's access rules. This function never raises."""
     try:
-        prefs = from_json(await _get(tailscale, "prefs"), _AccessPrefs)
-        reading = without_policy = PolicyReading(shields_up=prefs.shields_up)
-        if await _is_running(tailscale):
-            try:
-                if not (network_map := await _read_map(tailscale, root_socket)).cached:
-                    reading = reading._replace(policy=_to_policy(network_map, prefs))
-            except _NoSource as error:
-                reading = reading._replace(error=str(error))
-            except ValueError as error:
-                reading = reading._replace(error=f"cannot parse Tailscale's network map: {error}")
-            # Ask again, because a node that has just been logged out can have an empty map, or none.
-            if not await _is_running(tailscale):
-                return without_policy
-        return reading
+        if not await _is_running(tailscale):
+            return PolicyReading(shields_up=(await _read_prefs(tailscale)).shields_up)
+        reading = await _read_while_running(tailscale, root_socket)
+        # Ask again, because a node that has just been logged out can have an empty map, or none.
+        return reading if await _is_running(tailscale) else PolicyReading(shields_up=reading.shields_up)
     except (OSError, http.HttpError, msgspec.MsgspecError):
         return PolicyReading()
 
 
-async def _get(tailscale: TailscaleConfig, resource: str, *, first_line: bool = False) -> bytes:
+async def _read_while_running(tailscale: TailscaleConfig, root_socket: str) -> PolicyReading:
+    reading = PolicyReading()
+    try:
+        prefs = await _read_prefs(tailscale)
+        reading = PolicyReading(shields_up=prefs.shields_up)
+        if (network_map := await _read_map(tailscale, root_socket)).cached:
+            return reading
+        # A large tailnet has thousands of addresses, and parsing them must not delay the probes.
+        return reading._replace(policy=await threads.run("access", partial(_to_policy, network_map, prefs)))
+    except _NoSource as error:
+        return reading._replace(error=str(error))
+    except http.HttpError as error:
+        return reading._replace(error=f"{tailscale.socket} {error}")
+    except (msgspec.MsgspecError, ValueError) as error:
+        return reading._replace(error=f"cannot parse tailscaled's answer: {error}")
+
+
+async def _get(tailscale: TailscaleConfig, resource: str) -> bytes:
     async with asyncio.timeout(tailscale.timeout_s):
-        return await localapi.get(tailscale.socket, resource, first_line=first_line)
+        return await localapi.get(tailscale.socket, resource)
+
+
+async def _read_prefs(tailscale: TailscaleConfig) -> _AccessPrefs:
+    return from_json(await _get(tailscale, "prefs"), _AccessPrefs)
 
 
 async def _is_running(tailscale: TailscaleConfig) -> bool:
@@ -111,17 +125,18 @@ async def _is_running(tailscale: TailscaleConfig) -> bool:
 
 async def _read_map(tailscale: TailscaleConfig, root_socket: str) -> _NetworkMap:
     with suppress(OSError, http.HttpError, msgspec.MsgspecError):
-        first_event = (await _get(tailscale, _EVENT_STREAM, first_line=True)).partition(b"\n")[0]
-        if (network_map := from_json(first_event, _BusMessage).net_map) is not None:
+        async with asyncio.timeout(_MAP_TIMEOUT_S):
+            events = await localapi.get(tailscale.socket, _EVENT_STREAM, first_line=True)
+        if (network_map := from_json(events.partition(b"\n")[0], _BusMessage).net_map) is not None:
             return network_map
     try:
-        async with asyncio.timeout(_ROOT_TIMEOUT_S):
+        async with asyncio.timeout(_MAP_TIMEOUT_S):
             reader, writer = await asyncio.open_unix_connection(root_socket)
             with http.aborting(writer):
                 output = await http.read_body(reader, {}, localapi.MAX_RESPONSE_BYTES)
         return from_json(output, _NetworkMap)
     except TimeoutError:
-        cause = f"did not answer in {_ROOT_TIMEOUT_S:g} s"
+        cause = f"did not answer in {_MAP_TIMEOUT_S:g} s"
     except OSError as error:
         cause = f"cannot be opened ({error.strerror or error})"
     except http.HttpError as error:

@@ -327,6 +327,7 @@ def test_refused_table_unknown_rule_and_missing_source_are_reported(agent, monke
         agent.reading = PolicyReading(error="no source answers")
         access.read_soon()
         await eventually(lambda: not agent.failures[-1])
+        await access.refresh()
         assert (access.report.read_error, agent.open_ports()) == ("no source answers", [OPEN])
 
     monkeypatch.setattr(table, "install", refuse)

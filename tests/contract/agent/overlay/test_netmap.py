@@ -82,6 +82,10 @@ def test_invalid_address_in_the_map_is_an_error():
     assert (reading.policy, "'pi'" in reading.error) == (None, True)
 
 
+def test_unreadable_preferences_of_a_running_tailscaled_are_an_error():
+    assert "ShieldsUp" in read(in_stream=NETWORK_MAP, prefs={"ShieldsUp": "maybe"}).error
+
+
 @pytest.mark.parametrize("states", [["NeedsLogin"], ["Starting"], ["Running", "NeedsLogin"]])
 def test_tailscaled_that_is_not_logged_in_gives_only_its_shields(states):
     assert read(in_stream=NETWORK_MAP, states=states, prefs={"ShieldsUp": True}) == PolicyReading(shields_up=True)
