@@ -3,6 +3,9 @@
 // 3478. Every route that a node advertises is approved, unless FOLDER has a file NODE.unapproved. The date in NODE.expiry
 // is when the node's key expires. NODE.acl replaces the node's packet filter with a JSON list of tailcfg.FilterRule. From
 // then on, the node gets no other updates, because the test server cannot combine them with a custom filter.
+//
+// NODE.hidden lists the names of the peers that are left out of the node's network map. Once this file exists, even if it
+// is empty, the node gets all updates again. While NODE.deleted exists, the node's requests for a map get no answer.
 package main
 
 import (
@@ -17,6 +20,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"tailscale.com/derp/derpserver"
@@ -30,6 +34,34 @@ func check(err error) {
 	if err != nil {
 		log.Fatal(err)
 	}
+}
+
+func exists(file string) bool {
+	_, err := os.Stat(file)
+	return err == nil
+}
+
+// customMap returns the node's whole network map without the hidden peers, and with the filter in acl if there is one.
+func customMap(control *testcontrol.Server, node key.NodePublic, hidden []string, acl []byte) *tailcfg.MapResponse {
+	update, err := control.MapResponse(&tailcfg.MapRequest{NodeKey: node})
+	check(err)
+	if update == nil {
+		return nil
+	}
+	update.Peers = slices.DeleteFunc(update.Peers, func(peer *tailcfg.Node) bool {
+		isHidden := slices.Contains(hidden, peer.Hostinfo.Hostname())
+		if isHidden {
+			// Clients take an empty list of peers to mean that nothing has changed.
+			update.PeersRemoved = append(update.PeersRemoved, peer.ID)
+		}
+		return isHidden
+	})
+	slices.SortFunc(update.UserProfiles, func(a, b tailcfg.UserProfile) int { return int(a.ID - b.ID) })
+	if len(acl) > 0 {
+		update.PacketFilter = nil
+		check(json.Unmarshal(acl, &update.PacketFilter))
+	}
+	return update
 }
 
 func main() {
@@ -46,6 +78,19 @@ func main() {
 		ExplicitBaseURL: "http://" + address + ":8080",
 		AllOnline:       true,
 		DERPMap:         &tailcfg.DERPMap{Regions: map[int]*tailcfg.DERPRegion{1: region}},
+	}
+
+	// The last custom map that each node was sent, as JSON. A node that reconnects needs its map again.
+	var sent sync.Map
+	control.HoldMapRequest = func(request *tailcfg.MapRequest) func() {
+		node := control.Node(request.NodeKey)
+		for node != nil && exists(filepath.Join(folder, node.Hostinfo.Hostname()+".deleted")) {
+			time.Sleep(time.Second)
+		}
+		if request.Stream {
+			time.AfterFunc(time.Second, func() { sent.Delete(request.NodeKey) })
+		}
+		return nil
 	}
 
 	stun := stunserver.New(context.Background())
@@ -73,7 +118,7 @@ func main() {
 			for _, node := range control.AllNodes() {
 				file := filepath.Join(folder, node.Hostinfo.Hostname())
 				routes := node.Hostinfo.RoutableIPs().AsSlice()
-				if _, err := os.Stat(file + ".unapproved"); err == nil {
+				if exists(file + ".unapproved") {
 					routes = nil
 				}
 				// Each call sends every node a new map.
@@ -87,7 +132,15 @@ func main() {
 					node.KeyExpiry = expiry
 					control.UpdateNode(node)
 				}
-				if acl, err := os.ReadFile(file + ".acl"); err == nil && string(acl) != filters[node.Key] {
+				acl, _ := os.ReadFile(file + ".acl")
+				if hidden, err := os.ReadFile(file + ".hidden"); err == nil {
+					update := customMap(control, node.Key, strings.Fields(string(hidden)), acl)
+					text, _ := json.Marshal(update)
+					last, _ := sent.Load(node.Key)
+					if update != nil && last != string(text) && !exists(file+".deleted") && control.AddRawMapResponse(node.Key, update) {
+						sent.Store(node.Key, string(text))
+					}
+				} else if len(acl) > 0 && string(acl) != filters[node.Key] {
 					var update tailcfg.MapResponse
 					check(json.Unmarshal(acl, &update.PacketFilter))
 					if control.AddRawMapResponse(node.Key, &update) {
