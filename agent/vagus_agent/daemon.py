@@ -341,6 +341,7 @@ class Agent:
             config,
             blocked=lambda: self._cluster.kept_out,
             on_peers=self._on_tailscale_peers,
+            on_listings=self._sockets.set_listings,
             on_devices=self._claims.set_devices,
             warn=partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING),
             on_change=self._on_tailscale_change,
@@ -451,6 +452,7 @@ class Agent:
             wireguard=self._wireguard,
             events=self._events,
             obstacles=lambda link: [*self._ports.obstacles(link), *self._obstacles.for_link(link)],
+            refused=lambda: self._access.refused_links,
             on_down=self._uplink.path_down,
             on_published=self._failover.on_links,
         )

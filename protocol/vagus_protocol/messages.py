@@ -215,6 +215,20 @@ class Link(Message, frozen=True, kw_only=True):
     # to the pair's current path, while its probes still pass. The value is the interface that gets the traffic, or
     # "unreachable".
     diverted_to: Text = ""
+    # True if the sender's Tailscale does not list the peer: the access rules hide the two nodes from each other, or the
+    # peer has left the tailnet.
+    unlisted: bool = False
+    # True if the sender's access rules refuse the peer's probes on this path. Tailscale then admits them only as
+    # replies to the sender's own probes.
+    refuses_probes: bool = False
+
+    @property
+    def hidden(self) -> bool:
+        """Return whether the link is silent because of the access rules, as far as the sender knows.
+
+        The sender reports such a link as unknown. It reports the link as down once the peer does.
+        """
+        return self.unlisted and self.state is LinkState.UNKNOWN
 
 
 class Relayed(Message, frozen=True, kw_only=True):
@@ -456,6 +470,8 @@ class Tailscale(Message, frozen=True, kw_only=True):
     error: Text = ""
     # True if this node uses a Tailscale exit node, so that its default route goes through another node.
     exit_node: bool = False
+    # True if Tailscale is running, but is not connected to its control server. Agents before release 0.5 send False.
+    offline: bool = False
 
 
 class Service(Message, frozen=True, kw_only=True):

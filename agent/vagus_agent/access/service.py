@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from vagus_agent.access import table
 from vagus_agent.access.plan import AccessPlan, access_state, plan_access
+from vagus_agent.access.probes import refused_links
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Config
 from vagus_agent.netfilter import notices
@@ -55,6 +56,8 @@ class AccessService:
         # The plan and the state for the current settings and policy.
         self._plan: AccessPlan | None = None
         self._state = access_state(config, None)
+        # The (peer, path) of each link on which the rules refuse the peer's probes.
+        self.refused_links: frozenset[tuple[str, str]] = frozenset()
         # The plan that is in the kernel, and the table's fingerprint after it was installed.
         self._installed: tuple[AccessPlan | None, tuple[bytes, ...]] = None, ()
         self._read_lock, self._table_lock = asyncio.Lock(), asyncio.Lock()
@@ -167,6 +170,7 @@ class AccessService:
             self._plan, self._state = await threads.run(
                 "access", lambda: (plan_access(config, policy), access_state(config, policy))
             )
+            self.refused_links = await threads.run("access", partial(refused_links, config, policy))
         if self._plan is not None:
             self._has_plan.set()
         await self._check_table()

@@ -86,7 +86,7 @@ def plan_peer(
     `links` are the peer's links in order of preference. `devices` has an entry for each path whose interface is up.
     `previous` holds the routes of the last plan.
     """
-    if not allowed:
+    if not allowed or any(link.hidden for link in links):
         return PeerPlan(CopyState.NOT_ALLOWED)
     paths, limits = {path.name: path for path in config.paths}, route_mtus(config)
     mtus = {path: min(device.mtu, limits.get(path, device.mtu)) for path, device in devices.items()}

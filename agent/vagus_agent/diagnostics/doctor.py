@@ -17,7 +17,16 @@ import msgspec
 from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
-from vagus_agent.diagnostics import broker_check, copy_checks, discovery_problem, doctor_text, outages, status, volume
+from vagus_agent.diagnostics import (
+    broker_check,
+    copy_checks,
+    discovery_problem,
+    doctor_text,
+    outages,
+    probe_rules,
+    status,
+    volume,
+)
 from vagus_agent.diagnostics import facts as read_facts
 from vagus_agent.diagnostics.checks.host import (
     check_address_placement,
@@ -133,7 +142,7 @@ async def _with_outages(config: Config, facts: HostFacts, findings: list[Finding
     tailscale = None
     if config.tailscale is not None and any(link.state not in ANSWERING_STATES for link in facts.agent.links):
         tailscale = await localapi.read_view(config.tailscale, {peer.name: peer.addresses for peer in config.peers})
-    found = list(outages.find(config, facts, tailscale))
+    found = [*outages.find(config, facts, tailscale), *probe_rules.find(config, facts.agent)]
     remedies = {outage.remedy for outage in found}
     return [*found, *(replace(each, implied=True) if each.remedy in remedies else each for each in findings)]
 
@@ -239,8 +248,8 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
         yield Finding("note", "standby", "this node has no peers yet", remedy)
     yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
     yield from (Finding.of("note", obstacle) for obstacle in agent.port_notes)
-    for peer in peers.values():
-        yield _check_standby(config, peer, agent)
+    hidden = {link.peer for link in agent.links if link.hidden}
+    yield from (_check_standby(config, peer, agent) for peer in peers.values() if peer.name not in hidden)
 
 
 def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:

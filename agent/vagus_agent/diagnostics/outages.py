@@ -45,7 +45,7 @@ def find(config: Config, facts: HostFacts, tailscale: TailscaleView | None) -> I
     causes: dict[_Symptom, Obstacle | None] = {}
     for peer in config.peers:
         links = [(path, facts.agent.link(peer, path)) for path in config.paths_to(peer)]
-        silent = [(path, link) for path, link in links if link.state not in ANSWERING_STATES]
+        silent = [(path, link) for path, link in links if link.state not in ANSWERING_STATES and not link.hidden]
         if any(link not in facts.agent.links for _, link in links):
             continue  # The agent runs with older settings, which the doctor reports separately.
         if len(silent) == len(links):

@@ -27,6 +27,7 @@ from typing import Literal
 
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.pace import BUSY_S
+from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
 from vagus_protocol.path_names import path_name
 from vagus_protocol.usability import ALIVE, Usability
@@ -69,7 +70,9 @@ def decide(
     if mode == "off":
         return None
     dead = current.usability is Usability.DEAD
-    if dead and current.peer_state in (*ALIVE, LinkState.UNKNOWN):
+    # A peer reports "unknown" for as long as this node is missing from its Tailscale, so do not wait for that to end.
+    undecided = current.peer_state is LinkState.UNKNOWN and current.listing is not Listing.SELF_OUTSIDE
+    if dead and (undecided or current.peer_state in ALIVE):
         return None
     better = [link for link in links if link.can_replace(current) and (not dead or _answered_since(link, current))]
     best = max(better, key=lambda link: link.usability, default=None)

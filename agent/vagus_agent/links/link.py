@@ -33,6 +33,7 @@ from typing import Final
 from msgspec import Struct
 
 from vagus_agent.config import ProbeConfig
+from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
@@ -179,6 +180,7 @@ class LinkMonitor:
         "in_use",
         "last_reply",
         "last_sent",
+        "listing",
         "next_send",
         "own_lag",
         "path",
@@ -231,6 +233,7 @@ class LinkMonitor:
         # Routine probes are sent a whole number of intervals before or after this time.
         self.phase = start
         self.peer_state: LinkState | None = None
+        self.listing = Listing.LISTED
         # How many seconds this node and the peer are running late. The delay is in the agent's event loop or, on a
         # machine that is short of CPU, in the tunnel daemon.
         self.own_lag = self.peer_lag = 0.0
@@ -372,8 +375,22 @@ class LinkMonitor:
         If the link is suspect only because of the peer's report, return the previous state. Otherwise the two ends
         would keep reporting the same suspicion back to each other. That loop would never end on a link whose round trip
         is longer than a burst of probes.
+
+        If Tailscale does not list the peer, never report the link as down. The peer would take that for an outage.
         """
+        if self.state is DOWN and self.listing.is_missing:
+            return UNKNOWN
         return self._previous_state if self.state is SUSPECT and self._alarmed else self.state
+
+    @property
+    def hidden(self) -> bool:
+        """Return whether the link is silent because the access rules hide the two nodes from each other.
+
+        A peer that reports the link as down still lists this node, or has left the tailnet. Either is an outage.
+        """
+        if self.listing is Listing.LISTED or self.state not in (DOWN, UNKNOWN):
+            return False
+        return self.listing is Listing.JUST_MISSING or (self.listing is Listing.MISSING and self.peer_state is not DOWN)
 
     @property
     def all_silent(self) -> bool:
@@ -681,7 +698,7 @@ class LinkMonitor:
     def usability(self) -> Usability:
         """Return how fit the link is to carry traffic, judging by its state, lost large packets and blocked ports."""
         if self.state is DOWN:
-            return Usability.DEAD
+            return Usability.UNPROVEN if self.hidden else Usability.DEAD
         best_possible = ceiling(self.black_hole, self.blocked_ports)
         return best_possible if self.state in ALIVE or best_possible.unusable else Usability.UNPROVEN
 

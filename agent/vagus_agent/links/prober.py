@@ -32,6 +32,7 @@ from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.links import pace
 from vagus_agent.links.link import DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
 from vagus_agent.links.route_check import RouteChecks
+from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
 from vagus_protocol.probe import (
@@ -248,7 +249,7 @@ class Prober:
         self.gaps: list[TrafficGap] = []
         self.links: list[LinkMonitor] = []
         self.routes = RouteChecks()
-        # Set to True when a peer reports a new state for a link. The caller resets it.
+        # Set to True when a peer reports a new state for a link, or its `listing` changes. The caller resets it.
         self.peer_changed = False
         self.rejected = 0
         # The recent stalls (moments when all paths to a peer were delayed together), each as (end time, peer,
@@ -356,6 +357,18 @@ class Prober:
     def set_transports(self, transport_of: Callable[[LinkMonitor], tuple[str, str]], now: float) -> None:
         for link in self.links:
             self.stale |= link.set_transport(transport_of(link), now)
+
+    def set_listings(self, path: str, listings: Mapping[str, Listing], now: float) -> None:
+        """Record whether Tailscale, which provides `path`, lists each peer."""
+        for link in self.links:
+            if link.path != path or link.listing is (listing := listings.get(link.peer, link.listing)):
+                continue
+            reported, link.listing = link.reported_state, listing
+            self.peer_changed = self.stale = True
+            if link.reported_state is not reported:
+                # The probes carry the new state to the peer.
+                for sibling in self._peers[link.peer].links.values():
+                    sibling.probe_soon(now)
 
     def set_pace(
         self,

@@ -30,6 +30,7 @@ from vagus_agent.kernel.routes import has_ipv6
 from vagus_agent.links.link import LinkChange, LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
 from vagus_agent.overlay.mtu import route_mtus
+from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.probe import MAX_WIDE, enclosed
 
 log = logging.getLogger("vagus")
@@ -37,6 +38,7 @@ log = logging.getLogger("vagus")
 # Linux socket options that Python's socket module does not define.
 _SO_TIMESTAMPNS: Final = 35
 _IP_PKTINFO: Final = 8
+_DISCARD_PORT: Final = 9
 # The layouts of struct timespec, by size in bytes. A 32-bit program receives two 32-bit numbers.
 _TIMESPECS: Final = {16: struct.Struct("@qq"), 8: struct.Struct("@ii")}
 _PKTINFO4: Final = struct.Struct("@i4s4s")
@@ -206,6 +208,13 @@ class ProbeSockets:
         """Call `Prober.set_pace` and apply the new probe intervals immediately."""
         self._prober.set_pace(watched, carriers, self._now(), busy, protected)
         if self._prober.stale and self._sockets:
+            self._poll()
+
+    def set_listings(self, path: str, listings: Mapping[str, Listing]) -> None:
+        """Call `Prober.set_listings`, and act on any change at once."""
+        self._prober.set_listings(path, listings, self._now())
+        if self._prober.peer_changed and self._sockets:
+            self._drain_all()
             self._poll()
 
     def verify(self, peer: str, path: str) -> None:
@@ -404,7 +413,7 @@ class ProbeSockets:
             control = (socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO4.pack(index, source, b"\0\0\0\0"))
         else:
             try:
-                sock = self._bound_sockets.get(path) or _open_bound_socket(source, self._interface_of[path])
+                sock = self._bound_sockets.get(path) or _open_bound_socket(sock, self._interface_of[path], destination)
             except OSError as error:
                 return _describe_refusal(error, self._interface_of[path], peer)
             self._bound_sockets[path] = sock
@@ -452,19 +461,24 @@ def _enable_timestamps(sock: socket.socket) -> None:
         )
 
 
-def _open_bound_socket(source: bytes, interface: str) -> socket.socket:
-    """Open an IPv6 socket that sends only through `interface`. Raises OSError.
+def _open_bound_socket(main: socket.socket, interface: str, peer: tuple[str, int]) -> socket.socket:
+    """Open an IPv6 socket that sends from the address of `main`, but only through `interface`. Raises OSError.
 
     IPV6_PKTINFO is not enough to force the interface. If a source address is set, the kernel still prefers a route with
     a lower metric through another interface (see ip6_route_output). The socket must therefore be bound to the
     interface.
 
-    The socket can use any local port, because the peer always replies to the probe port.
+    The socket shares the probe port. If the access rules do not open that port, Tailscale admits the peer's packets
+    only as replies to packets from there. Connecting the socket to an unused port of any `peer` keeps it from taking
+    the packets that are meant for `main`.
     """
     sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
-        sock.bind((socket.inet_ntop(socket.AF_INET6, source), 0))
+        for sharing in (main, sock):
+            sharing.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind(main.getsockname())
+        sock.connect((peer[0], _DISCARD_PORT))
     except OSError:
         sock.close()
         raise

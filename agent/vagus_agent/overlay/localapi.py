@@ -232,6 +232,7 @@ def parse_status(
         health=_health(status),
         key_expires_s=_key_seconds_left(status.self, wall) if status.self is not None else None,
         exit_node=status.exit_node_status is not None,
+        offline=status.backend_state == "Running" and status.self is not None and not status.self.online,
     )
     if on_devices is not None and status.backend_state == "Running" and status.self and status.self.tailscale_ips:
         others = (_device(peer) for peer in (status.peer or {}).values() if peer.id)
@@ -268,6 +269,7 @@ def _device(peer: _PeerStatus, *, is_self: bool = False) -> ListedDevice:
         routes=tuple(route for route in allowed if route.partition("/")[0] not in addresses),
         online=peer.online,
         is_self=is_self,
+        own_routes=tuple(peer.allowed_ips or ()) if is_self else (),
     )
 
 

@@ -5,14 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from math import inf
+from time import monotonic
+from typing import Final
 
 from vagus_agent.config import Config, Network
 from vagus_agent.overlay.checks import TailscaleConnection
+from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
+from vagus_agent.overlay.peer_list import Listing, PeerList
 from vagus_protocol.messages import Tailscale
 
 # Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
 PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]]], Awaitable[None]]
+# Failing links cause at most one extra poll in this many seconds, because a lossy link is suspect again and again.
+_FAILURE_POLL_S: Final = 2.0
 
 
 class TailscaleWatch:
@@ -21,6 +28,7 @@ class TailscaleWatch:
     `blocked()` returns the networks into which vagus does not let Tailscale send. `on_peers` is awaited after each
     poll. `warn` receives a message when tailscaled's state changes, and `on_change` is called after any change that can
     affect which paths work. `on_devices` receives the tailnet's devices after each poll of a running Tailscale.
+    `on_listings` receives the name of Tailscale's path, and whether Tailscale lists each peer.
     """
 
     def __init__(
@@ -30,6 +38,7 @@ class TailscaleWatch:
         blocked: Callable[[], Sequence[Network]],
         on_peers: PeersCallback,
         on_devices: DevicesCallback,
+        on_listings: Callable[[str, Mapping[str, Listing]], None],
         warn: Callable[[str], None],
         on_change: Callable[[], None],
     ) -> None:
@@ -37,6 +46,9 @@ class TailscaleWatch:
         self._blocked = blocked
         self._on_peers = on_peers
         self._on_devices = on_devices
+        self._on_listings = on_listings
+        self._peer_list = PeerList()
+        self._failure_polled_at = -inf
         self._warn = warn
         self._on_change = on_change
         self._due = asyncio.Event()
@@ -51,16 +63,24 @@ class TailscaleWatch:
         """Poll tailscaled ahead of schedule."""
         self._due.set()
 
+    def on_link_failing(self, path: str, now: float) -> None:
+        """Poll tailscaled before the link counts as down, because the access rules may have hidden its peer."""
+        is_tailscale = self._config.tailscale is not None and path == self._config.tailscale.path
+        if is_tailscale and now - self._failure_polled_at >= _FAILURE_POLL_S:
+            self._failure_polled_at = now
+            self.check_soon()
+
     async def run(self) -> None:
         """Poll until cancelled. The configuration must have a `[tailscale]` table."""
         settings = self._config.tailscale
         assert settings is not None
         other_networks = {path.name: path.networks for path in self._config.paths if path.name != settings.path}
-        probe = TailscaleProbe(settings, other_networks, self._on_devices)
+        probe = TailscaleProbe(settings, other_networks, self._set_devices)
         while True:
-            before = self.status
-            peers = {peer.name: peer.addresses for peer in self._config.peers}
+            before, config = self.status, self._config
+            peers = {peer.name: peer.addresses for peer in config.peers}
             self.status, connections, carried = await probe.read(peers, self._blocked())
+            self._on_listings(settings.path, self._peer_list.update(config, self.status, connections, monotonic()))
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
             await self._on_peers(settings.path, carried, subnets)
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
@@ -69,6 +89,10 @@ class TailscaleWatch:
             self._due.clear()
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._due.wait(), settings.interval_s)
+
+    def _set_devices(self, devices: tuple[ListedDevice, ...]) -> None:
+        self._peer_list.set_devices(devices)
+        self._on_devices(devices)
 
     def _report_changes(self, before: Tailscale, after: Tailscale) -> None:
         if (before.backend_state, before.error) != (after.backend_state, after.error):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from time import monotonic
 
 from msgspec.structs import replace
@@ -23,7 +23,8 @@ class LinkReporter:
 
     `obstacles(link)` returns the known problems that make the link unusable for traffic. `on_down` is called with the
     peer and the path of each link that goes down. `on_changes` first publishes its events, and then calls
-    `on_published` with the current time.
+    `on_published` with the current time. `refused()` returns the (peer, path) of each link on which this node's access
+    rules refuse the peer's probes.
     """
 
     def __init__(
@@ -35,6 +36,7 @@ class LinkReporter:
         wireguard: WireGuardService,
         events: EventPublisher,
         obstacles: Callable[[LinkMonitor], Sequence[Obstacle]],
+        refused: Callable[[], Container[tuple[str, str]]],
         on_down: Callable[[str, str], None],
         on_published: Callable[[float], None],
     ) -> None:
@@ -44,15 +46,18 @@ class LinkReporter:
         self._wireguard = wireguard
         self._events = events
         self._obstacles = obstacles
+        self._refused = refused
         self._on_down = on_down
         self._on_published = on_published
         self._filter = report.LinkEventFilter()
 
     def on_changes(self, changes: Sequence[LinkChange]) -> None:
+        now = monotonic()
         for change in changes:
             if change.new is LinkState.DOWN:
                 self._on_down(change.link.peer, change.link.path)
-        now = monotonic()
+            if change.new in (LinkState.SUSPECT, LinkState.DOWN) and change.link.carries:
+                self._tailscale.on_link_failing(change.link.path, now)
         for link in dict.fromkeys(change.link for change in changes):
             siblings = self._links.by_peer[link.peer]
             if self._filter.should_publish(link, siblings):
@@ -66,6 +71,8 @@ class LinkReporter:
     def describe(self, link: LinkMonitor, now: float) -> Link:
         current = self._selector.paths.get(link.peer, "")
         described = report.describe_link(link, now, current, self._tailscale.connections, self._obstacles(link))
+        if (link.peer, link.path) in self._refused():
+            described = replace(described, refuses_probes=True)
         transport, relay = self._wireguard.transport(link.peer, link.path)
         return replace(described, transport=transport, relayed_by=relay) if transport else described
 

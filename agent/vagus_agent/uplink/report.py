@@ -117,7 +117,7 @@ def describe_link(
     return messages.Link(
         peer=link.peer,
         path=link.path,
-        state=link.state,
+        state=LinkState.UNKNOWN if link.hidden else link.state,
         since_s=_rounded(since_s, 3 if since_s < 100 else 0),
         reason=link.reason,
         rtt_s=_rounded(link.rtt, 6),
@@ -139,6 +139,7 @@ def describe_link(
         large_lost_s=_rounded(link.large_lost_s(now)),
         every_s=link.idle_interval,
         blocked_ports=link.blocked_ports,
+        unlisted=link.listing.is_missing,
     )
 
 

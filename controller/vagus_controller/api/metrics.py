@@ -104,9 +104,11 @@ class _FleetCollector(Collector):
         for (name, state), count in sorted(counts.items()):
             by_state.add_metric([name, state], count)
         yield by_state
-        unproven = _gauge("vagus_links_unproven", "Links not proven from both ends", "path")
+        unproven = _gauge("vagus_links_unproven", "Links not proven from both ends, except hidden ones", "path")
         for name, count in sorted(
-            Counter(path.path for pair in pairs for path in pair.paths if not path.proven).items()
+            Counter(
+                path.path for pair in pairs for path in pair.paths if not path.proven and path.verdict.state != "hidden"
+            ).items()
         ):
             unproven.add_metric([name], count)
         yield unproven

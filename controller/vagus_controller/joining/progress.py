@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.models.phrases import path_name
 from vagus_controller.models.views import PairView
 from vagus_controller.upgrade import advice
@@ -17,7 +18,7 @@ class JoinProgress(NamedTuple):
     `heard` is true once the node sends reports and is a member of the fleet. `others` is the number of other members.
     `peers` is the number of members that already share a path with the node. `paths` is the number of paths to these
     peers. `proven` is the number of paths that are known to carry traffic, and `impossible` the number that cannot work
-    until the peer is upgraded. `problems` explains each path that is not proven.
+    until the peer is upgraded or the access rules change. `problems` explains each path that is not proven.
     """
 
     heard: bool = False
@@ -49,6 +50,7 @@ def measure(
                 remedy = advice.how_to_upgrade(peer, version, joined_by_line=peer in joined_by_line)
                 problems.append(f"{subject} needs release 0.3 or newer, because both nodes are behind NAT. {remedy}")
             else:
+                impossible += path.verdict.state == Condition.HIDDEN
                 problems.append(f"{subject} is not proven: {path.unproven}.")
     paths = sum(len(pair.paths) for pair in pairs)
     # Count only pairs that have paths. A pair has none until both nodes list each other as peers.

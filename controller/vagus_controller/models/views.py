@@ -250,6 +250,7 @@ PairState = Literal[
     "blocked",
     "approval",
     "cut-off",
+    "hidden",
     "unknown",
 ]
 
@@ -422,6 +423,7 @@ FaultKind = Literal[
     "move",
     "approval",
     "single-path",
+    "hidden",
     "load",
     "machine",
     "drift",

@@ -16,10 +16,11 @@ from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.link.tailnet_text import connect_pair
 from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.facts import VoterStatus
-from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import LinkFacts, Lockout, QuorumFacts, Verdict, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
@@ -251,6 +252,8 @@ class _LinkFaults:
         # The pairs that have no usable path.
         self._lost: set[Pair] = set()
         self._explained: set[Pair] = set()
+        # The pairs that the tailnet's access rules do not connect.
+        self._hidden: list[Pair] = []
         for pair in dict.fromkeys((*engine.links.dead(), *engine.links.hindered())):
             if self._gone.isdisjoint(pair):
                 self._classify(pair)
@@ -269,6 +272,9 @@ class _LinkFaults:
         unusable = {path: verdict for path, verdict in verdicts.items() if verdict.state in UNUSABLE}
         if unusable:
             self._explained.add(pair)
+        elif engine.links.is_hidden(engine.fleet, pair):
+            self._explained.add(pair)
+            self._hidden.append(pair)
         if unusable and len(unusable) == len(paths):
             self._lost.add(pair)
             return
@@ -300,6 +306,10 @@ class _LinkFaults:
             yield self._fault("approval", Severity.WARNING, text.approval(group.scope, group.targets), group)
         for group in groups([pair for pair in engine.fleet.pairs() if len(engine.fleet.paths_of(pair)) < 2]):
             yield self._fault("single-path", Severity.INFO, text.single_path(group.scope, group.targets), group)
+        if self._hidden:
+            group = pair_by_pair(self._hidden)
+            wording = text.hidden(group.targets, connect_pair(engine.fleet, group.pairs[0]))
+            yield self._fault("hidden", Severity.INFO, wording, group)
 
     def _failures(self) -> Iterator[_FaultDraft]:
         """Yield one fault for each group of failing links with a common cause, such as one node or one site.
@@ -363,7 +373,8 @@ class _LinkFaults:
         }
         check = text.link_check(group.pairs, obstacle, tailscale=tailscale and is_down, public_ports=ports)
         traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
-        wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check)
+        lockouts = self._lockouts(group.pairs, paths[0]) if path in ("", paths[0]) else []
+        wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check, lockouts)
         if not path and group.scope == "node" and engine.fleet.nodes.keys().isdisjoint(group.targets):
             wording = text.unreported(group.targets, len(group.pairs))
         lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
@@ -374,6 +385,10 @@ class _LinkFaults:
             hit_traffic=bool(lost or traffic.moved),
             cut_pairs=group.pairs if lost else (),
         )
+
+    def _lockouts(self, pairs: Sequence[Pair], path: str) -> list[Lockout]:
+        verdicts = filter(None, (self._engine.links.verdicts.get((pair, path)) for pair in pairs))
+        return sorted({lockout for verdict in verdicts for lockout in lockouts_of(verdict.facts)})
 
     def _runs_tailscale(self, node: str) -> bool:
         state = self._engine.fleet.nodes.get(node)

@@ -6,9 +6,10 @@ from collections.abc import Container, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.link.status import Condition
+from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
@@ -181,13 +182,22 @@ def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdi
 
 
 def link(
-    scope: FaultScope, targets: Sequence[str], path: str, state: str, pairs: int, traffic: TrafficSummary, check: str
+    scope: FaultScope,
+    targets: Sequence[str],
+    path: str,
+    state: str,
+    pairs: int,
+    traffic: TrafficSummary,
+    check: str,
+    lockouts: Sequence[Lockout] = (),
 ) -> FaultText:
     """Describe a fault of the links on `path`. An empty `path` means that all paths have failed.
 
-    `check` is the advice that `link_check` returned.
+    `check` is the advice that `link_check` returned. `lockouts` are the affected nodes that the tailnet has locked out.
     """
     place = _place(scope, targets)
+    if lockouts:
+        check = " ".join(phrases.sentence(lockout_remedy(each), [each.node]) for each in lockouts[:_MAX_NAMES])
     if not path:
         outcome = "traffic is lost" if scope == "pair" else f"{pairs} pairs are cut off"
         return FaultText(f"No path works for {place}", check, outcome, "Cut off")
@@ -203,6 +213,8 @@ def link(
     else:
         cause = f"{phrases.path_of(path, place)} {problem}"
     cause = _capitalize(cause)
+    if lockouts:
+        cause += f", because {join_names([what_happened(each) for each in lockouts])}"
     moved = [
         f"{'traffic' if pairs == 1 else count(number, 'pair')} moved to {phrases.path_name(new_path)}"
         for new_path, number in traffic.moved.items()
@@ -228,7 +240,8 @@ def link(
             cause, f"Wait a few seconds for the failover. {check}", "failover is under way", "Failing over"
         )
     if moved:
-        advice = f"{advice_text.NOT_URGENT * (not traffic.unproven)} {check} {_failback(traffic, path)}".lstrip()
+        calm = not (traffic.unproven or lockouts)
+        advice = f"{advice_text.NOT_URGENT * calm} {check} {_failback(traffic, path)}".lstrip()
         return _with_lost(FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}"), traffic)
     if state not in _LINK:
         return FaultText(cause, check, label=f"Check {path}")
@@ -295,6 +308,10 @@ def approval(scope: FaultScope, targets: Sequence[str]) -> FaultText:
 def single_path(scope: FaultScope, targets: Sequence[str]) -> FaultText:
     advice = "Set up a backup path: without one, traffic cannot fail over."
     return FaultText(f"There is no backup path for {_place(scope, targets)}", advice, label="No backup")
+
+
+def hidden(pairs: Sequence[str], advice: str) -> FaultText:
+    return FaultText(f"Tailscale's access rules do not connect {_place('pair', pairs)}", advice, label="No access")
 
 
 def load(verdicts: Sequence[Verdict]) -> FaultText:

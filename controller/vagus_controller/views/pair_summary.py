@@ -5,11 +5,13 @@ The summary depends only on the present state, so it never describes a fault tha
 
 from __future__ import annotations
 
-from vagus_controller.core.detect.link.status import UNUSABLE, LinkStatus
+from vagus_controller.core.detect.link import tailnet, tailnet_text
+from vagus_controller.core.detect.link.status import UNUSABLE, Condition, LinkStatus
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Intent, Situation
 from vagus_controller.core.failover.policy import Paths, preferred_paths
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.models.phrases import sentence
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import SummaryView
 from vagus_controller.views import pair_summary_text as text
@@ -29,6 +31,8 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
         return text.unreported(pair)
     if intent.trial_from:
         return text.moving(pair, intent)
+    if next(iter(paths.values())).link.condition is Condition.HIDDEN:
+        return text.hidden(current.link, tailnet_text.connect_pair(engine.fleet, pair))
     others = [candidate for candidate in paths.values() if candidate is not current]
     waiting = engine.failover.waiting(pair)
     if waiting is not None and waiting.kind == "recommend":
@@ -53,7 +57,18 @@ def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate]) -> Su
         return text.degraded(current.link, standby, _advice(fleet, current.link) if standby is None else "")
     if standby is None:
         return text.unprotected(current.link, others, _advice(fleet, others[0].link) if others else "")
-    return text.healthy(current.link, standby.link)
+    return text.healthy(current.link, standby.link, _probe_rule(fleet, current.link))
+
+
+def _probe_rule(fleet: Fleet, link: LinkStatus) -> str:
+    """Return advice on the access rule that the pair's probes lack, or "". No rule helps while the shields are up."""
+    refusing = [node for node, end in zip(link.pair, link.ends, strict=True) if end and end.link.refuses_probes]
+    refusing = [node for node in refusing if not _has_shields_up(_report(fleet, node))]
+    return tailnet_text.admit_probes(fleet, link.pair, refusing) if refusing else ""
+
+
+def _has_shields_up(report: Report | None) -> bool:
+    return report is not None and report.access is not None and report.access.shields_up
 
 
 def _node_to_check(fleet: Fleet, link: LinkStatus) -> str:
@@ -74,6 +89,8 @@ def _report(fleet: Fleet, node: str) -> Report | None:
 
 
 def _advice(fleet: Fleet, link: LinkStatus) -> str:
+    if lockouts := tailnet.lockouts(fleet, link):
+        return " ".join(sentence(tailnet_text.lockout_remedy(each), link.pair) for each in lockouts)
     node = _node_to_check(fleet, link)
     report = _report(fleet, node)
     is_tailscale = report is not None and report.tailscale is not None and link.path == fleet.paths_of(link.pair)[0]

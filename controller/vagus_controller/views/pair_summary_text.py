@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from vagus_controller.core.detect.link.status import LinkStatus
+from vagus_controller.core.detect.link.status import Condition, LinkStatus
 from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, FailbackBlocker, Intent
@@ -138,8 +138,21 @@ def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, he
     )
 
 
-def healthy(current: LinkStatus, standby: LinkStatus) -> SummaryView:
-    return SummaryView(state="ok", text=f"{_is_on(current)}, and {path_name(standby.path)} is ready.")
+def hidden(current: LinkStatus, advice: str) -> SummaryView:
+    a, b = current.pair
+    where = (
+        "nothing fails over" if current.condition is Condition.HIDDEN else f"they still use {path_name(current.path)}"
+    )
+    return SummaryView(
+        state="hidden",
+        text=f"Tailscale's access rules do not connect {a} and {b}. This is not an outage, and {where}.",
+        advice=advice,
+        brief="no access rule",
+    )
+
+
+def healthy(current: LinkStatus, standby: LinkStatus, advice: str = "") -> SummaryView:
+    return SummaryView(state="ok", text=f"{_is_on(current)}, and {path_name(standby.path)} is ready.", advice=advice)
 
 
 def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -> SummaryView:

@@ -99,6 +99,27 @@ class TailscaleLab(Lab):
 
         until(lambda: applied_ranges() == ranges, applied_ranges)
 
+    def hide(self, host: LabHost, *peers: LabHost) -> None:
+        """Leave `peers` out of the host's network map, as Tailscale does if no rule connects two nodes.
+
+        The change takes up to a second. A call without peers shows all of them again.
+        """
+        staging = self.dir / f"{host.name}.new"
+        staging.write_text(" ".join(peer.name for peer in peers))
+        staging.rename(staging.with_suffix(".hidden"))
+
+    def delete_node(self, host: LabHost) -> None:
+        """Delete the host from the tailnet. Its peers drop it, and it keeps running without the control server."""
+        (self.dir / f"{host.name}.deleted").touch()
+        self.tailscale(host, "debug", "break-tcp-conns")
+        for peer in self.others(host):
+            self.hide(peer, host)
+
+    def undelete_node(self, host: LabHost) -> None:
+        (self.dir / f"{host.name}.deleted").unlink()
+        for peer in self.others(host):
+            self.hide(peer)
+
     def direct_addresses(self) -> dict[tuple[str, str], str]:
         """Map each (host, peer) to the direct address that the host's Tailscale uses, or "" while it is relayed."""
         addresses = {}

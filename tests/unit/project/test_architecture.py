@@ -316,8 +316,8 @@ PURE_MODULES = (
     *within(
         AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
     ),
-    *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text policy"),
-    *within(f"{AGENT}.access", "plan"),
+    *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
+    *within(f"{AGENT}.access", "probes plan"),
     *within(f"{AGENT}.links", "link prober pace route_check obstacle table"),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),

@@ -5,7 +5,8 @@ The helpers in this module keep a verdict from changing with every measurement.
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from enum import StrEnum
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -40,6 +41,20 @@ class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
     has_session: bool = True
 
 
+class LockoutKind(StrEnum):
+    EXPIRED = "tailscale-key-expired"
+    LOGGED_OUT = "tailscale-logged-out"
+    NOT_APPROVED = "tailscale-not-approved"
+    REMOVED = "tailscale-removed"
+
+
+class Lockout(NamedTuple):
+    """A node that the tailnet has locked out, on purpose or by accident."""
+
+    node: str
+    kind: LockoutKind
+
+
 class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about a link.
 
@@ -62,6 +77,12 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     # whose tunnel has a public endpoint.
     obstacles: tuple[str, ...] = ()
     public_ports: tuple[tuple[str, int], ...] = ()
+    # The nodes of the pair that are locked out of the tailnet, if that is why the link is down.
+    lockouts: tuple[Lockout, ...] = ()
+
+
+def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:
+    return facts.lockouts if isinstance(facts, LinkFacts) else ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

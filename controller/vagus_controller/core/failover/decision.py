@@ -112,6 +112,8 @@ class Decision(Struct, frozen=True, kw_only=True):
     heavy_loss: bool = False
     # True if the pair moves to restore etcd's quorum: the quorum is lost, and the current path performs badly.
     quorumless: bool = False
+    # True if the nodes do not verify the move, because the access rules let no probe through on the new path.
+    untested: bool = False
 
     @property
     def moves(self) -> bool:

@@ -16,6 +16,7 @@ The policy always follows these rules:
   for the configured time, and another path has been better by the configured margin for as long.
 - A pair automatically fails back to a more preferred path, such as the primary path. But the preferred path must first
   be healthy for a waiting period, called the hold time.
+- A pair returns to its primary path without a test if the tailnet's access rules hide its nodes from each other.
 - No pair moves automatically while a check in `guards.py` blocks the move. Flap damping is one of those checks. Damping
   does not apply to urgent moves, or to moves that restore etcd's quorum.
 
@@ -38,7 +39,7 @@ from msgspec.structs import replace
 
 from vagus_controller import config
 from vagus_controller.core.detect.link.detector import LinkDetector
-from vagus_controller.core.detect.link.status import LinkStatus, condition_rank
+from vagus_controller.core.detect.link.status import Condition, LinkStatus, condition_rank
 from vagus_controller.core.failover import policy_text as text
 from vagus_controller.core.failover.agent_moves import AgentMoves
 from vagus_controller.core.failover.damping import FlapDamper, SavedDamping
@@ -407,6 +408,8 @@ class FailoverPolicy:
         proposal: Decision | None
         if reflex is not None and reflex.kind == "adopt":
             proposal = reflex
+        elif self.settings.mode == "auto" and (closed := _propose_return_to_hidden(paths, intent)):
+            proposal = closed
         elif _must_leave(current, intent):
             proposal = _propose_escape(paths, current, intent)
             if not proposal.moves and not current.dead and current.path != next(iter(paths)):
@@ -651,6 +654,18 @@ def _must_leave(link: LinkStatus, intent: Intent) -> bool:
     """
     tolerated = link.usability is Usability.BLOCKED and intent.origin == "operator"
     return link.unusable and link.usability is not Usability.DIVERTED and not tolerated
+
+
+def _propose_return_to_hidden(paths: Paths, intent: Intent) -> Decision | None:
+    """Return a failback if both nodes report that the access rules close the primary path, or None.
+
+    The pair would otherwise stay on the backup for ever, where it may have access that the rules deny. This also
+    undoes an operator's move, because the operator could not fail back to a path that cannot be proven.
+    """
+    primary = next(iter(paths.values())).link
+    if primary.condition is not Condition.HIDDEN or None in primary.ends or intent.path == primary.path:
+        return None
+    return replace(_make_move(paths, primary, *text.hidden(primary.path)), untested=True)
 
 
 def _propose_escape(

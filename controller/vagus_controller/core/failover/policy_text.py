@@ -85,6 +85,10 @@ def relief(current: LinkStatus, troubles: Iterable[Impairment], target: LinkStat
     return f"{path_name(current.path)} {trouble}, and {path_name(target.path)} was clearly better", evidence
 
 
+def hidden(path: str) -> Move:
+    return f"{path_name(path)} was closed by Tailscale's access rules, which is not an outage", ()
+
+
 def failback(path: str, good_s: float, comes_before: str) -> Move:
     nearer = f", and is preferred to {path_name(comes_before)}" if comes_before else ""
     return f"{path_name(path)} recovered{nearer}", (f"{_proven(path)} for {seconds(good_s)}",)

@@ -257,6 +257,8 @@ def _same_link_states(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool
             return False
         if old.blocked_ports != new.blocked_ports or old.diverted_to != new.diverted_to:
             return False
+        if old.unlisted is not new.unlisted or old.refuses_probes is not new.refuses_probes:
+            return False
         if old.obstacle != new.obstacle or (old.large_lost_s is None) is not (new.large_lost_s is None):
             return False
     return True

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sized
 from typing import Final
 
 from vagus_controller.core.detect.link.status import DEAD, Condition, condition_rank
+from vagus_controller.core.detect.link.tailnet_text import what_happened
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
@@ -247,7 +248,9 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     known.
     """
     if cause.kind == "link":
-        return f"{_location(cause)} {link_problem(state)}{' across the fleet' * (cause.scope == 'fleet')}"
+        lockouts = lockouts_of(first.facts) if first is not None else ()
+        because = f", because {what_happened(lockouts[0])}" if lockouts else ""
+        return f"{_location(cause)} {link_problem(state)}{' across the fleet' * (cause.scope == 'fleet')}{because}"
     if cause == CERTIFICATES:
         return (first.facts.brief if first is not None else "") or f"a certificate is {state}"
     if cause.kind == "liveness":
@@ -341,7 +344,7 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble]) -> tuple[str, str
             worst = max(roots, key=lambda item: condition_rank(item.state))
             pairs = len({parse_link(item.key[1])[0] for item in roots})
             links = f", which affects {pairs} pairs of nodes" if pairs > 1 else ""
-            return describe_cause(cause, worst.state, len(roots), worst) + links, _link_detail(worst, roots)
+            return describe_cause(cause, worst.state, len(roots), None) + links, _link_detail(worst, roots)
         case "liveness":
             return _consequence([item for item in roots if item.state == first.state]), first.facts.brief
         case "load":
@@ -464,6 +467,8 @@ def doubts(
         return ()
     questions = []
     first = min(roots, key=lambda item: item.started_at)
+    if lockouts_of(first.facts):
+        return ()
     if (
         cause.kind == "link"
         and cause.scope == "pair"

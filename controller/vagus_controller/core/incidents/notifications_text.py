@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
-from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import advice_text as advice
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, quorum_name
@@ -261,6 +261,7 @@ def remedy(view: IncidentReport) -> str:
     stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""
     at_risk = bool(_subjects(faults, "quorum", "at-risk"))
     calm = view.severity is Severity.WARNING and all(item.kind == "link" and not item.in_use for item in faults)
+    calm = calm and not any(lockouts_of(item.facts) for item in faults)
     return _sentences(
         view,
         advice.NOT_URGENT * (calm and not _unproven_ends(faults) and not view.awaiting),

@@ -132,7 +132,8 @@ class Plans:
         Each urgent move starts at once in its own plan. The other moves share one plan, which first tests the move on a
         single pair (the canary).
         """
-        moves = [decision for decision in decisions if decision.moves]
+        moves = [decision for decision in decisions if decision.moves and not decision.untested]
+        self._assign([decision for decision in decisions if decision.moves and decision.untested], now)
         plans = [self._plan(((move,),), urgent=True) for move in moves if move.urgent]
         non_urgent = tuple(move for move in moves if not move.urgent)
         if non_urgent:
@@ -142,6 +143,17 @@ class Plans:
         for decision in decisions:
             if not decision.moves:
                 self._record_decision(decision, "vagus", outcome="")
+
+    def _assign(self, moves: list[Decision], now: float) -> None:
+        """Make moves final at once, without a trial."""
+        for move in moves:
+            self.executor.drop(move.pair)
+            self._failover.record(move, now)
+            self._failover.confirm(move.pair, now)
+            self._unsent.add(move.pair)
+            self._record_decision(move, "vagus", outcome="done")
+        if moves:
+            self.flush()
 
     def start_manual(self, plan: MovePlan, now: float) -> LedgerEntry | None:
         """Start the moves that an operator requested, and return the ledger entry that records them.

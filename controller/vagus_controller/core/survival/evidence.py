@@ -24,6 +24,8 @@ def gather(engine: Engine, now: float, broker: str) -> prediction.Evidence:
     relaying: dict[str, set[str]] = {name: {path for _, path in engine.links.relayed_by(name)} for name in fleet.nodes}
     held = {name for name in fleet.nodes if context.settings.mode != "auto" or is_held(context, name)}
     pairs = [pair for pair in fleet.pairs() if all(name in fleet.nodes for name in pair)]
+    # A pair that the tailnet's access rules do not connect has no traffic to lose.
+    pairs = [pair for pair in pairs if not engine.links.is_hidden(fleet, pair)]
     pods = {name: _pod_links(state) for name, state in fleet.nodes.items()}
     broker_node = _broker_node(fleet)
     # Ansible names a controller "<host>-controller", so the name reveals the node that it runs on.

@@ -123,3 +123,21 @@ def test_full_size_probe_is_as_large_as_the_mtu_allows(
     with closing(Netns()) as netns, netns.inside():
         netns.ip(f"link set lo mtu {mtu}", f"address add {own} dev lo" + " nodad" * (":" in own))
         assert len(asyncio.run(probe())) + headers == size
+
+
+def test_ipv6_probes_leave_from_the_probe_port_which_still_gets_the_replies() -> None:
+    with closing(Netns()) as netns, netns.inside():
+        netns.ip("link set lo up", "address add fd99::1 dev lo nodad", "address add fd99::2 dev lo nodad")
+        with (
+            udp._open_socket(ip_address("fd99::1"), 5180) as main,
+            udp._open_socket(ip_address("fd99::2"), 5180) as peer,
+            udp._open_bound_socket(main, "lo", ("fd99::2", 5180)) as bound,
+        ):
+            for receiver in (main, peer):
+                receiver.settimeout(30)
+            bound.sendto(b"probe", ("fd99::2", 5180))
+            assert peer.recvfrom(16)[1][:2] == ("fd99::1", 5180)
+            peer.sendto(b"echo", ("fd99::1", 5180))
+            assert main.recv(16) == b"echo"
+            with pytest.raises(OSError, match="another vagus-agent"):
+                udp._open_socket(ip_address("fd99::1"), 5180)

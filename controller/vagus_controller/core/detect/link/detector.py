@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from vagus_controller.config import Config, FailoverConfig
-from vagus_controller.core.detect.link import ends, text
+from vagus_controller.core.detect.link import ends, tailnet, tailnet_text, text
 from vagus_controller.core.detect.link.evaluation import LinkEvaluator
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition, Ends, LinkStatus
 from vagus_controller.core.detect.quorum.members import effective_timers
@@ -27,7 +27,7 @@ from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_end
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 
-_HINDERED: Final = (Condition.UNPROVEN, Condition.RIDING_BACKUP)
+_HINDERED: Final = (Condition.UNPROVEN, Condition.RIDING_BACKUP, Condition.HIDDEN)
 # A new link counts as starting for this many seconds, while its agents have not yet reported it as up or down.
 _STARTUP_S: Final = 60.0
 # One evaluation checks at most this many changed pairs, and at most this many unhealthy pairs. A pair takes about 20
@@ -126,11 +126,16 @@ class LinkDetector:
 
         A path is doubtful in three cases:
 
-        - The path has not been shown to work.
+        - The path has not been shown to work, or the tailnet's access rules close it.
         - The path's packets actually travel through the backup network.
         - An agent reports a problem on the path that affects real traffic.
         """
         return sorted(self._hindered)
+
+    def is_hidden(self, fleet: Fleet, pair: Pair) -> bool:
+        """Return whether the tailnet's access rules hide the pair's nodes from each other."""
+        verdicts = (self.verdicts.get((pair, path)) for path in fleet.paths_of(pair))
+        return any(verdict is not None and verdict.state == Condition.HIDDEN for verdict in verdicts)
 
     def relayed_by(self, relay: str) -> list[Key]:
         """Return the working links whose traffic is forwarded by `relay`, sorted."""
@@ -244,10 +249,13 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
     reason, brief = text.describe(link)
     may_move = not healthy and link.path == fleet.paths_of(link.pair)[0]
     codes = (code for seen in link.ends if seen is not None for code in seen.link.obstacles)
+    lockouts = tailnet.lockouts(fleet, link)
+    remedy = text.obstacles(link) if link.defect or link.outage else ""
     facts = LinkFacts(
         brief=brief,
-        remedy=text.obstacles(link) if link.defect or link.outage else "",
-        problems=link.defect.seen.link.obstacles if link.defect else (),
+        remedy=tailnet_text.lockout_remedy(lockouts[0]) if lockouts else remedy,
+        problems=link.defect.seen.link.obstacles if link.defect else tuple(each.kind.value for each in lockouts),
+        lockouts=lockouts,
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
         relays=() if last_connection.tailscale_relay else last_connection.relays,
         step=link.figures.step if link.condition in ANSWERING else None,

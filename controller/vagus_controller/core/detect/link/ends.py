@@ -26,6 +26,7 @@ from vagus_controller.core.detect.link.status import (
     Overload,
     ProofGap,
 )
+from vagus_controller.core.detect.link.tailnet import without_refused_probes
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_protocol.messages import LinkState
@@ -46,7 +47,8 @@ _OVERLOAD_CPU_PRESSURE: Final = 0.6
 
 def current_ends(fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
     a, b = pair
-    return fleet.current_link(a, b, path, now), fleet.current_link(b, a, path, now)
+    first, second = fleet.current_link(a, b, path, now), fleet.current_link(b, a, path, now)
+    return without_refused_probes(first, second), without_refused_probes(second, first)
 
 
 def confirmed_outage(ends: Ends, now: float, confirm_within_s: float) -> Outage | None:

@@ -18,6 +18,8 @@ If neither node reports the link as down:
 - If one node has never got a reply, the condition is "unproven".
 - Otherwise the condition names the link's problem, such as "blocked" or "slow". Without a problem, it is "up".
 
+If the tailnet's access rules hide the two nodes from each other, the condition is "hidden"; see `tailnet.py`.
+
 While a node is verifying a failure, it reports the state `suspect`. The node's previous state is then used instead.
 
 A link that is up still gets a warning if a node reports an obstacle, which is a problem that can stop real traffic. An
@@ -31,6 +33,7 @@ from typing import Final
 
 from vagus_controller import config
 from vagus_controller.core.detect.link import ends as reports
+from vagus_controller.core.detect.link import tailnet
 from vagus_controller.core.detect.link.impairments import Classifier
 from vagus_controller.core.detect.link.status import (
     CONFIRMS,
@@ -104,7 +107,11 @@ class LinkEvaluator:
         outage: Outage | None = None
         defect: Defect | None = None
         overload: Overload | None = None
-        if LinkState.DOWN in states:
+        if LinkState.UNKNOWN in states and tailnet.is_hidden(ends):
+            condition = Condition.HIDDEN
+        elif LinkState.UNKNOWN in states and tailnet.may_be_hidden(ends, now):
+            condition = Condition.UNPROVEN
+        elif LinkState.DOWN in states:
             confirmed = reports.confirmed_outage(ends, now, settings.confirm_within_s)
             outage = confirmed or self._unconfirmed_outage(ends, states, now, settings.confirm_within_s)
             condition = self._outage_condition(outage, ends, states, now)
@@ -226,6 +233,8 @@ class LinkEvaluator:
         if condition is Condition.RELAYED and (
             now - self._dead_at < _RELAY_GRACE_S or not self._is_relay_harmful(states)
         ):
+            return Severity.INFO
+        if condition is Condition.HIDDEN:
             return Severity.INFO
         if condition is Condition.UNKNOWN:
             return Severity.UNKNOWN

@@ -29,6 +29,7 @@ class Condition(StrEnum):
 
     UNKNOWN = "unknown"
     UP = "up"
+    HIDDEN = "hidden"
     OVER_THRESHOLD = "over-threshold"
     UNPROVEN = "unproven"
     RIDING_BACKUP = "riding-backup"
@@ -52,7 +53,7 @@ DEAD: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition
 # Link conditions in which some or all of the pair's traffic does not get through.
 UNUSABLE: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.BLOCKED])
 # Link conditions in which probes get through.
-ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPROVEN}
+ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPROVEN, Condition.HIDDEN}
 
 
 def condition_rank(state: str) -> int:

@@ -20,6 +20,7 @@ from vagus_controller.core.detect.link.status import (
     Outage,
     ProofGap,
 )
+from vagus_controller.core.detect.link.tailnet_text import HIDDEN
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import format_ms, join_and, join_limited, path_name
@@ -74,6 +75,7 @@ _PAST_FAILURE: Final = {
 CONDITIONS: Final[dict[str, str]] = {
     Condition.UNKNOWN: "is in an unknown state",
     Condition.UP: "is up",
+    Condition.HIDDEN: "is closed by the access rules",
     Condition.OVER_THRESHOLD: "exceeds a configured threshold",
     Condition.UNPROVEN: "has not answered yet",
     Condition.RIDING_BACKUP: "runs over the backup network",
@@ -103,6 +105,8 @@ def describe(link: LinkStatus) -> tuple[str, str]:
         reason = brief = _outage(link, link.outage)
     elif link.condition is Condition.UNKNOWN:
         reason, brief = "neither end is reporting", ""
+    elif link.condition is Condition.HIDDEN:
+        reason = brief = HIDDEN
     elif link.condition is Condition.UNPROVEN:
         waiting = [node for node, state in zip(link.pair, link.states, strict=True) if state is LinkState.UNKNOWN]
         reason = brief = (
@@ -125,6 +129,8 @@ def evidence(link: LinkStatus) -> tuple[str, ...]:
 
 def unproven(link: LinkStatus) -> str:
     """Explain why the link is not known to work, and add any cause that an agent has diagnosed."""
+    if link.condition is Condition.HIDDEN:
+        return HIDDEN
     gaps = [proof.gap for proof in link.missing]
     if len(gaps) == 2 and gaps[0] is gaps[1] and gaps[0] in _SHARED_PROOF_GAPS:
         reasons = [_SHARED_PROOF_GAPS[gaps[0]]]

@@ -1,0 +1,97 @@
+"""Tells the effects of a tailnet's access control apart from outages.
+
+| what the admin did | what the agents report | result |
+| --- | --- | --- |
+| left the probe port closed | one end misses a probe now and then | The other end's view counts. |
+| wrote no rule between two nodes | neither Tailscale lists the other node | The link is "hidden", and nothing moves. |
+| expired, logged out or deleted a node | the link is down | The pair fails over, and the node is named. |
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from vagus_controller.core.detect.link.status import Ends, LinkStatus
+from vagus_controller.core.detect.verdict import Lockout, LockoutKind
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node import LinkSeen
+from vagus_protocol.messages import LinkState, Tailscale
+from vagus_protocol.usability import ALIVE
+
+# Probes that are at most this many seconds apart keep their flow in Tailscale's memory, so their loss is real.
+_FLOW_KEPT_S: Final = 1.0
+# The two nodes of a pair learn of new rules within this many seconds of each other.
+_RULES_SPREAD_S: Final = 20.0
+
+
+def without_refused_probes(own: LinkSeen | None, other: LinkSeen | None) -> LinkSeen | None:
+    """Return one end's report without the failures that the `other` end's access rules can explain.
+
+    The other end tests the link as soon as this end misses a probe. If the link has really failed, it finds that too.
+    """
+    if own is None or other is None or not other.link.refuses_probes:
+        return own
+    link = own.link
+    if link.state is LinkState.DOWN:
+        if link.peer_state is LinkState.DOWN or other.link.state not in (*ALIVE, LinkState.SUSPECT):
+            return own
+        reply_age_s = None if other.link.proven_s is None else max(other.link.proven_s + own.at - other.at, 0.0)
+        works = other.link.state in ALIVE and reply_age_s is not None and reply_age_s < link.since_s
+        link = (
+            replace(link, state=LinkState.UP, proven_s=reply_age_s) if works else replace(link, state=LinkState.SUSPECT)
+        )
+    elif not link.loss_60s or (link.every_s or 0.0) <= _FLOW_KEPT_S:
+        return own
+    return LinkSeen(replace(link, loss_10s=None, loss_60s=None), own.at)
+
+
+def is_hidden(ends: Ends) -> bool:
+    """Return whether every end that is reporting finds the link hidden by the access rules."""
+    first, second = ends
+    if first is None or second is None:
+        return any(end is not None and end.link.hidden for end in ends)
+    return first.link.hidden and second.link.hidden
+
+
+def may_be_hidden(ends: Ends, now: float) -> bool:
+    """Return whether one end has just found the link hidden, and the other end may be about to."""
+    return any(
+        end is not None and end.link.hidden and end.link.since_s + now - end.at < _RULES_SPREAD_S for end in ends
+    )
+
+
+def lockouts(fleet: Fleet, link: LinkStatus) -> tuple[Lockout, ...]:
+    """Return the nodes whose exclusion from the tailnet explains why `link` is down."""
+    if link.outage is None or fleet.paths_of(link.pair)[:1] != [link.path]:
+        return ()
+    kinds = ((node, _lockout_kind(fleet, link, end)) for end, node in enumerate(link.pair))
+    return tuple(Lockout(node, kind) for node, kind in kinds if kind is not None)
+
+
+def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | None:
+    node, peer_end = link.pair[end], link.ends[1 - end]
+    status = _tailscale(fleet, node, link.at)
+    if status is None:
+        return None
+    if status.backend_state == "NeedsLogin":
+        is_expired = status.key_expires_s is not None and status.key_expires_s <= 0
+        return LockoutKind.EXPIRED if is_expired else LockoutKind.LOGGED_OUT
+    if status.backend_state == "NeedsMachineAuth":
+        return LockoutKind.NOT_APPROVED
+    # A deleted node may keep running with its last list of peers, but the control server no longer answers it.
+    if _is_connected(status) or peer_end is None or not peer_end.link.unlisted:
+        return None
+    witnesses = (name for name in fleet.watchers(node) if _is_connected(_tailscale(fleet, name, link.at)))
+    views = [seen.link.unlisted for name in witnesses if (seen := fleet.link(name, node, link.path)) is not None]
+    return LockoutKind.REMOVED if views and all(views) else None
+
+
+def _tailscale(fleet: Fleet, node: str, now: float) -> Tailscale | None:
+    state = fleet.nodes.get(node)
+    return state.report.tailscale if state is not None and fleet.is_fresh(state, now) and state.report else None
+
+
+def _is_connected(status: Tailscale | None) -> bool:
+    return status is not None and status.backend_state == "Running" and not status.offline

@@ -1,0 +1,71 @@
+"""Text about nodes that the tailnet has locked out, and about access rules that refuse vagus' probes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from vagus_controller.core.detect.verdict import Lockout, LockoutKind
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_protocol.grants import probe_grant
+
+HIDDEN: Final = "Tailscale's access rules do not connect the two nodes"
+# The default of `probe.port`, which agents do not report. Their doctors print the port that is in use.
+_PROBE_PORT: Final = 5180
+_LOG_IN: Final = "log in again with `sudo tailscale up` on {node}"
+# For each kind: what happened, and how to undo it.
+_LOCKOUTS: Final = {
+    LockoutKind.EXPIRED: ("the Tailscale key of {node} has expired", _LOG_IN),
+    LockoutKind.LOGGED_OUT: ("{node} is logged out of Tailscale", _LOG_IN),
+    LockoutKind.NOT_APPROVED: ("{node} is not approved in the tailnet", "approve {node} in Tailscale's admin console"),
+    LockoutKind.REMOVED: (
+        "{node} was removed from the tailnet",
+        "log in again with `sudo tailscale up --force-reauth` on {node}",
+    ),
+}
+
+
+def what_happened(lockout: Lockout) -> str:
+    return _LOCKOUTS[lockout.kind][0].format(node=lockout.node)
+
+
+def lockout_remedy(lockout: Lockout) -> str:
+    """Return what happened to the node and what the operator can do, as sentences without the last full stop."""
+    node = lockout.node
+    return (
+        f"{what_happened(lockout)}, but {node} still has access to the other nodes over the backup. "
+        f"To keep the node, {_LOCKOUTS[lockout.kind][1].format(node=node)}. "
+        f"To end its access, run `vagusctl nodes remove {node}`; if Ansible installed the node, remove it from the "
+        "inventory and run site.yml instead"
+    )
+
+
+def connect_pair(fleet: Fleet, pair: Pair) -> str:
+    """Return advice for a pair that the access rules hide from each other."""
+    return (
+        f"If {pair[0]} and {pair[1]} should be connected, add {_grant(fleet, pair, pair)}, along with rules for "
+        "their traffic."
+    )
+
+
+def admit_probes(fleet: Fleet, pair: Pair, refusing: Sequence[str]) -> str:
+    """Return advice for a pair in which the `refusing` nodes admit probes only as replies."""
+    senders = [node for node, peer in (pair, pair[::-1]) if peer in refusing]
+    return (
+        "Tailscale's access rules admit vagus' probes only as replies. Failover works, but vagus may miss packet loss "
+        f"while the pair is idle. To fix that, add {_grant(fleet, senders, refusing)}."
+    )
+
+
+def _grant(fleet: Fleet, sources: Sequence[str], destinations: Sequence[str]) -> str:
+    grant = probe_grant(_addresses(fleet, sources), _addresses(fleet, destinations), _PROBE_PORT)
+    return f'`{grant}` to "grants" in the tailnet\'s policy file'
+
+
+def _addresses(fleet: Fleet, nodes: Sequence[str]) -> list[str]:
+    """Return the nodes' service addresses. A node that has not announced any stands for itself."""
+    addresses: list[str] = []
+    for node in nodes:
+        presence = fleet.nodes[node].presence if node in fleet.nodes else None
+        addresses += presence.addresses if presence is not None and presence.addresses else (node,)
+    return addresses
