@@ -59,12 +59,12 @@ def find(config: Config, facts: HostFacts, tailscale: TailscaleView | None) -> I
             affected.setdefault(symptom, []).append(peer)
             causes.setdefault(symptom, cause)
     if unreachable:
-        yield _unreachable(config, unreachable, tailscale)
+        yield _unreachable(config, unreachable, facts, tailscale)
     for symptom, peers in affected.items():
         yield _path_down(config, symptom, peers, causes[symptom], tailscale)
 
 
-def _unreachable(config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None) -> Finding:
+def _unreachable(config: Config, peers: Sequence[Peer], facts: HostFacts, tailscale: TailscaleView | None) -> Finding:
     names = _names(peers)
     remedy = (
         f"check the power and network of {names}. If those are fine, run `systemctl restart vagus-agent` there, and "
@@ -77,6 +77,10 @@ def _unreachable(config: Config, peers: Sequence[Peer], tailscale: TailscaleView
         )
     text = f"{names} {'is' if len(peers) == 1 else 'are'} unreachable on every path"
     evidence = tuple(_describe_tailscale(config, peers, tailscale))
+    obstacles = (each for path in config.paths_to(peers[0]) for each in find_for_link(config, peers[0], path, facts))
+    if cause := next((each for each in obstacles if each.code == "tailscale-address-differs"), None):
+        evidence = (f"Other nodes may refuse this node, because {cause.text}.", *evidence)
+        remedy = cause.remedy
     return Finding("problem", "peers", text, remedy, "peer-unreachable", evidence)
 
 
