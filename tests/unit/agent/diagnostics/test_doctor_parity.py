@@ -22,6 +22,7 @@ REPORTED_AS = {
     "check_brokers": "the node's liveness, and Report.broker",
     "check_unprotected": "Report.unprotected",
     "check_copies": "Report.copies",
+    "check_claims": "Presence.refused",
     "check_etcd": "EtcdMember.path",
     "_check_keys": "a running agent has its keys; one that cannot start is offline",
     "_check_conntrack": "Link.obstacles",
