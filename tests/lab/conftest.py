@@ -25,6 +25,7 @@ os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 LONGEST_FIRST = (
     # This file may have to build Tailscale first.
     "homes",
+    "access",
     "cgnat",
     "crash_matrix",
     "takeover",
