@@ -111,8 +111,8 @@ class SendingRules:
         )
 
     def port_rules(self, always_ports: Iterable[int]) -> ChainRules:
-        matches = (matches.has_port(port, source=source) for port in always_ports for source in (False, True))
-        rules = [match + nft.verdict(nft.GOTO, "mark-copy") for match in matches]
+        on_port = (matches.has_port(port, source=source) for port in always_ports for source in (False, True))
+        rules = [match + nft.verdict(nft.GOTO, "mark-copy") for match in on_port]
         return PORTS_CHAIN, [*rules, nft.verdict(nft.GOTO, "check-doubt")]
 
     def peer_rules(self, peer: str, routes: Iterable[CopyRoute]) -> ChainRules:
