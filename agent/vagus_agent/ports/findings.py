@@ -28,7 +28,7 @@ def blocked(block: PortBlock) -> Obstacle:
     traffic = f"new connections from {block.client} to {_format_ports(block.ports)} of {block.server} over {block.path}"
     if kind == NO_ACCESS_RULES:
         text = f"{node} has no access rules from Tailscale yet, so it blocks {traffic}"
-        remedy = f"run `vagus-agent doctor` on {node}"
+        remedy = f"on {node}, make sure that Tailscale is logged in, and that vagus-netmap.socket is running"
     elif kind in _KNOWN_FIREWALLS:
         text, remedy = f"the firewall of {node} ({kind}) blocks {traffic}", f"on {node}, run `{open_command(block)}`"
         if kind == "nftables":
