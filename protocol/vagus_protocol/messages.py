@@ -690,6 +690,8 @@ class Access(Message, frozen=True, kw_only=True):
     read_error: Text = ""
     # The number of rules that the agent does not understand. They allow nothing.
     unknown_rules: Count = 0
+    # The backups that vagus does not manage or filter. Empty in the states "unrestricted" and "unknown".
+    unmanaged_paths: tuple[Name, ...] = ()
     shields_up: bool = False
 
 

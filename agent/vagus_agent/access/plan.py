@@ -61,6 +61,13 @@ def managed_paths(config: Config) -> list[PathConfig]:
     return [path for path in config.paths if path.tunnel is not None]
 
 
+def unmanaged_paths(config: Config, state: AccessState) -> tuple[str, ...]:
+    """Return the names of the backups over which peers can bypass the rules, whatever the settings say."""
+    if config.tailscale is None or state in (AccessState.UNRESTRICTED, AccessState.UNKNOWN):
+        return ()
+    return tuple(path.name for path in config.paths if path.tunnel is None and path.name != config.tailscale.path)
+
+
 def is_enforcing(config: Config) -> bool:
     return config.tailscale is not None and config.tailscale.enforce_access and bool(managed_paths(config))
 

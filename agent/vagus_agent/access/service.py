@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_agent.access import table
-from vagus_agent.access.plan import AccessPlan, access_state, plan_access
+from vagus_agent.access.plan import AccessPlan, access_state, plan_access, unmanaged_paths
 from vagus_agent.access.probes import refused_links
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Config
@@ -77,6 +77,7 @@ class AccessService:
             kernel_error=self._kernel_error,
             read_error=self._read_error,
             unknown_rules=self.policy.unknown_rules if self.policy is not None else 0,
+            unmanaged_paths=unmanaged_paths(self._config, self._state),
             shields_up=self.policy is not None and self.policy.shields_up,
         )
 

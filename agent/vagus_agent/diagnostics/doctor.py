@@ -18,6 +18,7 @@ from vagus_agent.cluster import findings as pod_findings
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
 from vagus_agent.diagnostics import (
+    access_checks,
     broker_check,
     copy_checks,
     discovery_problem,
@@ -133,6 +134,7 @@ async def run_checks(config: Config) -> list[Finding]:
         *check_pods(config, agent),
         *check_unprotected(config, agent),
         *check_copies(config, agent),
+        *access_checks.check_access(config, agent.access if agent is not None else None),
     ]
     return await _with_outages(config, facts, [*check_standbys(config, agent), *findings])
 
@@ -429,7 +431,10 @@ def check_saved_ruleset(file: Path = Path("/etc/nftables.conf")) -> list[Finding
         ruleset = file.read_text(errors="replace")
     except OSError:
         return []
-    return _as_problems(copy_checks.find_saved_table(str(file), ruleset))
+    return [
+        *_as_problems(copy_checks.find_saved_table(str(file), ruleset)),
+        *access_checks.find_saved_table(str(file), ruleset),
+    ]
 
 
 def _check_interfaces(config: Config, facts: HostFacts) -> Iterator[Finding]:

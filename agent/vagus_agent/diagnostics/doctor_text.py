@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_agent.config import Config
+from vagus_agent.diagnostics.access_checks import NOT_ENFORCED
 from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.wrapping import wrap
 from vagus_protocol.messages import UnprotectedCode
@@ -41,6 +42,8 @@ def _verdict(config: Config, findings: Sequence[Finding]) -> str:
         return f"Found no problems on {config.node}, which only monitors and never fails over."
     if not config.peers:
         return f"Found no problems on {config.node}, which has no peers yet."
+    if any(finding.code == NOT_ENFORCED for finding in findings):
+        return f"{config.node} is ready to fail over, but its backup bypasses the tailnet's access rules."
     if any(finding.code in set(UnprotectedCode) for finding in findings):
         return f"{config.node} is ready to fail over, except for the traffic in the notes below."
     return f"{config.node} is ready to fail over."

@@ -12,6 +12,7 @@ import msgspec
 
 from vagus_agent.cluster import changes
 from vagus_agent.config import Config
+from vagus_agent.diagnostics import access_rules
 from vagus_agent.diagnostics.wrapping import terminal_width, wrap
 from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
@@ -91,16 +92,17 @@ async def current_wanted_routes(config: Config, kernel: Kernel) -> layout.Wanted
 async def _show(config: Config, kernel: Kernel, json: bool) -> None:
     routes = await _route_lines(config, kernel)
     rules = await _rule_lines(config, kernel)
-    host_changes, read_error = [], ""
+    host_changes, access, read_error = [], None, ""
     try:
-        host_changes = changes.list_changes(config)
+        host_changes, access = changes.list_changes(config), access_rules.read_listing(config)
     except OSError as error:
         read_error = f"The other changes to this host cannot be read ({error.strerror}). Run this again with sudo."
     if json:
         output = {"node": config.node, "rules": rules, "routes": routes, "host": None if read_error else host_changes}
-        _echo(msgspec.json.encode(output).decode())
+        _echo(msgspec.json.encode({**output, "access": access}).decode())
         return
     states = [*(rule.state for rule in rules), *(route.state for route in routes), *(c.state for c in host_changes)]
+    states += [access.table] if access is not None and access.table != "none" else []
     sections = [
         wrap(_verdict(config.node, states), terminal_width()),
         ["Rules", *_align([(rule.rule, _NOTES[rule.state]) for rule in rules], "  ")],
@@ -110,6 +112,8 @@ async def _show(config: Config, kernel: Kernel, json: bool) -> None:
     if host_changes:
         rows = ((change.setting, (change.change, _NOTES[change.state])) for change in host_changes)
         sections.append(["Other changes to this host, by setting", *_format_groups(rows)])
+    if access is not None:
+        sections.append([*access_rules.format_listing(access, terminal_width())])
     _echo("\n\n".join("\n".join(section) for section in sections if section))
 
 
@@ -216,8 +220,14 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
         removed += [] if overrides_only else changes.clear(config)
     except OSError as error:
         raise SteeringError(f"cannot undo the changes of [cluster] and [copies]: {error.strerror}") from error
+    try:
+        access_removed, kept = ([], []) if overrides_only else access_rules.clear(config)
+    except OSError as error:
+        raise SteeringError(f"cannot remove the access rules: {error.strerror}") from error
+    removed += access_removed
     if json:
-        _echo(msgspec.json.encode({"node": config.node, "removed": [str(item) for item in removed]}).decode())
+        output = {"node": config.node, "removed": [str(item) for item in removed]}
+        _echo(msgspec.json.encode({**output, "kept": kept} if kept else output).decode())
         return
     for line in removed:
         _echo(f"removed {line}")
@@ -226,6 +236,12 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
         _echo(f"nothing to remove: no vagus {noun} is installed")
     elif not overrides_only:
         _echo("A running agent restores them. To remove them for good, stop it first.")
+    for line in kept:
+        text = (
+            f"Kept the {line}, because the backup would otherwise be open to every peer. "
+            "`systemctl stop vagus-tunnel` removes it together with the backup."
+        )
+        _echo("\n".join(wrap(text, terminal_width())))
 
 
 def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> int:

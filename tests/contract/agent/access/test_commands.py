@@ -1,0 +1,62 @@
+"""Tests the commands that restore and remove the access rules without an agent, on the real kernel."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from access_samples import TUNNEL, VPS, filter_rule, policy, settings
+from contract.netns import Netns
+from vagus_agent.access import table
+from vagus_agent.access.saved import PolicyFile
+from vagus_agent.cluster.changes import clear_after_rollback
+from vagus_agent.diagnostics import access_rules
+
+DESCRIPTION = ["nftables table vagus-access"]
+
+
+@pytest.fixture
+def node():
+    with closing(Netns()) as netns:
+        yield netns
+
+
+@pytest.fixture
+def config(tmp_path):
+    return settings(state_dir=str(tmp_path))
+
+
+def test_restore_follows_the_saved_rules(node, config):
+    with node.inside():
+        access_rules.restore(config)
+        listing = access_rules.read_listing(config)
+        assert (listing.state, listing.table) == ("no-rules", "ok")
+        closed = len(table.fingerprint())
+        PolicyFile(config.state_dir).save(policy(filter_rule(VPS.values(), first=22)))
+        access_rules.restore(config)
+        assert len(table.fingerprint()) > closed
+        PolicyFile(config.state_dir).save(policy(filter_rule()))
+        access_rules.restore(config)
+        assert access_rules.read_listing(config) is None
+
+
+def test_clear_keeps_the_rules_while_the_tunnel_exists(node, config):
+    node.ip(f"link add {TUNNEL} type veth peer other")
+    with node.inside():
+        assert access_rules.clear(config) == ([], [])
+        access_rules.restore(config)
+        assert access_rules.clear(config) == ([], DESCRIPTION)
+    node.ip(f"link delete {TUNNEL}")
+    with node.inside():
+        assert access_rules.clear(config) == (DESCRIPTION, [])
+        assert not table.fingerprint()
+
+
+@pytest.mark.parametrize(("package", "stays"), [("copies", False), ("access", True)])
+def test_stopping_agent_removes_the_rules_only_for_an_older_release(node, config, tmp_path, package, stays):
+    (tmp_path / "current/lib/python3.11/site-packages/vagus_agent" / package).mkdir(parents=True)
+    with node.inside():
+        access_rules.restore(config)
+        clear_after_rollback(tmp_path / "current")
+        assert bool(table.fingerprint()) == stays
