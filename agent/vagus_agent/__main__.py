@@ -6,6 +6,7 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from vagus_protocol import __version__
@@ -72,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             from vagus_agent.upgrade import commands
 
             return commands.run(options)
-        if options.command in ("setup", "discover", "uninstall"):
+        if options.command in ("setup", "discover", "enforce-access", "uninstall"):
             return _run_install_command(options)
         if options.command == "bug-report":
             return _write_bug_report(options.config, options.file)
@@ -90,6 +91,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from vagus_agent.uplink.claims import without_refused
 
         config = without_refused(with_pods(config), saved_refusals(config))
+        if options.command == "restore-access":
+            return _restore_access(config)
         if options.command == "doctor":
             from vagus_agent.diagnostics import doctor
 
@@ -166,11 +169,13 @@ def _build_parser() -> argparse.ArgumentParser:
     remote.add_argument("--follow", action="store_true", help="wait for upgrade orders (vagus-upgrade.service does)")
     _add_command(commands, "rollback", "return to the previous release, and restart the agent")
     _add_command(commands, "setup", "install and start the units that the settings need", confirm_options)
+    _add_command(commands, "enforce-access", "apply the tailnet's access rules to the backup")
     uninstall = _add_command(commands, "uninstall", "remove the agent and undo its changes", confirm_options)
     uninstall.add_argument("--keep-addresses", action="store_true", help="keep the service addresses and their units")
 
     _add_command(commands, "run", "run the agent in the foreground, as systemd does", shared)
     _add_command(commands, "discover", "look for etcd and k3s now, without waiting for the timer")
+    _add_command(commands, "restore-access", "install the saved access rules, as systemd does", shared)
     tunnel = _add_command(commands, "tunnel", "create or remove the backup's WireGuard interfaces")
     tunnel_actions = tunnel.add_subparsers(dest="action", title="commands", required=True)
     _add_command(tunnel_actions, "up", "create the interfaces, or update them to match the settings", shared)
@@ -204,6 +209,8 @@ def _run_install_command(options: argparse.Namespace) -> int:
             commands.set_up_node(_echo, check=options.check, yes=options.yes)
         elif options.command == "discover":
             commands.discover(_echo)
+        elif options.command == "enforce-access":
+            commands.enforce_access(_echo)
         else:
             keep = options.keep_addresses
             commands.uninstall(["node"], _echo, check=options.check, yes=options.yes, keep_addresses=keep)
@@ -223,6 +230,7 @@ def _write_bug_report(settings: Path, file: Path) -> int:
 
 
 def _run_tunnel_command(config: Config, action: str) -> int:
+    from vagus_agent.access import table
     from vagus_agent.wireguard import interface
 
     if not _can_change_routes():
@@ -231,6 +239,23 @@ def _run_tunnel_command(config: Config, action: str) -> int:
         interface.run(config, action, _echo)
     except OSError as error:
         return _fail(f"tunnel {action}: {error.strerror or error}", EXIT_FAILED)
+    if action == "down":
+        # The access rules match only the tunnels, so a table that cannot be removed does no harm.
+        with suppress(OSError):
+            table.remove()
+    return 0
+
+
+def _restore_access(config: Config) -> int:
+    from vagus_agent.diagnostics import access_rules
+
+    if not _can_change_routes():
+        return _fail("changing the access rules requires root: run this with sudo", EXIT_FAILED)
+    try:
+        _echo(access_rules.restore(config))
+    except OSError as error:
+        remedy = "Start the agent, or close the backup with `systemctl stop vagus-tunnel`"
+        return _fail(f"cannot restore the access rules: {error.strerror or error}. {remedy}", EXIT_FAILED)
     return 0
 
 

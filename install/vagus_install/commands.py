@@ -1,4 +1,4 @@
-"""Implements `vagus-agent setup`, `discover` and `uninstall`, and `vagus-controller uninstall`.
+"""Implements `vagus-agent setup`, `discover`, `enforce-access` and `uninstall`, and `vagus-controller uninstall`.
 
 Each command may raise InstallError or OSError.
 """
@@ -48,6 +48,12 @@ def set_up_node(echo: Printer, *, check: bool, yes: bool) -> None:
 def discover(echo: Printer) -> None:
     for note in node.discover(_start_run(echo, check=False)):
         echo(f"To do: {note}")
+
+
+def enforce_access(echo: Printer) -> None:
+    was_off = node.enforce_access(_start_run(echo, check=False))
+    echo(f"The backup {'now' if was_off else 'already'} applies the tailnet's access rules on this node.")
+    echo("`sudo vagus-agent routes show` lists them. Each node has its own setting.")
 
 
 def uninstall(roles: Collection[remove.Role], echo: Printer, *, check: bool, yes: bool, keep_addresses: bool) -> None:

@@ -26,7 +26,7 @@ from collections.abc import Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from vagus_install import consent, node, outside, record, settings, survey
+from vagus_install import consent, node, outside, plans, record, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT,
@@ -247,8 +247,10 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     command. Return the merged settings, and instructions for the user if the merge is not possible.
     """
     system, existing = run.system, run.system.read(AGENT_TOML)
-    if existing is not None and not settings.enforces_access(existing_settings(system) or {}):
-        # The access rules could close a port that is in use over the backup, so only the user may turn them on.
+    # On an existing node, the access rules could close a port that is in use, so only the user may turn them on.
+    is_off = existing is not None and not settings.enforces_access(existing_settings(system) or {})
+    # The controller may offer a release that is older than itself, and that rejects the setting.
+    if is_off or not system.shipped().keys() >= set(plans.ACCESS_UNITS):
         offered = offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False))
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []

@@ -93,6 +93,42 @@ def discover(run: InstallRun) -> list[str]:
     return notes + discovery_notes(run.system, node)
 
 
+def enforce_access(run: InstallRun) -> bool:
+    """Turn on `tailscale.enforce_access`, and reload a running agent. Return False if it was already on.
+
+    Raises InstallError.
+    """
+    system = run.system
+    installed, old = record.read(system.path(ETC)), current_spec(system).settings
+    if AGENT in installed.ansible:
+        raise InstallError(
+            "nothing was changed: Ansible set this machine up: set `vagus_enforce_access: true` in the inventory, and "
+            "run site.yml"
+        )
+    system.run(f"{CURRENT}/bin/{AGENT}", "check-config", "--no-files")
+    config = tomllib.loads(old)
+    if "tailscale" not in config:
+        raise InstallError(
+            f"nothing was changed: {AGENT_TOML} has no [tailscale] table, so there are no rules to apply"
+        )
+    if not settings.tunnels(config):
+        raise InstallError(
+            "nothing was changed: vagus does not manage this node's backup, and so cannot filter it. Close the same "
+            "ports in that network's own rules, or in this node's firewall"
+        )
+    was_off = not settings.enforces_access(config)
+    new = settings.with_enforce_access(old, enforce=True) if was_off else old
+    run.validate(AGENT, AGENT_TOML, new)
+    # As in `plans.node_plan`, the mode "replace" keeps an edited file marked as edited.
+    existing: Final = "replace" if run.is_edited(AGENT_TOML, installed) else "edits"
+    file = PlannedFile(AGENT_TOML, new, 0o640, AGENT, existing=existing)
+    plan = plans.access_plan(config, system.shipped())
+    run.apply(plan._replace(files=[*plan.files, *[file] * was_off]), reload=[AGENT])
+    # A stopped agent cannot install the rules, and its tunnel still carries traffic.
+    system.run("systemctl", "reload", plans.ACCESS)
+    return was_off
+
+
 def discovery_notes(system: LocalSystem, node: NodeSpec) -> list[str]:
     """Return a note with a remedy if k3s is installed but its files are missing."""
     install = k3s.find(system) if node.discovers else None

@@ -39,6 +39,10 @@ DISCOVER: Final = "vagus-discover"
 # Each service address has its own systemd unit, which adds the address to `lo`. This unit groups all of those units.
 # Only Ansible installs it.
 ADDRESSES: Final = "vagus-addresses"
+NETMAP: Final = "vagus-netmap"
+ACCESS: Final = "vagus-access"
+# The units that read and restore the tailnet's access rules. Releases before 0.5 do not ship them.
+ACCESS_UNITS: Final = (f"{NETMAP}@.service", f"{NETMAP}.socket", f"{ACCESS}.service")
 
 _WIREGUARD_GO_DROP_IN: Final = """\
 # The agent keeps the peers of wireguard-go, which listens to root alone.
@@ -92,6 +96,10 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         files.append(PlannedFile(TUNNEL_KEY, node.tunnel_key, 0o600, secret=True, restart=AGENT, reload=TUNNEL))
         files.append(_unit_file(f"{TUNNEL}.service", shipped))
         units.append(TUNNEL)
+    access = access_plan(config, shipped)
+    files += access.files
+    obsolete += access.obsolete
+    units += access.units
     if facts.wireguard_go:
         files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO_DROP_IN))
     # Releases before 0.3 do not ship the discovery timer.
@@ -101,6 +109,19 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         obsolete += cluster.obsolete
         units.append(f"{DISCOVER}.timer")
     return InstallPlan(_non_empty(files), [AGENT], [*units, AGENT], obsolete)
+
+
+def access_plan(config: settings.Table, shipped: ShippedFiles) -> InstallPlan:
+    """Return the plan for `ACCESS_UNITS`. A node that does not enforce the rules reads them too, in order to warn."""
+    if "tailscale" not in config or not shipped.keys() >= set(ACCESS_UNITS):
+        return InstallPlan([])
+    files = [_unit_file(name, shipped) for name in ACCESS_UNITS]
+    drop_in = PlannedFile(f"{UNITS}/{NETMAP}@.service.d/socket.conf", "", existing="edits")
+    if "socket" not in config["tailscale"]:
+        return InstallPlan(files, units=[f"{NETMAP}.socket", ACCESS], obsolete=[drop_in])
+    variable = json.dumps(f"SOCKET={config['tailscale']['socket']}", ensure_ascii=False).replace("%", "%%")
+    drop_in = drop_in._replace(content=f"# tailscale.socket in agent.toml\n[Service]\nEnvironment={variable}\n")
+    return InstallPlan([*files, drop_in], units=[f"{NETMAP}.socket", ACCESS])
 
 
 def managed_addresses(node: NodeSpec, facts: HostFacts) -> list[str]:

@@ -32,7 +32,7 @@ from vagus_install.system import LocalSystem
 Role = Literal["node", "controller", "broker"]
 ROLES: Final[tuple[Role, ...]] = ("node", "controller", "broker")
 
-_UNIT_SUFFIXES: Final = (".timer", ".path", ".service")
+_UNIT_SUFFIXES: Final = (".timer", ".path", ".socket", ".service")
 
 
 def installed_roles(system: LocalSystem) -> list[Role]:
@@ -70,7 +70,7 @@ def remove(
 
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
-    _remove_units(run, "vagus-upgrade", plans.DISCOVER)
+    _remove_units(run, "vagus-upgrade", plans.DISCOVER, plans.ACCESS)
     # Stop the agent before clearing its routes, because a running agent would add the routes again.
     run.stop(AGENT)
     text = system.read(AGENT_TOML)
@@ -78,7 +78,9 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
         result = system.call(f"{CURRENT}/bin/{AGENT}", "routes", "clear")
         if result.returncode != 0:
             yield f"reboot to clear the rules and routes: `vagus-agent routes clear` failed: {result.stderr.strip()}"
-    _remove_units(run, TUNNEL, AGENT)
+    # Stopping the tunnel also removes its access rules.
+    _remove_units(run, TUNNEL, AGENT, plans.NETMAP)
+    _delete(run, *(system.path(f"{UNITS}/{plans.NETMAP}@.service{suffix}") for suffix in (".d", "")))
     if not keep_addresses:
         _remove_units(run, plans.ADDRESSES)
         for link in system.glob(f"{UNITS}/*.wants/vagus-address@*"):

@@ -87,7 +87,7 @@ def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Bui
     (partial / "release.json").write_text(json.dumps(manifest, indent=1, sort_keys=True) + "\n")
     shutil.copyfile(source / "packaging/release/install_release.py", partial / "install-release")
     for example in source.glob("*/vagus_*/examples/*"):
-        units = (".service", ".path", ".timer", "backoff.conf", "k3s.conf", "kubeadm.conf")
+        units = (".service", ".path", ".socket", ".timer", "backoff.conf", "k3s.conf", "kubeadm.conf")
         folder = partial / ("systemd" if example.name.endswith(units) else "examples")
         folder.mkdir(exist_ok=True)
         shutil.copyfile(example, folder / example.name)

@@ -55,6 +55,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.util import cache_from_source
@@ -88,6 +89,10 @@ _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 _DISK_SPACE_FACTOR = 2.5
 _COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
+# The units that read and restore the tailnet's access rules, since release 0.5. The first one is a template.
+_ACCESS_UNITS = ("vagus-netmap@.service", "vagus-netmap.socket", "vagus-access.service")
+# The line of agent.toml that releases before 0.5 reject.
+_ENFORCE_ACCESS_LINE = re.compile(rb"^[ \t]*(?:tailscale\.)?enforce_access[ \t]*=.*\n?", re.MULTILINE)
 # The number of releases that --upgrade keeps.
 _DEFAULT_KEEP = 3
 # SHA-256 hashes of the systemd units of release 0.1, whose wheel does not include them.
@@ -672,6 +677,12 @@ class SavedSettings:
             saved, is_settings = self.tree.path(version) / file.name, file.parent == self.folder
             if is_settings:
                 reason = self._config_error(version, program, file)
+                if reason and self._drop_enforce_access(version, program, file, check=check):
+                    notes.append(
+                        f"removed enforce_access from {file}: with release {version}, the backup does not apply the "
+                        "tailnet's access rules"
+                    )
+                    continue
                 if reason and (not saved.is_file() or self._config_error(version, program, saved)):
                     notes.append(
                         f"release {version} rejects {file}: {reason}. Fix the file, then restart vagus-{program}"
@@ -700,6 +711,52 @@ class SavedSettings:
             _run(["systemctl", "daemon-reload"], self.tree.root)
         return notes
 
+    def _drop_enforce_access(self, version: str, program: str, file: Path, *, check: bool) -> bool:
+        """Remove `enforce_access` from `file` if that is enough for `version` to accept it. Return whether it is."""
+        content, found = _ENFORCE_ACCESS_LINE.subn(b"", file.read_bytes())
+        if not found:
+            return False
+        with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
+            Path(folder, file.name).write_bytes(content)
+            if self._config_error(version, program, Path(folder, file.name)):
+                return False
+        if not check:
+            _replace(file, content, file.stat())
+        return True
+
+    def switch_access_units(self, version: str, other: str) -> list[str]:
+        """Add or remove `_ACCESS_UNITS` if only one of the two releases has them, and return notes for the user.
+
+        Call this after `version` has replaced `other` as the active release.
+        """
+        new, old = (self.tree.shipped(release) for release in (version, other))
+        wanted, had = (all(name in shipped for name in _ACCESS_UNITS) for shipped in (new, old))
+        agent, settings = self.units / "vagus-agent.service", self.folder / "agent.toml"
+        if wanted == had or not (agent.is_file() and settings.is_file() and Path(SYSTEMD).is_dir()):
+            return []
+        if had:
+            self._remove_access_units(other)
+            return []
+        if not re.search(rb"^[ \t]*\[?[ \t]*tailscale\b", settings.read_bytes(), re.MULTILINE):
+            return []
+        for name in (name for name in _ACCESS_UNITS if not os.path.lexists(self.units / name)):
+            _replace(self.units / name, new[name], agent.stat())
+        _run(["systemctl", "daemon-reload"], self.tree.root)
+        result = _run(["systemctl", "enable", "--quiet", "--now", *_ACCESS_UNITS[1:]], self.tree.root)
+        failure = f"cannot start {' and '.join(_ACCESS_UNITS[1:])}: {result.stderr.strip()}"
+        return [failure] if result.returncode != 0 else []
+
+    def _remove_access_units(self, leaving: str) -> None:
+        _run(["systemctl", "disable", "--quiet", "--now", *_ACCESS_UNITS[1:]], self.tree.root)
+        for name in _ACCESS_UNITS:
+            (self.units / name).unlink(missing_ok=True)
+        shutil.rmtree(self.units / f"{_ACCESS_UNITS[0]}.d", ignore_errors=True)
+        _run(["systemctl", "daemon-reload"], self.tree.root)
+        # A running agent removes its access rules when it stops. This command does so for a stopped agent, because the
+        # settings no longer ask for them. A broken release must not prevent its own rollback.
+        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+            _run(["timeout", "60", str(self.tree.path(leaving) / "bin/vagus-agent"), "restore-access"], self.tree.root)
+
     def _config_error(self, version: str, program: str, file: Path) -> str:
         """Return the first error that `check-config` finds in `file`, or "" if there is none or it cannot run."""
         command = [str(self.tree.path(version) / f"bin/vagus-{program}"), "check-config", "--no-files", "--config"]
@@ -723,7 +780,7 @@ class SavedSettings:
 class ServiceManager:
     """Updates this machine's systemd units and restarts their services.
 
-    It never adds or enables a unit, and never starts one that was stopped.
+    It never adds or enables a unit, and never starts one that was stopped. Only `SavedSettings` adds units.
     """
 
     def __init__(self, tree: Tree, units: Path, echo: Callable[[str], None]) -> None:
@@ -947,9 +1004,11 @@ class Installer:
                 self.settings.save(self.active)
             # Restore only the settings. The systemd units are updated later, by --restart or Ansible's rollout.yml.
             self.notes = self.settings.restore(version, self.active, units=False, check=self.check)
+        leaving = self.active
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
             self.tree.activate(version)
+            self._switch_access_units(version, leaving)
 
     def roll_back(self) -> str:
         if self.previous is None:
@@ -961,10 +1020,15 @@ class Installer:
             # because the newer release can start with the older settings too.
             if self.settings is not None and self.active is not None:
                 self.notes = self.settings.restore(self.previous, self.active, units=True, check=self.check)
-            self.active = self.previous
+            leaving, self.active = self.active, self.previous
             if not self.check:
                 self.tree.roll_back(self.previous)
+                self._switch_access_units(self.previous, leaving)
         return self.previous
+
+    def _switch_access_units(self, version: str, leaving: str | None) -> None:
+        if self.settings is not None and leaving is not None:
+            self.notes += self.settings.switch_access_units(version, leaving)
 
     def restart(self, services: ServiceManager, *, undo: bool) -> None:
         """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""

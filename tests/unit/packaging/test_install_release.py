@@ -28,6 +28,7 @@ from install_release import (
     read_sums,
     versions_to_keep,
 )
+from vagus_install.plans import ACCESS_UNITS
 
 SHA = "ab" * 32
 
@@ -398,7 +399,7 @@ def test_second_concurrent_installer_run_is_refused(tmp_path: Path, capsys: pyte
 
 
 class UpgradedNode:
-    """A node that was upgraded from release 1.0 to 2.0. Release 1.0 rejects settings that contain "colour"."""
+    """A node that was upgraded from release 1.0 to 2.0. Release 1.0 rejects "colour" and "enforce_access"."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.root = folder / "opt"
@@ -412,7 +413,7 @@ class UpgradedNode:
         for name, value in places.items():
             monkeypatch.setattr(install_release, name, str(value))
         tree = make_tree(self.root, "1.0", "2.0")
-        for version, forbidden in (("1.0", "colour"), ("2.0", "nothing")):
+        for version, forbidden in (("1.0", "-e colour -e enforce_access"), ("2.0", "nothing")):
             program = tree.path(version) / "bin/vagus-agent"
             program.parent.mkdir()
             refuse = (
@@ -469,6 +470,15 @@ def test_activating_an_earlier_release_also_restores_its_settings(
     assert "unknown key colour" in run_json(capsys, "--activate", "1.0")["notes"][0]
     assert (machine.settings.read_text(), machine.unit.read_text()) == ("of 1.0\n", "of 2.0\n")
     assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n"}
+
+
+def test_rollback_removes_only_enforce_access_from_the_settings(
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
+) -> None:
+    machine.settings.write_text("# mine\n[tailscale]\nenforce_access = true\ninterval_s = 1.0\n")
+    [note] = run_json(capsys, "--rollback")["notes"]
+    assert note.startswith("removed enforce_access")
+    assert machine.settings.read_text() == "# mine\n[tailscale]\ninterval_s = 1.0\n"
 
 
 def test_rollback_keeps_edited_settings_that_the_old_release_accepts(
@@ -577,12 +587,34 @@ class FakeSystemctl:
             return subprocess.CompletedProcess([], 0, f"ActiveState={self.states.get(units[-1], 'inactive')}\n")
         self.calls += [f"{verb} {unit}" for unit in units]
         fails = units == ("vagus-agent",) and Tree(self._machine.root).active == self.broken
-        return subprocess.CompletedProcess([], int(fails))
+        return subprocess.CompletedProcess([], int(fails), "", "")
 
 
 @pytest.fixture
 def systemd(machine: UpgradedNode, monkeypatch: pytest.MonkeyPatch) -> FakeSystemctl:
     return FakeSystemctl(machine, monkeypatch)
+
+
+@pytest.mark.parametrize("tailscale", [True, False])
+def test_access_units_come_with_an_upgrade_and_go_with_a_rollback(
+    machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str], tailscale: bool
+) -> None:
+    release, calls = machine.root / "releases/2.0", machine.root / "calls"
+    for name in ACCESS_UNITS:
+        (release / "lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0\n")
+    (release / "bin/vagus-agent").write_text(f'#!/bin/sh\necho "$1" >>{calls}\n')
+    machine.settings.write_text("[tailscale]\n" * tailscale)
+    run_json(capsys, "--rollback")
+    assert calls.read_text() == "restore-access\n"
+
+    def units() -> set[str]:
+        return {file.name for file in machine.unit.parent.iterdir()} - {machine.unit.name}
+
+    run_json(capsys, "--activate", "2.0")
+    assert units() == set(ACCESS_UNITS * tailscale)
+    assert ("enable vagus-netmap.socket" in systemd.calls) == tailscale
+    run_json(capsys, "--rollback")
+    assert (units(), systemd.calls[-1]) == (set(), "disable vagus-access.service")
 
 
 def test_restart_option_updates_systemd_units_unless_the_user_edited_them(
