@@ -123,7 +123,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 "version": hosts.release_version(str(release)),
                 "secrets_file": str(file),
             }
-            host_plan = plan.host_plan(fleet, host, updated, self._read_user_ca(fleet), joined)
+            enforce = hosts.enforces_access_by_default(_gathered_facts(fleet, task_vars), host.name, release)
+            host_plan = plan.host_plan(fleet, host, updated, self._read_user_ca(fleet), joined, enforce_access=enforce)
             if "broker" in host_plan and host["broker_certificate_file"]:
                 for name in ("certificate", "key"):
                     host_plan["broker"][name] = self._resolve_path(host[f"broker_{name}_file"]).read_text()

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from vagus_install.plans import ACCESS_UNITS
 from vagus_inventory.fleet import InventoryFleet
 from vagus_inventory.variables import declared_variables
 
@@ -25,6 +26,8 @@ _FACTS_COMMAND: Final = (
     " echo apt=$(command -v apt-get);"
     ' echo active=$(basename "$(readlink /opt/vagus/current)" 2>/dev/null);'
     " echo wireguard=$( (modprobe -n -q wireguard || test -e /sys/module/wireguard) 2>/dev/null && echo yes);"
+    " echo access=$(if grep -qs '^ *enforce_access *= *true' /etc/vagus/agent.toml; then echo on;"
+    " elif grep -qsFx '[tailscale]' /etc/vagus/agent.toml; then echo off; fi);"
     " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n')\";"
 )
 
@@ -107,6 +110,19 @@ def check_hosts(
 def hosts_with_release(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[str]:
     """Return the hosts on which a vagus release is already installed and active."""
     return [name for name, host_facts in facts_by_host.items() if host_facts.get("active")]
+
+
+def enforces_access_by_default(facts_by_host: Mapping[str, Mapping[str, str]], name: str, release: Path) -> bool:
+    """Return whether the host `name` enforces the tailnet's access rules if `vagus_enforce_access` is not set.
+
+    An installed node keeps its setting, because the rules could close a port that is in use. A new node enforces them,
+    unless it is added to a fleet that does not.
+    """
+    if not all((release / "systemd" / unit).exists() for unit in ACCESS_UNITS):
+        return False
+    if current := facts_by_host.get(name, {}).get("access"):
+        return current == "on"
+    return all(host_facts.get("access") != "off" for host_facts in facts_by_host.values())
 
 
 def platform(host_facts: Mapping[str, str]) -> str:

@@ -21,9 +21,10 @@ from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance import setup as controller
-from vagus_install import bundle, cluster, line, node, outside, playbook, remove, settings, survey
+from vagus_install import bundle, cluster, line, node, outside, playbook, record, remove, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
+from vagus_install.plans import ACCESS_UNITS
 from vagus_inventory import descriptions, plan, secrets
 
 JOIN = JoinConfig(
@@ -71,8 +72,11 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
     stored_secrets, _ = secrets.generate_missing(
         {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
     )
-    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "") | {"release_dir": str(tmp_path)}
+    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "", enforce_access=True)
+    planned["release_dir"] = str(tmp_path)
     (tmp_path / "systemd").mkdir()
+    for name in ACCESS_UNITS:
+        (tmp_path / "systemd" / name).write_text(machine.shipped()[name])
     task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
     described = NodeSpec(**task["description"])
     by_ansible, by_hand = FakeSystem(tmp_path / "ansible"), FakeSystem(tmp_path / "hand")
@@ -105,6 +109,62 @@ def test_joining_again_leaves_the_enforcement_of_access_rules_as_it_is(machine, 
     join(machine, offered_node(addresses=("10.99.0.7",)))
     written = tomllib.loads(machine.read(AGENT_TOML))
     assert (written["addresses"], settings.enforces_access(written)) == (["10.99.0.7"], enforced)
+
+
+def upgraded_node(machine, edit=""):
+    """Install a node that does not enforce the access rules, and return its settings."""
+    offered = offered_node()
+    join(machine, offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False)))
+    machine.put(AGENT_TOML, machine.read(AGENT_TOML) + edit)
+    machine.commands.clear()
+    return machine.read(AGENT_TOML)
+
+
+@pytest.mark.parametrize("edit", ["", "# mine\n"])
+def test_enforce_access_adds_one_line_reloads_the_agent_and_survives_joining_again(machine, edit):
+    before = upgraded_node(machine, edit)
+    assert node.enforce_access(InstallRun(machine))
+    after = machine.read(AGENT_TOML)
+    assert after.replace("enforce_access = true\n", "") == before != after
+    assert machine.commands == ["systemctl reload vagus-agent", "systemctl reload vagus-access"]
+    assert not node.enforce_access(InstallRun(machine))
+    join(machine)
+    assert machine.read(AGENT_TOML) == after
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "by_ansible", "expected"),
+    [
+        ("", "", True, "vagus_enforce_access: true"),
+        ('[tailscale]\npath = "overlay"\n', "", False, r"has no \[tailscale\] table"),
+        ("[paths.tunnel]", "[paths.other]", False, "does not manage this node's backup"),
+    ],
+)
+def test_enforce_access_changes_nothing_where_it_cannot_work(machine, old, new, by_ansible, expected):
+    machine.put(AGENT_TOML, upgraded_node(machine).replace(old, new))
+    with record.edit(machine) as installed:
+        installed.ansible = ["vagus-agent"] * by_ansible
+    before = machine.files()
+    with pytest.raises(InstallError, match=expected):
+        node.enforce_access(InstallRun(machine))
+    assert (machine.files(), machine.commands) == (before, [])
+
+
+def test_access_units_use_a_custom_socket_and_are_uninstalled(machine):
+    offered = offered_node()
+    custom = offered.settings.replace("[tailscale]\n", '[tailscale]\nsocket = "/run/ts 100%.sock"\n')
+    join(machine, offered._replace(settings=custom))
+    assert 'Environment="SOCKET=/run/ts 100%%.sock"' in machine.read(f"{UNITS}/vagus-netmap@.service.d/socket.conf")
+    assert {"vagus-netmap.socket", "vagus-access"} <= machine.active
+    remove.remove(InstallRun(machine), ["node"], remove_shared=True)
+    assert (machine.glob(f"{UNITS}/vagus-*"), machine.active) == ([], set())
+
+
+def test_join_line_does_not_enforce_access_with_a_release_that_cannot(machine):
+    for name in ACCESS_UNITS:
+        machine.path(f"{SITE_PACKAGES}/vagus_agent/examples/{name}").unlink()
+    join(machine)
+    assert "enforce_access" not in machine.read(AGENT_TOML)
 
 
 def test_check_mode_lists_the_same_changes_that_a_real_run_makes(machine):

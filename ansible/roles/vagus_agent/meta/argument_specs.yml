@@ -65,6 +65,11 @@ argument_specs:
         type: bool
         default: false
         description: Turns on `cluster.snat_containers`, so that connections from Docker, Podman and Incus containers to other nodes survive a move.
+      vagus_enforce_access:
+        type: bool
+        description: >-
+          Sets `tailscale.enforce_access`, which applies the tailnet's access rules to the backup. If unset, a new fleet
+          enforces them, an installed node keeps its setting, and an added node follows the others.
       vagus_copies:
         type: bool
         default: true
