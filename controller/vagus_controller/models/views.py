@@ -427,6 +427,7 @@ FaultKind = Literal[
     "load",
     "machine",
     "drift",
+    "access",
     "cluster",
     "pause",
     "incident",

@@ -23,6 +23,7 @@ from vagus_controller.core.detect.quorum.facts import VoterStatus
 from vagus_controller.core.detect.verdict import LinkFacts, Lockout, QuorumFacts, Verdict, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
+from vagus_controller.core.fleet import access, access_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
 from vagus_controller.core.incidents import advice_text
@@ -90,6 +91,8 @@ def find_faults(
     ]
     drafts += _cluster_faults(engine)
     drafts = _with_incidents(engine, _with_etcd(engine, _worst_first(drafts), now), incidents, now)
+    # These can last for months, so they come after any other fault of the same severity.
+    drafts += _access_faults(engine)
     return tuple(_view(draft, now) for draft in _worst_first(drafts))
 
 
@@ -221,6 +224,17 @@ def _cluster_faults(engine: Engine) -> Iterator[_FaultDraft]:
             nodes = tuple(difference.node for difference in same)
             wording = text.FaultText(kubernetes.headline(same), kubernetes.remedy(same[0]), label=label)
             yield _FaultDraft("cluster", same[0].severity, wording, "node", nodes, nodes)
+
+
+def _access_faults(engine: Engine) -> Iterator[_FaultDraft]:
+    gone = gone_nodes(engine)
+    present = (state for name, state in engine.fleet.nodes.items() if name not in gone)
+    for problem, reports in access.find_problems(present).items():
+        # vagus cannot see whether the operator has closed the ports in another network's own rules.
+        severity = Severity.INFO if problem is access.AccessProblem.UNMANAGED else Severity.WARNING
+        cause, detail, advice, label = access_text.describe(problem, reports)
+        wording = text.FaultText(cause, advice, label=label, detail=detail)
+        yield _FaultDraft("access", severity, wording, "node", tuple(reports), tuple(reports))
 
 
 def _settings_faults(engine: Engine, at: float) -> Iterator[_FaultDraft]:

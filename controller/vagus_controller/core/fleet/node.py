@@ -237,6 +237,7 @@ class NodeState:
             and report.interval_s == reference.interval_s
             and (report.etcd is None) is (reference.etcd is None)
             and report.unprotected == reference.unprotected
+            and report.access == reference.access
             and _same_link_states(reference.links, report.links)
         )
 

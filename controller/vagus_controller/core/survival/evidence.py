@@ -11,6 +11,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.members import is_tailscale_address, peer_hosts
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import is_held, move_limit
+from vagus_controller.core.fleet import access
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.survival import prediction
@@ -86,6 +87,12 @@ def _pod_state(ends: list[list[PodLink]]) -> prediction.PodState:
     return "up" if states == {"up"} and all(ends) else "unknown"
 
 
+def closed_ends(fleet: Fleet, pair: Pair, path: str) -> list[str]:
+    """Return the nodes of `pair` that answer probes on `path`, but admit no connections for lack of access rules."""
+    ends = (fleet.nodes[name] for name in pair)
+    return [end.name for end in ends if access.is_closed(end, path) and path != _primary(end)]
+
+
 def _connection(
     engine: Engine, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], now: float
 ) -> prediction.PairEvidence:
@@ -104,7 +111,7 @@ def _connection(
         )
         link = prediction.LinkEvidence(
             path=candidate.link.path,
-            proven=candidate.proven,
+            proven=candidate.proven and not closed_ends(fleet, pair, candidate.link.path),
             unusable=candidate.link.unusable,
             relays=frozenset().union(*relay_sets),
         )

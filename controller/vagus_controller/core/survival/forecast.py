@@ -8,7 +8,7 @@ from typing import Final
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.policy_text import unproven
-from vagus_controller.core.fleet import unprotected_text
+from vagus_controller.core.fleet import access, access_text, unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
 from vagus_controller.core.survival import evidence, prediction, text
@@ -41,6 +41,7 @@ class Forecast:
         self._monitors_etcd = bool(engine.quorum.findings.voters)
         self._quorum_lost = engine.quorum_verdict.state == "lost"
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
+        self._access = access.find_problems(fleet.nodes.values())
         self._details: dict[tuple[Pair, Loss], str] = {}
         self._blockers: dict[Pair, str] = {}
         situation = engine.situation(now)
@@ -51,7 +52,9 @@ class Forecast:
                 self._blockers[pair] = guard.name if guard else ""
             if not all(link.proven for link in connection.links):
                 for path, candidate in failover.candidates(fleet, pair, now).items():
-                    self._details[pair, Loss(LossCause.UNPROVEN, path)] = unproven(candidate)
+                    closed = evidence.closed_ends(fleet, pair, path)
+                    detail = access_text.closed(closed) if closed else unproven(candidate)
+                    self._details[pair, Loss(LossCause.UNPROVEN, path)] = detail
 
     def view(self) -> SurvivalView:
         snapshot = self._evidence
@@ -76,6 +79,7 @@ class Forecast:
             yield text.silent(silent)
         if unchecked := [name for name, node in snapshot.nodes.items() if node.reports and node.unprotected is None]:
             yield unprotected_text.not_checked(unchecked)
+        yield from (access_text.describe(problem, reports).paragraph for problem, reports in self._access.items())
         if self._without_agent:
             yield text.without_agent(self._without_agent)
         if all(each.pods is None for each in snapshot.pairs.values()):

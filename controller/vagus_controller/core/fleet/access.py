@@ -1,0 +1,51 @@
+"""Finds the nodes whose backup does not follow the tailnet's access rules, from the nodes' reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+
+from vagus_controller.core.fleet.node import NodeState
+from vagus_protocol.messages import Access, AccessState
+
+
+class AccessProblem(StrEnum):
+    """What is wrong with the access rules on one node's backup, most urgent first."""
+
+    FAILED = "failed"
+    NO_RULES = "no-rules"
+    UNREADABLE = "unreadable"
+    NOT_ENFORCED = "not-enforced"
+    UNKNOWN_RULES = "unknown-rules"
+    UNMANAGED = "unmanaged"
+
+
+def find_problems(nodes: Iterable[NodeState]) -> dict[AccessProblem, dict[str, Access]]:
+    """Map each problem to the nodes that have it, and each of those to its report. Both levels are sorted."""
+    found: dict[AccessProblem, dict[str, Access]] = {}
+    for node in nodes:
+        if node.report is not None and (access := node.report.access) is not None:
+            for problem in _problems(access):
+                found.setdefault(problem, {})[node.name] = access
+    return {problem: dict(sorted(found[problem].items())) for problem in AccessProblem if problem in found}
+
+
+def is_closed(node: NodeState, path: str) -> bool:
+    """Return whether the node's backup `path` admits only vagus' own ports, because the node has no rules."""
+    access = node.report.access if node.report is not None else None
+    return access is not None and access.state == AccessState.NO_RULES and path not in access.unmanaged_paths
+
+
+def _problems(access: Access) -> Iterator[AccessProblem]:
+    if access.kernel_error:
+        yield AccessProblem.FAILED
+    if access.state == AccessState.NO_RULES:
+        yield AccessProblem.NO_RULES
+    elif access.read_error:
+        yield AccessProblem.UNREADABLE
+    if access.state == AccessState.NOT_ENFORCED:
+        yield AccessProblem.NOT_ENFORCED
+    if access.unknown_rules and access.state == AccessState.ENFORCED:
+        yield AccessProblem.UNKNOWN_RULES
+    if access.unmanaged_paths:
+        yield AccessProblem.UNMANAGED
