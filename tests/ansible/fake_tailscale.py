@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from ipaddress import ip_network
 from typing import Final
 
 from vagus_lab.harness import tailscale_rules
@@ -12,6 +13,8 @@ from vagus_lab.harness.hosts import HERE, PORT, LabHost, PathName, tunnel_script
 _DIR: Final = "usr/lib/vagus-tests"
 _UNITS: Final = "usr/lib/systemd/system"
 COMMAND: Final = "usr/bin/tailscale"
+# The LocalAPI reads this file for each request; see localapi_standin.py.
+STATE: Final = f"{_DIR}/localapi.json"
 
 _TAILSCALED = """\
 [Unit]
@@ -51,17 +54,22 @@ import json, pathlib, socket, sys
 PREFS = pathlib.Path("/var/lib/tailscale/prefs.json")
 prefs = json.loads(PREFS.read_text())
 
-def status():
+def get(resource):
     with socket.socket(socket.AF_UNIX) as api:
         api.connect("/run/tailscale/tailscaled.sock")
-        api.sendall(b"GET /localapi/v0/status HTTP/1.0\\r\\nHost: local-tailscaled.sock\\r\\n\\r\\n")
-        found = json.loads(api.makefile().read().partition("\\n\\n")[2])
-    found["Self"]["AllowedIPs"] = [*found["Self"].get("AllowedIPs", ()), *(prefs["AdvertiseRoutes"] or ())]
+        api.sendall(f"GET /localapi/v0/{resource} HTTP/1.0\\r\\nHost: local-tailscaled.sock\\r\\n\\r\\n".encode())
+        return json.loads(api.makefile().read().partition("\\n\\n")[2])
+
+def status():
+    found = get("status")
+    found["Self"]["AllowedIPs"] = [*found["Self"]["TailscaleIPs"], *(prefs["AdvertiseRoutes"] or ())]
     return found
 
 match sys.argv[1:]:
     case ["debug", "prefs"]:
         print(json.dumps(prefs))
+    case ["--socket=/var/run/tailscale/tailscaled.sock", "debug", "netmap"]:
+        print(json.dumps(get("watch-ipn-bus")["NetMap"], indent="\\t"))
     case ["status", "--json", *_]:
         print(json.dumps(status()))
     case ["set", *options] if options:
@@ -102,9 +110,12 @@ def files(host: LabHost, peers: Sequence[LabHost], public: Mapping[str, str]) ->
     ]
     down = [tailscale_rules.rules_script("del", True), tailscale_rules.no_filter_script()]
     own = [host.overlay, host.overlay6]
+    # wireguard-go carries the service addresses and prefixes from the start, so the LocalAPI lists them as approved.
+    routes = [str(ip_network(route)) for route in (host.service, host.service6, *host.prefixes) if route not in own]
     state = {
         "backend": "Running",
-        "self": {"HostName": host.name, "TailscaleIPs": own, "AllowedIPs": own},
+        "self": {"HostName": host.name, "TailscaleIPs": own, "AllowedIPs": [*map(str, map(ip_network, own)), *routes]},
+        "prefs": {"RouteAll": True, "AdvertiseRoutes": routes},
         "peers": [
             {
                 "name": peer.name,
@@ -124,7 +135,7 @@ def files(host: LabHost, peers: Sequence[LabHost], public: Mapping[str, str]) ->
         f"{_DIR}/tailscaled-up": "\n".join(up) + "\n",
         f"{_DIR}/tailscaled-down": "\n".join(down) + "\n",
         f"{_DIR}/localapi_standin.py": (HERE / "localapi_standin.py").read_text(),
-        f"{_DIR}/localapi.json": json.dumps(state),
+        STATE: json.dumps(state),
         f"{_UNITS}/tailscaled.service": _TAILSCALED,
         f"{_UNITS}/tailscaled-localapi.service": _LOCALAPI,
     }

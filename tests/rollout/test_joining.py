@@ -18,6 +18,7 @@ from playwright.sync_api import Page, expect
 
 import doc_commands
 import etcd_cluster
+import fake_tailscale
 from alarms import past_incidents, warnings_in_logs
 from contract.tls_server import issue_certificate
 from hosts import BootedHost, HostPlacement, Hosts, booted
@@ -269,6 +270,51 @@ def test_traffic_fails_over_and_the_user_is_notified_when_the_overlay_dies(user:
     expect(page.locator("#headline")).to_contain_text("between berlin and tokyo")
     user.until(lambda: "overlay between berlin and tokyo is down" in user.notifications)
     user.hosts.restore_links()
+
+
+def test_access_rules_are_turned_on_with_one_command_and_outlive_the_agent(user: JoiningUser, page: Page) -> None:
+    """berlin starts like an upgraded node, with a Tailscale that shows its rules only to root."""
+    tokyo, berlin = user.hosts["tokyo"], user.hosts["berlin"]
+    assert "enforce_access = true" in tokyo.ssh("cat /etc/vagus/agent.toml").stdout
+    assert "vagus-access" not in tokyo.ssh("nft list tables").stdout
+    berlin.ssh("sed -i 's/^enforce_access.*/# mine/' /etc/vagus/agent.toml && systemctl reload vagus-agent")
+    state_file = f"/{fake_tailscale.STATE}"
+    state = json.loads(berlin.ssh(["cat", state_file]).stdout)
+    rules = [{"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": 2379, "Last": 2380}}]}]
+    berlin.write(state_file, json.dumps(state | {"rules": rules, "map_needs_root": True}))
+
+    def reaches_ssh_over_backup() -> bool:
+        backup = json.loads(berlin.ssh("ip -4 -json address show wg-vagus").stdout)[0]["addr_info"][0]["local"]
+        return tokyo.ssh(f"timeout 3 bash -c '</dev/tcp/{backup}/22'", check=False).returncode == 0
+
+    def has_table() -> bool:
+        return "vagus-access" in berlin.ssh("nft list tables").stdout
+
+    expect(page.locator("#headline")).to_contain_text("bypasses the tailnet's access rules on berlin")
+    user.until(reaches_ssh_over_backup)
+    assert "now applies" in berlin.ssh("vagus-agent enforce-access").stdout
+    assert "# mine" in berlin.ssh("cat /etc/vagus/agent.toml").stdout
+    user.until(has_table)
+    assert not reaches_ssh_over_backup()
+    assert "tcp 2379-2380" in berlin.ssh("vagus-agent routes show").stdout
+    expect(page.locator("#headline")).not_to_contain_text("access rules")
+    assert "vagus-netmap@" not in berlin.ssh("journalctl -b; systemctl --failed").stdout
+    assert berlin.ssh("stat -c '%U %a' /run/vagus-netmap.sock").stdout == "vagus-agent 600\n"
+
+    berlin.ssh("systemctl stop vagus-agent")
+    assert "Kept the nftables table vagus-access" in berlin.ssh("vagus-agent routes clear").stdout
+    for verb in ("start", "reload", "restart"):
+        # Debian's /etc/nftables.conf begins with `flush ruleset`.
+        berlin.ssh(f"nft delete table inet vagus-access && systemctl {verb} nftables")
+        user.until(has_table)
+    assert not reaches_ssh_over_backup()
+    berlin.ssh("systemctl stop vagus-tunnel")
+    assert not has_table()
+
+    berlin.write(state_file, json.dumps(state | {"map_needs_root": True}))
+    berlin.ssh("systemctl restart tailscaled && systemctl start vagus-tunnel vagus-agent")
+    user.until(reaches_ssh_over_backup)
+    user.until(lambda: all(user.pairs().values()))
 
 
 def test_rebooted_node_reconnects_automatically(user: JoiningUser) -> None:

@@ -68,6 +68,7 @@ def test_playbook_installs_and_starts_agents_on_fresh_hosts(user: QuickStartUser
     assert min(changed_tasks(output).values()) > 0
     for host in user.hosts.values():
         assert host.ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
+        host.ssh("grep -qx 'enforce_access = true' /etc/vagus/agent.toml && test -S /run/vagus-netmap.sock")
 
 
 def test_second_playbook_run_changes_nothing(user: QuickStartUser) -> None:

@@ -9,6 +9,9 @@ socket ARGV[1]. The lab writes the overlay's state to the JSON file ARGV[2]:
 `path` is "direct", "relay" (as with DERP) or "cut". `since` is the monotonic time of the cut, in seconds. Counters and
 handshakes come from wireguard-go. As in Tailscale, CurAddr is set only while the direct path is trusted, so it is
 cleared 6.5 s after a cut.
+
+Two keys are optional. "rules" replaces the default policy's packet filter. With "map_needs_root", only root gets the
+network map, as from Tailscale 1.106 on.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ import datetime
 import json
 import os
 import socket
+import struct
 import sys
 import time
 from pathlib import Path
@@ -109,6 +113,11 @@ def network_map() -> dict[str, Any]:
     }
 
 
+def may_read_map(writer: asyncio.StreamWriter) -> bool:
+    credentials = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+    return not read_state().get("map_needs_root") or struct.unpack("iII", credentials)[1] == 0
+
+
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
@@ -121,7 +130,10 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         elif (method, target) == ("GET", "/localapi/v0/prefs") and (prefs := read_state().get("prefs")):
             code, body = "200 OK", json.dumps(prefs).encode()
         elif (method, target.partition("?")[0]) == ("GET", "/localapi/v0/watch-ipn-bus"):
-            code, body = "200 OK", json.dumps({"NetMap": network_map()}).encode() + b"\n"
+            code, body = (
+                "200 OK",
+                json.dumps({"NetMap": network_map() if may_read_map(writer) else None}).encode() + b"\n",
+            )
         else:
             code, body = "404 Not Found", b"not found (lab stand-in)"
         writer.write(
