@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from vagus_install import record as records
-from vagus_install.machine import CURRENT, ETC, UNITS, InstallError, InstallPlan, PlannedFile
+from vagus_install.machine import ACCESS, CURRENT, ETC, UNITS, InstallError, InstallPlan, PlannedFile
 from vagus_install.record import InstallRecord, digest
 from vagus_install.system import LocalSystem
 from vagus_runtime import durable
@@ -206,7 +206,7 @@ class InstallRun:
     def _sync_unit(self, unit: str, pending: str, *, wanted: bool) -> None:
         running, enabled = self._unit_state(unit)
         verbs: list[ChangeKind] = []
-        if wanted and not (running and enabled):
+        if wanted and not (enabled and (running or unit == ACCESS)):
             verbs.append("start")
         if running and pending:
             verbs.append("restart" if pending == "restart" else "reload")

@@ -29,6 +29,9 @@ BROKER: Final = "vagus-broker"
 CONTROLLER: Final = "vagus-controller"
 TUNNEL: Final = "vagus-tunnel"
 
+# This systemd service is active only while nftables.service is.
+ACCESS: Final = "vagus-access"
+
 # The contents of a release's example files, by file name.
 ShippedFiles = Mapping[str, str]
 

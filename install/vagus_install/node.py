@@ -125,7 +125,7 @@ def enforce_access(run: InstallRun) -> bool:
     plan = plans.access_plan(config, system.shipped())
     run.apply(plan._replace(files=[*plan.files, *[file] * was_off]), reload=[AGENT])
     # A stopped agent cannot install the rules, and its tunnel still carries traffic.
-    system.run("systemctl", "reload", plans.ACCESS)
+    system.run(f"{CURRENT}/bin/{AGENT}", "restore-access")
     return was_off
 
 

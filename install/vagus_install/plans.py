@@ -9,6 +9,7 @@ from typing import Final
 
 from vagus_install import settings, toml_text
 from vagus_install.machine import (
+    ACCESS,
     AGENT,
     AGENT_TOML,
     BROKER,
@@ -40,7 +41,6 @@ DISCOVER: Final = "vagus-discover"
 # Only Ansible installs it.
 ADDRESSES: Final = "vagus-addresses"
 NETMAP: Final = "vagus-netmap"
-ACCESS: Final = "vagus-access"
 # The units that read and restore the tailnet's access rules. Releases before 0.5 do not ship them.
 ACCESS_UNITS: Final = (f"{NETMAP}@.service", f"{NETMAP}.socket", f"{ACCESS}.service")
 

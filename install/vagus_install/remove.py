@@ -15,6 +15,7 @@ from typing import Final, Literal
 from vagus_install import outside, plans, record, survey
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
+    ACCESS,
     AGENT,
     AGENT_TOML,
     BROKER,
@@ -70,7 +71,7 @@ def remove(
 
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
-    _remove_units(run, "vagus-upgrade", plans.DISCOVER, plans.ACCESS)
+    _remove_units(run, "vagus-upgrade", plans.DISCOVER, ACCESS)
     # Stop the agent before clearing its routes, because a running agent would add the routes again.
     run.stop(AGENT)
     text = system.read(AGENT_TOML)

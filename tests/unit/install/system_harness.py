@@ -119,6 +119,8 @@ class FakeSystem(LocalSystem):
                 self.ufw.append(" ".join(argv))
             case ["ufw", "delete", *rule]:
                 self.ufw.remove(" ".join(["ufw", *rule]))
+            case ["vagus-agent", "restore-access"]:
+                assert "vagus-agent" in self.users
             case ["vagus-agent", "routes", "clear"]:
                 assert "vagus-agent" not in self.active
             case _:

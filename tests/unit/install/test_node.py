@@ -126,7 +126,7 @@ def test_enforce_access_adds_one_line_reloads_the_agent_and_survives_joining_aga
     assert node.enforce_access(InstallRun(machine))
     after = machine.read(AGENT_TOML)
     assert after.replace("enforce_access = true\n", "") == before != after
-    assert machine.commands == ["systemctl reload vagus-agent", "systemctl reload vagus-access"]
+    assert machine.commands == ["systemctl reload vagus-agent", "vagus-agent restore-access"]
     assert not node.enforce_access(InstallRun(machine))
     join(machine)
     assert machine.read(AGENT_TOML) == after
@@ -155,7 +155,11 @@ def test_access_units_use_a_custom_socket_and_are_uninstalled(machine):
     custom = offered.settings.replace("[tailscale]\n", '[tailscale]\nsocket = "/run/ts 100%.sock"\n')
     join(machine, offered._replace(settings=custom))
     assert 'Environment="SOCKET=/run/ts 100%%.sock"' in machine.read(f"{UNITS}/vagus-netmap@.service.d/socket.conf")
-    assert {"vagus-netmap.socket", "vagus-access"} <= machine.active
+    assert {"vagus-netmap.socket", "vagus-access"} <= machine.enabled
+    # Without nftables.service, the unit is inactive, and that needs no repair.
+    machine.active -= {"vagus-access", "vagus-access.service"}
+    node.apply(repeated := InstallRun(machine), offered._replace(settings=custom), machine.shipped())
+    assert repeated.changes == []
     remove.remove(InstallRun(machine), ["node"], remove_shared=True)
     assert (machine.glob(f"{UNITS}/vagus-*"), machine.active) == ([], set())
 
