@@ -239,6 +239,7 @@ class CopiesView(View, frozen=True, kw_only=True):
     ends: tuple[CopyEnd, CopyEnd]
 
 
+# Do not add values here or to `FaultKind`: the vagusctl of release 0.4 rejects a response with an unknown one.
 PairState = Literal[
     "ok",
     "unprotected",
@@ -250,7 +251,6 @@ PairState = Literal[
     "blocked",
     "approval",
     "cut-off",
-    "hidden",
     "unknown",
 ]
 
@@ -423,11 +423,9 @@ FaultKind = Literal[
     "move",
     "approval",
     "single-path",
-    "hidden",
     "load",
     "machine",
     "drift",
-    "access",
     "cluster",
     "pause",
     "incident",

@@ -234,7 +234,7 @@ def _access_faults(engine: Engine) -> Iterator[_FaultDraft]:
         severity = Severity.INFO if problem is access.AccessProblem.UNMANAGED else Severity.WARNING
         cause, detail, advice, label = access_text.describe(problem, reports)
         wording = text.FaultText(cause, advice, label=label, detail=detail)
-        yield _FaultDraft("access", severity, wording, "node", tuple(reports), tuple(reports))
+        yield _FaultDraft("machine", severity, wording, "node", tuple(reports), tuple(reports))
 
 
 def _settings_faults(engine: Engine, at: float) -> Iterator[_FaultDraft]:
@@ -323,7 +323,7 @@ class _LinkFaults:
         if self._hidden:
             group = pair_by_pair(self._hidden)
             wording = text.hidden(group.targets, connect_pair(engine.fleet, group.pairs[0]))
-            yield self._fault("hidden", Severity.INFO, wording, group)
+            yield self._fault("single-path", Severity.INFO, wording, group)
 
     def _failures(self) -> Iterator[_FaultDraft]:
         """Yield one fault for each group of failing links with a common cause, such as one node or one site.

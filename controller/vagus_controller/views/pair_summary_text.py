@@ -144,7 +144,7 @@ def hidden(current: LinkStatus, advice: str) -> SummaryView:
         "nothing fails over" if current.condition is Condition.HIDDEN else f"they still use {path_name(current.path)}"
     )
     return SummaryView(
-        state="hidden",
+        state="unprotected",
         text=f"Tailscale's access rules do not connect {a} and {b}. This is not an outage, and {where}.",
         advice=advice,
         brief="no access rule",

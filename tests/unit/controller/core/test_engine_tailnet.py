@@ -124,7 +124,7 @@ def test_hidden_pair_neither_moves_nor_opens_an_incident() -> None:
     fleet.run(120)
     fleet.assert_nothing_happened()
     [fault], summary = find_faults(fleet.engine, fleet.now), fleet.pair("a--b").summary
-    assert (fault.kind, fault.severity, summary.state) == ("hidden", Severity.INFO, "hidden")
+    assert (fault.kind, fault.severity, summary.state) == ("single-path", Severity.INFO, "unprotected")
     both = [ADDRESSES["a"], ADDRESSES["b"]]
     assert grant_in(fault.advice) == grant_in(summary.advice) == {"src": both, "dst": both, "ip": ["udp:5180"]}
     assert ("a", "b") not in gather(fleet.engine, fleet.now, "").pairs

@@ -43,7 +43,7 @@ def test_problem_is_one_fault_of_its_node_and_a_note_in_the_forecast(access, sev
     fleet = fleet_with(access)
     view = view_of(fleet)
     [fault] = view.faults
-    assert (fault.kind, fault.nodes, fault.severity, view.severity) == ("access", ("a2",), severity, severity)
+    assert (fault.kind, fault.nodes, fault.severity, view.severity) == ("machine", ("a2",), severity, severity)
     assert [node.label for node in view.nodes if node.name == "a2"] == [fault.label]
     assert expected in f"{fault.text} {fault.advice}"
     assert any(expected in note for note in fleet.survival().notes)
