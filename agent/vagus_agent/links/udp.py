@@ -478,10 +478,14 @@ def _open_bound_socket(main: socket.socket, interface: str, peer: tuple[str, int
         for sharing in (main, sock):
             sharing.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind(main.getsockname())
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
         sock.connect((peer[0], _DISCARD_PORT))
     except OSError:
         sock.close()
         raise
+    finally:
+        # Otherwise any local program could bind the port too, and take the probes.
+        main.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
     return sock
 
 

@@ -141,3 +141,7 @@ def test_ipv6_probes_leave_from_the_probe_port_which_still_gets_the_replies() ->
             assert main.recv(16) == b"echo"
             with pytest.raises(OSError, match="another vagus-agent"):
                 udp._open_socket(ip_address("fd99::1"), 5180)
+            with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as other:
+                other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                with pytest.raises(OSError, match="in use"):
+                    other.bind(("fd99::1", 5180))
