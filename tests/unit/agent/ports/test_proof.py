@@ -143,7 +143,7 @@ def test_port_that_the_tailnet_closes_is_neither_blocked_nor_reported(closed_on:
     assert not pair.proof.refused()
 
 
-def test_blocked_port_is_released_once_the_peer_says_that_the_tailnet_closes_it() -> None:
+def test_blocked_port_is_released_when_the_peer_reports_that_the_tailnet_closes_it() -> None:
     pair = PortCheckHarness()
     pair.filters = {"overlay": SynOutcome.UNANSWERED}
     assert pair.run(110) == {"overlay"}

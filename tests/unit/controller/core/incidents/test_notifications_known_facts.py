@@ -117,13 +117,13 @@ def etcd_fleet() -> Fleet:
 
 
 @pytest.mark.parametrize(
-    ("cluster", "said"), [("restored", "belongs to another cluster"), ("original", "a different etcd member runs on c")]
+    ("cluster", "phrase"), [("restored", "belongs to another cluster"), ("original", "a different etcd member runs on c")]
 )
-def test_headline_does_not_call_a_restored_etcd_member_silent(cluster: str, said: str) -> None:
+def test_headline_does_not_call_a_restored_etcd_member_silent(cluster: str, phrase: str) -> None:
     fleet = etcd_fleet()
     fleet.extra["c"] = {"etcd": build.member("c", cluster_id=cluster, member_id="id-new", applied_index=1)}
     fleet.run(5)
-    assert said in fleet.fault.text
+    assert phrase in fleet.fault.text
     assert "does not answer" not in fleet.fault.text
     assert "etcd is running" not in fleet.fault.advice
     assert fleet.fault.label == "Check etcd"
