@@ -93,10 +93,10 @@ def test_the_agent_cannot_read_the_fleet_key(fleet):
 
 
 def test_joining_node_detects_conflicts_with_networks_and_ports_already_in_use(fleet):
-    fleet.run_on("berlin", "ip link add podman0 up type bridge; ip address add 10.87.200.1/16 dev podman0")
+    fleet.run_on("berlin", "ip link add podman0 up type bridge; ip address add 10.88.200.1/16 dev podman0")
     fleet.run_on("berlin", "wireguard-go other >/dev/null 2>&1; wg set other listen-port 51820; ip link set other up")
     line = fleet.run_on("austin", "vagusctl nodes add berlin").strip()
-    assert "overlaps 10.87.0.0/16, which podman0 uses" in fleet.run_on("berlin", line, fails=True)
+    assert "overlaps 10.88.0.0/16, which podman0 uses" in fleet.run_on("berlin", line, fails=True)
     fleet.run_on("berlin", "test ! -e /opt/vagus; ip link del podman0")
     output = fleet.run_on("berlin", line)
     assert "with the service address 10.99.0.3." in output
