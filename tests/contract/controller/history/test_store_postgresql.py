@@ -23,7 +23,7 @@ SUITE: tuple[Callable[..., None], ...] = (
     suite.test_recorded_entries_are_readable_immediately_and_after_restart,
     suite.test_rows_are_written_to_disk_without_stopping_the_store,
     suite.test_ledger_outcome_can_be_updated_before_and_after_flush,
-    suite.test_ledger_entries_left_open_by_previous_run_are_closed,
+    suite.test_ledger_entries_left_open_by_previous_run_can_be_closed,
     suite.test_event_paging_spans_rows_on_disk_and_in_memory,
     suite.test_subject_filter_includes_related_pairs_and_links,
     suite.test_store_keeps_any_text_and_replaces_nul_bytes,
