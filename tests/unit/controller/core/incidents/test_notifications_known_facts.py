@@ -117,7 +117,8 @@ def etcd_fleet() -> Fleet:
 
 
 @pytest.mark.parametrize(
-    ("cluster", "phrase"), [("restored", "belongs to another cluster"), ("original", "a different etcd member runs on c")]
+    ("cluster", "phrase"),
+    [("restored", "belongs to another cluster"), ("original", "a different etcd member runs on c")],
 )
 def test_headline_does_not_call_a_restored_etcd_member_silent(cluster: str, phrase: str) -> None:
     fleet = etcd_fleet()
