@@ -21,12 +21,14 @@ GO: Final = "1.26.8"
 _OMITTED_FEATURES: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
 
 
-def programs() -> Path:
+def programs(version: str = VERSION) -> Path:
     """Return the folder with tailscale, tailscaled and control. Building them on first use takes some minutes."""
-    return build(Path(__file__).with_name("control"), f"tailscale-{VERSION}", "tailscale", "tailscaled")
+    return build(
+        Path(__file__).with_name("control"), f"tailscale-{version}", "tailscale", "tailscaled", version=version
+    )
 
 
-def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
+def build(module: Path, label: str = "", *tailscale_programs: str, version: str = VERSION) -> Path:
     """Build one of our Go modules and the named Tailscale programs if needed, and return their cache folder."""
 
     def compile_into(folder: Path) -> None:
@@ -34,8 +36,8 @@ def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
         # Build at low priority, because other tests may be running.
         go = ("nice", "-n", "19", _go())
         tags = ",".join(f"ts_omit_{part}" for part in _OMITTED_FEATURES)
-        if packages := [f"tailscale.com/cmd/{name}@{VERSION}" for name in tailscale_programs]:
-            _run(*go, "install", "-tags", tags, *packages, cwd=folder, GOBIN=str(folder))
+        if packages := [f"tailscale.com/cmd/{name}@{version}" for name in tailscale_programs]:
+            _run(*go, "install", "-tags", tags, *packages, cwd=folder, GOBIN=str(folder), GOTOOLCHAIN="auto")
         _run(*go, "build", "-buildvcs=false", "-tags", tags, "-o", str(folder / module.name), ".", cwd=module)
 
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(module.iterdir()))).hexdigest()

@@ -1,0 +1,42 @@
+"""Tests the access rules on a version of Tailscale that shows them only to root."""
+
+from __future__ import annotations
+
+from access_samples import filter_rule
+from vagus_agent.overlay.netmap import ROOT_SOCKET
+from vagus_lab.fleet import node, until
+from vagus_lab.tailscale.cluster import ClusterLab
+from vagus_lab.tailscale.policy import Attempt, answered, serve, set_rules
+from vagus_lab.tailscale.programs import programs
+
+OPEN, CLOSED = 7101, 7102
+
+
+class NewTailscaleLab(ClusterLab):
+    tailscale_version = "v1.106.5"
+
+
+def test_backup_stays_closed_with_an_error_until_the_root_socket_gives_the_rules():
+    with NewTailscaleLab([], size=3, etcd=False) as lab:
+        vps, a1 = lab["vps"], lab["a1"]
+        lab.start_broker()
+        lab.start_controller()
+        lab.start_agents("vps", "a1")
+
+        def report():
+            return node(lab, "a1")["report"] or {"links": []}
+
+        until(lambda: [link["state"] for link in report().get("links", ())] == ["up", "up"], lambda: str(report()))
+        assert report()["access"]["state"] == "no-rules"
+        assert ROOT_SOCKET in report()["access"]["read_error"]
+        serve(a1, [a1.backup], [OPEN, CLOSED])
+        allowed, refused = (Attempt("vps", "tcp", vps.backup, a1.backup, port) for port in (OPEN, CLOSED))
+        assert not answered(lab, [allowed, refused])
+
+        # This does what vagus-netmap.socket does. tests/rollout runs the unit itself.
+        command = [str(programs(lab.tailscale_version) / "tailscale"), "debug", "netmap"]
+        a1.spawn(["systemd-socket-activate", "--accept", "--inetd", f"--listen={ROOT_SOCKET}", *command], name="netmap")
+        set_rules(lab, {"a1": [filter_rule([vps.service], first=OPEN)]})
+        until(lambda: answered(lab, [allowed]), "the allowed port answers")
+        assert not answered(lab, [refused])
+        until(lambda: report()["access"] == {"state": "enforced"}, lambda: str(report()["access"]))
