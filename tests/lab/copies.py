@@ -95,6 +95,6 @@ def assert_arrives(*streams: TcpStream | UdpStream, for_s: float = 0.5) -> None:
 
 
 def assert_blocked(*streams: TcpStream | UdpStream) -> None:
-    """Assert that the streams deliver nothing that is sent from now on. Copies would start within 50 ms."""
+    """Assert that the streams deliver nothing that is sent from now on. Copies would start well within 1 s."""
     since = time.monotonic()
     assert_holds(lambda: all(last_sent(stream) < since for stream in streams), 1.0, "a packet got through")

@@ -33,11 +33,8 @@ from vagus_lab.harness.services import Settings
 PAIR = ("pi1", "pi2")
 ALWAYS_PORT = 14000
 INTERVAL_S = 0.05
-# The receiver recognizes a packet's second arrival for one second, and kernel timers are slightly coarse.
-DUPLICATE_WINDOW_S = 0.9
-# wireguard-go merges datagrams that it receives in one batch, and the receiver cannot match a merged packet with its
-# twins (see docs/limits.md). It does not merge datagrams with different TTLs.
-UNMERGEABLE_TTLS = (64, 63)
+# The receiver recognizes a packet's second arrival for three seconds, and kernel timers are slightly coarse.
+DUPLICATE_WINDOW_S = 2.9
 
 
 @pytest.fixture(scope="module")
@@ -102,8 +99,8 @@ def assert_each_datagram_arrives_once(stream: UdpStream, first: int) -> None:
 def test_port_that_is_always_copied_neither_loses_nor_duplicates_datagrams(lab: Lab) -> None:
     with (
         frozen(lab),
-        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT, ttls=UNMERGEABLE_TTLS) as udp4,
-        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT, ttls=UNMERGEABLE_TTLS, ipv6=True) as udp6,
+        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT) as udp4,
+        UdpStream(lab, *PAIR, interval_s=0.02, port=ALWAYS_PORT, ipv6=True) as udp6,
     ):
         first = {stream: stream.arrivals()[-1].seq for stream in (udp4, udp6)}
         assert_arrives(udp4, udp6)
@@ -120,7 +117,11 @@ def test_dead_overlay_is_reported_and_left_and_the_api_shows_what_the_copies_car
         return sender["sent"], receiver["rescued"], pair(lab, *PAIR)["copies"]["rescued"]
 
     before = counts()
-    with traffic(lab, ALWAYS_PORT) as always_copied, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
+    with (
+        traffic(lab, ALWAYS_PORT) as always_copied,
+        TcpStream(lab, *PAIR),
+        UdpStream(lab, *PAIR, interval_s=0.02) as udp,
+    ):
         with frozen(lab):
             assert_arrives(udp, *always_copied, for_s=0.0)
             lab.cut("overlay", *PAIR)

@@ -234,15 +234,20 @@ def test_traffic_to_a_lan_fails_over_through_three_paths_without_breaking_connec
 
 def test_copies_carry_traffic_to_and_from_a_lan(three: FleetWithLan) -> None:
     lab = three.lab
-    with frozen(lab), three.tcp("pi1", "lan", ipv6=True) as inward, three.udp("lan", "pi1") as outward:
+    with (
+        frozen(lab),
+        three.tcp("pi1", "lan", ipv6=True) as inward,
+        three.tcp("lan", "pi1") as outward,
+        three.udp("lan", "pi1") as datagrams,
+    ):
         lab.cut("overlay", *PAIR)
-        assert_arrives(inward, outward)
+        assert_arrives(inward, outward, datagrams)
         lab.restore("overlay")
 
 
 def test_metered_path_gets_no_copies(three: FleetWithLan) -> None:
     lab = three.lab
-    with three.udp(*PAIR) as stream:
+    with three.tcp(*PAIR), three.udp(*PAIR) as stream:
         lab.cut("backup", *PAIR)
         until(
             lambda: [end["state"] for end in pair(lab, *PAIR)["copies"]["ends"]] == ["metered", "metered"],

@@ -16,7 +16,7 @@ from vagus_lab.harness.hosts import HERE
 from vagus_lab.tailscale.fleet import TailscaleLab
 
 SENDER, RECEIVER = PAIR = ("vps", "pi1")
-# Packets to the first port are copied while they get no answer, and packets to the second port are always copied.
+# Packets to the first port are copied while the path is in doubt, and packets to the second port are always copied.
 ON_DOUBT, ALWAYS = PORTS = (14000, 14001)
 PORT_CASES = pytest.mark.parametrize("port", PORTS, ids=["on doubt", "always"])
 
@@ -92,9 +92,11 @@ def never_delivered(lab: TailscaleLab, port: int) -> Iterator[None]:
 def test_copies_carry_allowed_traffic_but_not_traffic_that_the_acl_refuses(lab: TailscaleLab, port: int) -> None:
     lab.refuse_ports(lab[RECEIVER], port)
     with frozen(lab), counting_copies(lab, port), never_delivered(lab, port):
-        until_copies_reach_receiver(lab)
+        if port == ALWAYS:
+            until_copies_reach_receiver(lab)
         with (
             TcpStream(lab, *PAIR) as tcp,
+            TcpStream(lab, *PAIR, ipv6=True),
             UdpStream(lab, *PAIR, interval_s=0.05) as udp,
             UdpStream(lab, *PAIR, interval_s=0.05, ipv6=True) as udp6,
         ):
@@ -104,8 +106,8 @@ def test_copies_carry_allowed_traffic_but_not_traffic_that_the_acl_refuses(lab: 
             lab.restore("overlay")
 
 
-@PORT_CASES
-def test_running_udp_flow_stops_when_the_acl_is_tightened(lab: TailscaleLab, port: int) -> None:
+def test_running_udp_flow_stops_when_the_acl_is_tightened(lab: TailscaleLab) -> None:
+    port = ALWAYS
     # The agents keep running, so that their probes are the only other packets on the overlay.
     with (
         frozen(lab, agents=False),

@@ -1,4 +1,4 @@
-"""The nftables expressions that read and mark packets, shared by `sending` and `receiving`.
+"""The nftables expressions that read and mark packets, shared by the other modules.
 
 A packet that is copied and its copy are called twins. The sender marks both in the DSCP field of the IP header, and the
 receiver resets the field to 0. The three values are from the range that RFC 2474 reserves for local use.
@@ -7,18 +7,19 @@ receiver resets the field to 0. The three values are from the range that RFC 247
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterator
 from typing import Final
 
+from vagus_agent.copies.notifications import Notification
 from vagus_agent.kernel import nft_sets
 from vagus_agent.kernel import nftables as nft
+from vagus_agent.kernel.netlink import attribute
 from vagus_agent.kernel.nft_matches import (
     INTERFACE_NAME_BYTES,
     META_IIFNAME,
     META_L4PROTO,
     META_OIFNAME,
-    TCP_SYN,
     VXLAN_PORTS,
-    has_tcp_flags,
     is_protocol,
     is_udp_to,
 )
@@ -33,11 +34,22 @@ _COPY_BITS: Final = _DSCP_BITS & ~(COPY ^ ASKING_COPY)
 _META_RANDOM: Final = 24
 _IPV4_CHECKSUM: Final = 10
 
-# After a packet arrives, its sender counts as answering for this long, in milliseconds.
-_HEARD_MS: Final = 20
+# For each IP version: the position of the TTL in the header, and ICMP's number and type for "destination unreachable".
+_TTL_OFFSET: Final = {4: 8, 6: 7}
+_ICMP: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
+_UNREACHABLE: Final = {4: 3, 6: 1}
+_ICMP_HEADER_BYTES: Final = 8
+# `vary_ttl` uses only lower values, so that a routing loop still ends. Their number is prime, so that flows which take
+# turns do not each get a fixed one.
+_USUAL_TTLS, _TWIN_TTLS = (62, 128), range(45, 62)
+_MAX_NOTIFICATIONS_PER_S: Final = 10
+
+# An address counts as silent if no packet has arrived from it for this many milliseconds.
+SILENT_MS: Final = 70
+# How long originals count as missing after the last copy, in milliseconds. See `receiving`.
+_MISSING_MS: Final = 2_000
 # How long a node copies its packets after the peer's last request, in milliseconds.
 _ASKED_MS: Final = 200
-_HOUR_MS: Final = 3_600_000
 
 
 class PacketFields:
@@ -53,13 +65,12 @@ class PacketFields:
             meta_field(META_OIFNAME, INTERFACE_NAME_BYTES, nft_sets.INTERFACE_NAME),
         )
         # The addresses from which a packet has just arrived on an interface.
-        self.heard = TimedSet("heard", self.incoming, _HEARD_MS)
-        # The addresses that have not answered on an interface since a packet was sent to them.
-        self.waiting = TimedSet("waiting", self.incoming, _HOUR_MS)
-        # The waiting addresses to which another packet was sent after the time for an answer had passed.
-        self.doubted = TimedSet("doubted", self.incoming, _HOUR_MS)
+        self.heard = TimedSet("heard", self.incoming, SILENT_MS)
+        # The addresses from which copies arrive, but no originals.
+        self.missing = TimedSet("originals-missing", (self.source,), _MISSING_MS)
         # The addresses that have asked for copies.
         self.asked = TimedSet("asked", (self.source,), _ASKED_MS)
+        self.sets = (self.heard, self.missing, self.asked)
         # The position of the DSCP field in the first two bytes of the IP header.
         self._dscp_shift = 2 if version == 4 else 6
 
@@ -71,8 +82,30 @@ class PacketFields:
 
     def set_dscp(self, value: int) -> bytes:
         other_bits = bytes(byte ^ 0xFF for byte in self._shifted(_DSCP_BITS))
-        checksum = nft.u32(6, 1) + nft.u32(7, _IPV4_CHECKSUM) if self.version == 4 else b""
-        return nft.payload(0, 2) + nft.masked(other_bits, self._shifted(value)) + _write_two_bytes(0, checksum)
+        return nft.payload(0, 2) + nft.masked(other_bits, self._shifted(value)) + self._write(0, 2)
+
+    def refuses_copy(self) -> bytes:
+        """Match an ICMP error that says that a copy could not be delivered."""
+        error = nft.payload(0, 1, nft.TRANSPORT_HEADER) + nft.equals(bytes([_UNREACHABLE[self.version]]))
+        quoted = nft.payload(_ICMP_HEADER_BYTES, 2, nft.TRANSPORT_HEADER) + nft.masked(self._shifted(_COPY_BITS))
+        return is_protocol(_ICMP[self.version]) + error + quoted + nft.equals(self._shifted(COPY))
+
+    def has_usual_ttl(self) -> bytes:
+        """Match a TTL that a system would choose by default. Other values have a meaning, as in traceroute."""
+        lowest, highest = (bytes([ttl]) for ttl in _USUAL_TTLS)
+        ttl = nft.payload(_TTL_OFFSET[self.version], 1)
+        return ttl + nft.compare(nft.AT_LEAST, lowest) + nft.compare(nft.AT_MOST, highest)
+
+    def vary_ttl(self) -> Iterator[bytes]:
+        """Yield the rules of a chain that gives each packet another TTL than the one before it.
+
+        Tailscale and wireguard-go merge datagrams that arrive together and have equal headers. A merged packet would
+        match none of its twins, so its datagrams would be delivered twice. Each TTL has its own rule, because `nft`
+        cannot read back a rule that writes a counter into the header.
+        """
+        for index, ttl in enumerate(_TWIN_TTLS):
+            write = nft.load(bytes([ttl])) + self._write(_TTL_OFFSET[self.version], 1)
+            yield nft.every_nth_packet(len(_TWIN_TTLS) - index) + write + nft.verdict(nft.RETURN)
 
     def give_id(self) -> bytes:
         """Make an IPv6 packet distinguishable from an equal one, by putting 16 random bits into its flow label.
@@ -80,7 +113,7 @@ class PacketFields:
         IPv4 packets already have an ID.
         """
         random = nft_sets.hashed((meta_field(_META_RANDOM, 4, nft_sets.NUMBER),))
-        return b"" if self.version == 4 else random.load(nft.REGISTER) + _write_two_bytes(2)
+        return b"" if self.version == 4 else random.load(nft.REGISTER) + self._write(2, 2)
 
     def flow_keys(self) -> list[tuple[bytes, Key]]:
         """Return the keys that identify a packet's flow, each with the condition under which it applies.
@@ -88,7 +121,7 @@ class PacketFields:
         ICMP has no ports, so its type and code take their place. vxlan packets get a second key without the
         source port, because that port changes when a TCP connection inside the tunnel retransmits.
         """
-        icmp = socket.IPPROTO_ICMP if self.version == 4 else socket.IPPROTO_ICMPV6
+        icmp = _ICMP[self.version]
         protocol = meta_field(META_L4PROTO, 1, nft_sets.PROTOCOL)
         first, second = (packet_field(nft.TRANSPORT_HEADER, offset, 2, nft_sets.PORT) for offset in (0, 2))
         return [
@@ -119,12 +152,14 @@ class PacketFields:
     def _shifted(self, value: int) -> bytes:
         return (value << self._dscp_shift).to_bytes(2)
 
+    def _write(self, offset: int, length: int) -> bytes:
+        """Write the register to the IP header."""
+        position = nft.u32(2, nft.NETWORK_HEADER) + nft.u32(3, offset) + nft.u32(4, length)
+        checksum = nft.u32(6, 1) + nft.u32(7, _IPV4_CHECKSUM) if self.version == 4 else b""
+        return nft.expression("payload", nft.u32(5, nft.REGISTER), position, checksum)
 
-def is_syn() -> bytes:
-    return has_tcp_flags(TCP_SYN, TCP_SYN)
 
-
-def _write_two_bytes(offset: int, checksum: bytes = b"") -> bytes:
-    """Write the register to the IP header."""
-    position = nft.u32(2, nft.NETWORK_HEADER) + nft.u32(3, offset) + nft.u32(4, 2)
-    return nft.expression("payload", nft.u32(5, nft.REGISTER), position, checksum)
+def notify(group: int, notification: Notification) -> bytes:
+    """Send the agent a notification through an NFLOG group."""
+    limit = nft.expression("limit", nft.u64(1, _MAX_NOTIFICATIONS_PER_S), nft.u64(2, 1))
+    return limit + nft.expression("log", attribute(1, group.to_bytes(2)), attribute(2, notification.to_text()))

@@ -9,8 +9,12 @@ from vagus_agent.config import Config, Network
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.overlay.mtu import route_mtus
 from vagus_agent.routing.layout import destinations
-from vagus_protocol.messages import CopyState
+from vagus_protocol.messages import CopyState, LinkState
 from vagus_protocol.usability import Usability
+
+# A time in the kernel's rules is updated only when it is wrong by more than this many milliseconds and by this share.
+# Otherwise jitter would rewrite the rules all the time.
+_TOLERANCE_MS, _TOLERANCE_SHARE = 25, 0.15
 
 
 class TableLayout(NamedTuple):
@@ -47,9 +51,16 @@ class CopyRoute(NamedTuple):
     interface: str
     standby: str
     standby_index: int
-    # The size limit for copies, if the standby's MTU is the smaller one. A larger copy would cause an ICMP error, which
-    # would lower the MTU of the working path too.
-    max_bytes: int | None = None
+    # The smaller of the two paths' MTUs.
+    mtu: int
+    # If True, `mtu` also limits TCP packets that the kernel would split later. A copy that is too large for the standby
+    # would cause an ICMP error, which would lower the MTU of the working path too.
+    standby_is_narrower: bool = False
+    # The path's usual round trip, and how much sooner than its original a copy usually arrives.
+    round_trip_ms: int = 0
+    lead_ms: int = 0
+    # True while the path carries traffic and its probes get no answer, although the peer answers on another path.
+    probe_lost: bool = False
 
 
 class PeerPlan(NamedTuple):
@@ -105,12 +116,14 @@ def plan_peer(
     if not peer_accepts:
         return PeerPlan(CopyState.PEER_UNSUPPORTED)
     routes = []
-    for path in (link.path for link in links if link.path in devices):
-        interface = paths[path].interface
+    by_path, before = {link.path: link for link in links}, {(route.path, route.standby): route for route in previous}
+    for link in (link for link in links if link.path in devices):
+        path, interface = link.path, paths[link.path].interface
         standby = next((name for name in working if paths[name].interface != interface and not paths[name].metered), "")
         if standby:
-            max_bytes = mtus[standby] if mtus[standby] < mtus[path] else None
-            routes.append(CopyRoute(path, interface, standby, devices[standby].ifindex, max_bytes))
+            mtu, narrower = min(mtus[standby], mtus[path]), mtus[standby] < mtus[path]
+            route = CopyRoute(path, interface, standby, devices[standby].ifindex, mtu, narrower)
+            routes.append(_with_measurements(route, link, by_path[standby], before.get((path, standby))))
     if any(route.path == current_path for route in routes):
         state = CopyState.READY
     elif any(paths[name].metered for name in working if name != current_path):
@@ -118,3 +131,21 @@ def plan_peer(
     else:
         state = CopyState.NO_STANDBY
     return PeerPlan(state, tuple(routes))
+
+
+def _with_measurements(route: CopyRoute, link: LinkMonitor, standby: LinkMonitor, old: CopyRoute | None) -> CopyRoute:
+    round_trip_s = link.rtt or 0.0
+    lead_s = max(round_trip_s - (standby.rtt or 0.0), 0.0) / 2
+    unanswered = link.state in (LinkState.SUSPECT, LinkState.DOWN) and not link.all_silent
+    return route._replace(
+        round_trip_ms=_steady_ms(round_trip_s, old.round_trip_ms if old else None),
+        lead_ms=_steady_ms(lead_s, old.lead_ms if old else None),
+        probe_lost=unanswered and link.carries and link.in_use,
+    )
+
+
+def _steady_ms(seconds: float, old_ms: int | None) -> int:
+    new_ms = round(seconds * 1000)
+    if old_ms is not None and abs(new_ms - old_ms) <= max(_TOLERANCE_MS, _TOLERANCE_SHARE * old_ms):
+        return old_ms
+    return new_ms

@@ -9,16 +9,23 @@ so this also works for vxlan.
 A rule can also change while a flow is running. The flow then arrives only as copies, although the path still delivers
 other packets from the peer, such as probes. After a few seconds of this, the flow loses its admission. If the path
 delivers nothing at all, it has failed, and the copies keep the flow admitted.
+
+A sender's doubt can be wrong, so the receiver needs its own evidence. It delivers a copy only if the originals are
+*missing*: an earlier copy has arrived, and no original has followed in the time that the slower path needs. On a
+healthy path, programs therefore get only originals. There are two exceptions. Ports that are always copied must lose
+nothing. TCP discards duplicates by itself, so it gets every admitted copy, and no original is ever withheld from it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import socket
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_agent.copies import packets
+from vagus_agent.copies.evidence import ANSWER_CHAIN
 from vagus_agent.copies.packets import PacketFields
-from vagus_agent.copies.plan import TableLayout
+from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nft_sets
 from vagus_agent.kernel import nftables as nft
@@ -36,7 +43,10 @@ _WORKING_MS: Final = 2_000
 # that a failed path is recognized first.
 _GRACE_MS: Final = 3_000
 # How long the receiver waits for a packet's twin. A later twin is delivered as a duplicate.
-_TWIN_MS: Final = 1_000
+_TWIN_MS: Final = 3_000
+# How much later than its copy an original may arrive, beyond the usual difference between the two paths.
+_JITTER_MS: Final = 20
+_HOLD_CHAIN: Final = "hold-copy"
 
 
 def first_counter(peer: str) -> str:
@@ -45,7 +55,7 @@ def first_counter(peer: str) -> str:
 
 
 def late_counter(peer: str) -> str:
-    """Return the name of the counter for originals that were dropped, because their copy had been delivered."""
+    """Return the name of the counter for originals that arrived after their copy had been delivered."""
     return f"late/{peer}"
 
 
@@ -69,8 +79,12 @@ class ReceivingRules:
         self._originals = TimedSet("seen-originals", twin, _TWIN_MS)
         self._copies = TimedSet("seen-copies", twin, _TWIN_MS)
         self._either = TimedSet("seen-either", twin, _TWIN_MS)
+        # The addresses from which an original has just arrived, and those whose next original may still be on its way.
+        self._flowing = TimedSet("flowing", (fields.source,), packets.SILENT_MS)
+        self._expected = TimedSet("expected", (fields.source,), _JITTER_MS)
         flow_sets = (*self._admitted.values(), self._bridged, self._in_grace)
-        self.sets = (*flow_sets, self._working, self._originals, self._copies, self._either)
+        twin_sets = (self._originals, self._copies, self._either)
+        self.sets = (*flow_sets, *twin_sets, self._working, self._flowing, self._expected)
 
     def chains(self) -> Iterator[ChainRules]:
         fields = self._fields
@@ -81,18 +95,45 @@ class ReceivingRules:
         yield ENTRY_CHAIN, [*by_peer, fields.is_copy() + nft.verdict(nft.DROP)]
         for number, peer in enumerate(self._layout.peers):
             yield from self._peer_chains(peer, number)
-        key = fields.incoming
-        stop_waiting = fields.waiting.has(key) + fields.waiting.remove(key) + fields.doubted.remove(key)
-        yield "note-answer", [fields.heard.renew(key), stop_waiting]
+            yield self.wait_rules(peer, ())
+        yield self.port_rules(())
+        yield "note-copy", self._record_twin(self._copies, self._originals, nft.verdict(nft.DROP))
         yield "note-original", list(self._note_original())
         yield "check-copy", list(self._check_copy())
         for admitted in self._admitted.values():
             yield from self._admission_chains(admitted)
 
+    def wait_rules(self, peer: str, routes: Sequence[CopyRoute]) -> ChainRules:
+        """Return the chain that starts the wait for an original when the first copy arrives."""
+        source = (self._fields.source,)
+        first = self._flowing.lacks(source) + self._fields.missing.lacks(source)
+        on_faster_path = (
+            matches.arrived_on(route.interface, negated=True)
+            + first
+            + self._expected.renew(source, _JITTER_MS + route.lead_ms)
+            for route in routes
+            if route.lead_ms
+        )
+        rules = [first + self._expected.renew(source), *on_faster_path]
+        return f"wait/{peer}", [*rules, nft.verdict(nft.GOTO, _HOLD_CHAIN)]
+
+    def port_rules(self, always_ports: Iterable[int]) -> ChainRules:
+        """Return the chain that drops a copy unless its original is missing."""
+        missing, source = self._fields.missing, (self._fields.source,)
+        deliver, drop = nft.verdict(nft.RETURN), nft.verdict(nft.DROP)
+        return _HOLD_CHAIN, [
+            *(matches.has_port(port, source=side) + deliver for port in always_ports for side in (False, True)),
+            self._flowing.lacks(source) + missing.renew(source),
+            matches.is_protocol(socket.IPPROTO_TCP) + deliver,
+            missing.lacks(source) + drop,
+            self._expected.has(source) + drop,
+        ]
+
     def _peer_chains(self, peer: str, number: int) -> Iterator[ChainRules]:
         fields, interfaces = self._fields, self._layout.interfaces
         keys = {name: (nft_sets.constant(number * len(interfaces) + index),) for index, name in enumerate(interfaces)}
-        drop_late = nft.count(late_counter(peer)) + nft.verdict(nft.DROP)
+        not_tcp, count_late = matches.is_protocol(socket.IPPROTO_TCP, negated=True), nft.count(late_counter(peer))
+        drop = not_tcp + nft.verdict(nft.DROP)
         yield (
             f"from/{peer}",
             [
@@ -100,8 +141,8 @@ class ReceivingRules:
                 *(matches.arrived_on(interface) + self._working.renew(key) for interface, key in keys.items()),
                 nft.verdict(nft.JUMP, "note-original"),
                 fields.has_dscp(packets.ORIGINAL, negated=True) + nft.verdict(nft.ACCEPT),
-                *self._for_twins(lambda twin: self._copies.has(twin) + drop_late),
-                *self._record_twin(self._originals, self._copies, drop_late),
+                *self._for_twins(lambda twin: self._copies.has(twin) + count_late + drop),
+                *self._record_twin(self._originals, self._copies, not_tcp + count_late + nft.verdict(nft.DROP)),
                 fields.set_dscp(0),
             ],
         )
@@ -111,19 +152,22 @@ class ReceivingRules:
             + nft.verdict(nft.JUMP, f"revoke/{self._admitted[interface].name}")
             for interface, key in keys.items()
         )
-        deliver = nft.count(first_counter(peer)) + fields.set_dscp(0)
-        yield f"copy-from/{peer}", [*revoke, nft.verdict(nft.JUMP, "check-copy"), deliver]
+        checks = (nft.verdict(nft.JUMP, chain) for chain in ("check-copy", f"wait/{peer}", "note-copy"))
+        # A TCP copy keeps its mark, so that the sending rules can recognize a reset that it causes.
+        yield f"copy-from/{peer}", [*revoke, *checks, nft.count(first_counter(peer)) + not_tcp + fields.set_dscp(0)]
 
     def _note_original(self) -> Iterator[bytes]:
         yield matches.is_udp_to(self._layout.probe_port) + nft.verdict(nft.ACCEPT)
-        yield nft.verdict(nft.JUMP, "note-answer")
+        missing, source = self._fields.missing, (self._fields.source,)
+        yield self._flowing.renew(source) + missing.has(source) + missing.remove(source)
+        yield nft.verdict(nft.JUMP, ANSWER_CHAIN)
         for interface, admitted in self._admitted.items():
             yield matches.arrived_on(interface) + nft.verdict(nft.GOTO, f"admit/{admitted.name}")
 
     def _check_copy(self) -> Iterator[bytes]:
-        """Yield the rules that drop a copy, or return to the peer's chain if the copy may be delivered."""
+        """Yield the rules that drop a copy, or return to the peer's chain if the copy's flow is admitted."""
         fields = self._fields
-        yield nft.verdict(nft.JUMP, "note-answer")
+        yield nft.verdict(nft.JUMP, ANSWER_CHAIN)
         yield fields.has_dscp(packets.ASKING_COPY) + fields.asked.renew((fields.source,))
         yield from self._for_twins(lambda twin: self._originals.has(twin) + nft.verdict(nft.DROP))
         for interface, admitted in self._admitted.items():
@@ -151,8 +195,7 @@ class ReceivingRules:
 
         yield f"admit/{admitted.name}", self._for_flows(admit)
         yield f"revoke/{admitted.name}", self._for_flows(revoke)
-        note_copy = self._record_twin(self._copies, self._originals, nft.verdict(nft.DROP))
-        yield f"pass/{admitted.name}", [*self._for_flows(start_grace), *self._for_flows(prolong), *note_copy]
+        yield f"pass/{admitted.name}", [*self._for_flows(start_grace), *self._for_flows(prolong)]
 
     def _record_twin(self, own: TimedSet, other: TimedSet, drop: bytes) -> list[bytes]:
         """Return the rules that record a twin in `own`, after a check has found that `other` does not have it.

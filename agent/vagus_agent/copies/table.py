@@ -45,8 +45,11 @@ def install(layout: TableLayout) -> list[bytes]:
 def set_copying(layout: TableLayout, routes: Mapping[str, Sequence[CopyRoute]], always_ports: Sequence[int]) -> None:
     """Replace the copy routes of the peers in `routes`, and the ports that are always copied."""
     for version in layout.versions:
-        rules = sending.SendingRules(layout, PacketFields(version))
-        chains = [rules.port_rules(always_ports), *(rules.peer_rules(*item) for item in routes.items())]
+        fields = PacketFields(version)
+        sender, receiver = sending.SendingRules(layout, fields), receiving.ReceivingRules(layout, fields)
+        chains = [sender.port_rules(always_ports), receiver.port_rules(always_ports)]
+        for peer, peer_routes in routes.items():
+            chains += [*sender.peer_chains(peer, peer_routes), receiver.wait_rules(peer, peer_routes)]
         flush = ((nft.DELETE_RULE, attribute(1, TABLE) + attribute(2, chain)) for chain, _ in chains)
         nft.commit(_FAMILIES[version], *flush, *_rule_steps(chains))
 
@@ -91,19 +94,21 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
     table = attribute(1, TABLE)
     sender, receiver = sending.SendingRules(layout, fields), receiving.ReceivingRules(layout, fields)
     yield from nft.recreate_table(TABLE)
-    for timed_set in (fields.heard, fields.waiting, fields.doubted, fields.asked, *sender.sets, *receiver.sets):
+    for timed_set in (*fields.sets, *sender.sets, *receiver.sets):
         yield timed_set.create(TABLE)
     for peer in layout.peers:
         for name in _counters(peer):
             yield _NEW_OBJECT, table + attribute(2, name) + nft.u32(3, nft.COUNTER_OBJECT) + nested(4)
-    incoming = [matches.arrived_on(name) + nft.verdict(nft.GOTO, receiving.ENTRY_CHAIN) for name in layout.interfaces]
+    incoming = [matches.arrived_on(name) + nft.verdict(nft.JUMP, receiving.ENTRY_CHAIN) for name in layout.interfaces]
+    # A copy must not keep its mark beyond this node, where it would be taken for a new copy.
+    unmark = [fields.is_copy() + matches.arrived_on(name) + fields.set_dscp(0) for name in layout.interfaces]
     outgoing = [matches.leaves_on(name) + nft.verdict(nft.GOTO, sending.ENTRY_CHAIN) for name in layout.interfaces]
     chains = [*sender.chains(), *receiver.chains()]
     for name, (number, priority) in _HOOKS.items():
         yield nft.filter_chain(TABLE, name, number, priority)
     for name, _ in chains:
         yield nft.NEW_CHAIN, table + attribute(3, name)
-    yield from _rule_steps([*chains, ("input", incoming), ("forward", incoming), ("postrouting", outgoing)])
+    yield from _rule_steps([*chains, ("input", incoming), ("forward", incoming + unmark), ("postrouting", outgoing)])
 
 
 def _rule_steps(chains: Iterable[ChainRules]) -> Iterator[BatchStep]:

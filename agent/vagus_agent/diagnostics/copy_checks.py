@@ -16,7 +16,16 @@ from vagus_protocol.messages import Copies, CopyState, CopySupport
 from vagus_protocol.phrases import join_names
 
 # The kernel modules that the table vagus-copies needs. The kernel loads them when the agent writes the table.
-MODULES: Final = ("nf_tables", "nft_dup_ipv4", "nft_dup_ipv6", "nft_log", "nfnetlink_log", "nft_limit", "nft_hash")
+MODULES: Final = (
+    "nf_tables",
+    "nft_dup_ipv4",
+    "nft_dup_ipv6",
+    "nft_log",
+    "nfnetlink_log",
+    "nft_limit",
+    "nft_hash",
+    "nft_numgen",
+)
 
 _SUBJECT: Final = "copies"
 _FALLBACK: Final = "Failover still works with fast probing, but a cut loses packets until the route has moved"

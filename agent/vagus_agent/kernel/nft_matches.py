@@ -8,9 +8,9 @@ from typing import Final
 from vagus_agent.kernel import nftables as nft
 
 # Keys of the `meta` expression, from linux/netfilter/nf_tables.h.
-META_IIFNAME, META_OIFNAME, META_NFPROTO, META_L4PROTO = 6, 7, 15, 16
+META_LENGTH, META_IIFNAME, META_OIFNAME, META_NFPROTO, META_L4PROTO = 0, 6, 7, 15, 16
 INTERFACE_NAME_BYTES: Final = 16
-TCP_SYN, TCP_ACK = 0x02, 0x10
+TCP_SYN, TCP_RST, TCP_ACK = 0x02, 0x04, 0x10
 # flannel and Cilium use the first port, Calico and Docker the second.
 VXLAN_PORTS: Final = (8472, 4789)
 _TCP_FLAGS_OFFSET: Final = 13
@@ -54,6 +54,14 @@ def has_tcp_flags(flags: int, mask: int, *, negated: bool = False) -> bytes:
     """Match a TCP packet in which exactly `flags` are set, among the flags in `mask`."""
     masked = nft.payload(_TCP_FLAGS_OFFSET, 1, nft.TRANSPORT_HEADER) + nft.masked(bytes([mask]))
     return is_protocol(socket.IPPROTO_TCP) + masked + nft.equals(bytes([flags]), negated=negated)
+
+
+def has_length(operator: int, length: int) -> bytes:
+    """Compare the packet's length with `length`. `operator` is `nft.AT_MOST` or `nft.AT_LEAST`."""
+    # The kernel compares bytes, so the length must be converted to big-endian first.
+    registers = nft.u32(1, nft.REGISTER) + nft.u32(2, nft.REGISTER)
+    to_big_endian = nft.expression("byteorder", registers, nft.u32(3, 1), nft.u32(4, 4), nft.u32(5, 4))
+    return nft.meta(META_LENGTH) + to_big_endian + nft.compare(operator, length.to_bytes(4))
 
 
 def _port(*, source: bool) -> bytes:

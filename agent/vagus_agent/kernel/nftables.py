@@ -161,6 +161,11 @@ def load(value: bytes, register: int = REGISTER) -> bytes:
     return expression("immediate", u32(1, register), nested(2, attribute(1, value)))
 
 
+def every_nth_packet(n: int) -> bytes:
+    """Match one of every `n` packets that reach this expression."""
+    return expression("numgen", u32(1, REGISTER), u32(2, n), u32(3, 0)) + equals(bytes(4))
+
+
 def count(counter: str) -> bytes:
     """Return an expression that adds the packet to a named counter."""
     return expression("objref", u32(1, COUNTER_OBJECT), attribute(2, counter))

@@ -92,22 +92,13 @@ class _Measurement:
 class UdpStream(_Measurement):
     """Sends a datagram every `interval_s` from the service address of host `a` to that of host `b`.
 
-    By default, each stream gets a new destination port. The datagrams use the values in `ttls` in turn.
+    By default, each stream gets a new destination port.
     """
 
     def __init__(
-        self,
-        lab: Lab,
-        a: str,
-        b: str,
-        *,
-        interval_s: float = 0.005,
-        ipv6: bool = False,
-        port: int = 0,
-        ttls: Sequence[int] = (),
+        self, lab: Lab, a: str, b: str, *, interval_s: float = 0.005, ipv6: bool = False, port: int = 0
     ) -> None:
         super().__init__()
-        self._ttls = ttls
         self._a, self._b, self.interval_s = lab[a], lab[b], interval_s
         self._addresses = (self._a.service6, self._b.service6) if ipv6 else (self._a.service, self._b.service)
         self._port = port or next(_ports)
@@ -117,7 +108,7 @@ class UdpStream(_Measurement):
         src, dst = self._addresses
         self._file.touch()
         self._run(self._b, "udp-recv", dst, self._port, self._file)
-        self._run(self._a, "udp-send", src, dst, self._port, self.interval_s, *self._ttls)
+        self._run(self._a, "udp-send", src, dst, self._port, self.interval_s)
         self._wait(self._has_arrivals, DEFAULT_TIMEOUT_S, f"UDP {self._a.name} → {self._b.name}")
 
     def _has_arrivals(self) -> bool:

@@ -1,6 +1,6 @@
 """Generates test traffic in lab hosts, so that `measure.py` can measure interruptions. Standard library only.
 
-    udp-send SRC DST PORT INTERVAL_S [TTL…] send a numbered datagram every interval, using the TTLs in turn
+    udp-send SRC DST PORT INTERVAL_S        send a numbered datagram every interval
     udp-recv ADDRESS PORT FILE              append (seq u32, arrived f64, sent f64) for each datagram
     tcp-serve ADDRESS PORT                  echo every 12-byte chunk as a receipt
     tcp-send SRC DST PORT INTERVAL_S FILE   log one connection as JSON lines: addresses, receipts, final error
@@ -19,7 +19,7 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 ARRIVAL = struct.Struct("<Idd")
 _DATAGRAM = struct.Struct("!Id")
@@ -44,14 +44,11 @@ def _pace(interval_s: float, step: Callable[[int], None]) -> None:
         time.sleep(max(0.0, due - time.monotonic()))
 
 
-def udp_send(src: str, dst: str, port: int, interval_s: float, ttls: Sequence[int]) -> None:
-    ttl_option = (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS) if ":" in dst else (socket.IPPROTO_IP, socket.IP_TTL)
+def udp_send(src: str, dst: str, port: int, interval_s: float) -> None:
     with socket.socket(_family(dst), socket.SOCK_DGRAM) as sock:
         sock.bind((src, 0))
 
         def step(seq: int) -> None:
-            if ttls:
-                sock.setsockopt(*ttl_option, ttls[seq % len(ttls)])
             try:
                 sock.sendto(_DATAGRAM.pack(seq, time.monotonic()), (dst, port))
             except OSError as error:  # There is briefly no route; the receiver counts the datagram as lost.
@@ -182,7 +179,7 @@ def etcd_watch(interval_s: float, timeout_s: float, file: str) -> None:
 def main() -> None:
     command, *args = sys.argv[1:]
     if command == "udp-send":
-        udp_send(args[0], args[1], int(args[2]), float(args[3]), [int(ttl) for ttl in args[4:]])
+        udp_send(args[0], args[1], int(args[2]), float(args[3]))
     elif command == "udp-recv":
         udp_recv(args[0], int(args[1]), args[2])
     elif command == "tcp-serve":

@@ -1,143 +1,40 @@
-"""Tests the rules that copy packets on the real kernel, between two nodes without agents.
-
-The nodes are connected by two veth pairs, `primary` and `standby`. The routes always use `primary`.
-"""
+"""Tests how the kernel copies packets, checks the copies and drops duplicates."""
 
 from __future__ import annotations
 
-import select
 import socket
-import subprocess
 import time
 from contextlib import ExitStack, closing, suppress
 from ipaddress import ip_network
 
 import pytest
 
+from contract.agent.copies.pair import (
+    ALWAYS_PORT,
+    PORT,
+    PROBE_PORT,
+    both_versions,
+    gets_through,
+    open_flow,
+    received,
+    send_until_copied,
+    tcp_pair,
+)
 from contract.netns import Netns
 from vagus_agent.copies import table
 from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, NotificationSocket
 from vagus_agent.copies.plan import CopyRoute, TableLayout
-from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
-
-PROBE_PORT, PORT, ALWAYS_PORT = 5180, 7000, 2380
-FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
-# The chain `cut` breaks a path before the node sees the packet. The chain `input` is the host's firewall.
-FIREWALL = """table inet host {
-  chain cut { type filter hook prerouting priority -400; meta l4proto icmpv6 icmpv6 type 133-136 accept; }
-  chain input { type filter hook input priority 0; }
-}"""
-both_versions = pytest.mark.parametrize("version", [4, 6])
-
-
-def configure(netns, *commands):
-    with netns.inside():
-        subprocess.run(
-            ["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True, timeout=DEFAULT_TIMEOUT_S
-        )
-
-
-class CopyNode:
-    def __init__(self, name, number, stack):
-        self.name, self.number, self.stack = name, number, stack
-        self.netns = stack.enter_context(closing(Netns()))
-        self.addresses = {4: f"10.118.0.{number}", 6: f"fd76::{number}"}
-        self.lan = f"192.168.{number}.0/24"
-        self.netns.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=2", "net.ipv4.ip_forward=1")
-        self.netns.run("nft", FIREWALL)
-
-    def connect(self, peer):
-        self.peer = peer
-        commands = [f"addr add {address} dev lo" + " nodad" * (":" in address) for address in self.addresses.values()]
-        for metric, interface in enumerate(("primary", "standby"), 1):
-            commands += [
-                f"link set {interface} up",
-                f"addr add 10.{metric}.0.{self.number}/24 dev {interface}",
-                f"addr add fd0{metric}::{self.number}/64 dev {interface} nodad",
-                f"route add {peer.lan} via 10.{metric}.0.{peer.number} metric {metric}",
-            ]
-            for version, gateway in ((4, f"10.{metric}.0.{peer.number}"), (6, f"fd0{metric}::{peer.number}")):
-                commands += [
-                    f"neigh add {gateway} lladdr 02:00:00:00:0{metric}:0{peer.number} dev {interface}",
-                    f"route add {peer.addresses[version]} via {gateway} src {self.addresses[version]} metric {metric}",
-                ]
-        configure(self.netns, *commands)
-        networks = tuple(map(ip_network, (*peer.addresses.values(), peer.lan)))
-        self.layout = TableLayout((4, 6), ("primary", "standby"), {peer.name: networks}, PROBE_PORT)
-        with self.netns.inside():
-            table.install(self.layout)
-        self.copy()
-
-    def copy(self, *, enabled=True, max_bytes=None):
-        with self.netns.inside():
-            route = CopyRoute("first", "primary", "second", socket.if_nametoindex("standby"), max_bytes)
-            table.set_copying(self.layout, {self.peer.name: [route] if enabled else []}, [ALWAYS_PORT])
-
-    def counts(self):
-        with self.netns.inside():
-            return table.read_counts(self.layout)[self.peer.name]
-
-    def lose_incoming(self):
-        self.netns.run("nft", "add rule inet host cut iifname primary drop")
-
-    def refuse(self, match):
-        self.netns.run("nft", f"add rule inet host input iifname primary {match} drop")
-
-    def udp(self, port, version=4):
-        own = self.stack.enter_context(self.netns.socket(FAMILIES[version], socket.SOCK_DGRAM))
-        own.bind((self.addresses[version], port))
-        own.connect((self.peer.addresses[version], port))
-        own.settimeout(DEFAULT_TIMEOUT_S)
-        return own
-
-
-@pytest.fixture
-def nodes():
-    with ExitStack() as stack:
-        a, b = CopyNode("a", 1, stack), CopyNode("b", 2, stack)
-        for number, name in enumerate(("primary", "standby"), 1):
-            mac = f"address 02:00:00:00:0{number}:0"
-            a.netns.ip(f"link add {name} {mac}1 type veth peer {name} {mac}2 netns {b.netns.path}")
-        a.connect(b)
-        b.connect(a)
-        yield a, b
-
-
-def open_flow(a, b, port=PORT, version=4):
-    """Return both ends of a UDP flow that has carried one datagram in each direction."""
-    ends = a.udp(port, version), b.udp(port, version)
-    for sender, receiver in (ends, ends[::-1]):
-        sender.send(b"hello")
-        assert receiver.recv(100) == b"hello"
-    return ends
-
-
-def received(receiver):
-    """Return the datagrams that are waiting."""
-    datagrams = []
-    while select.select([receiver], [], [], 0)[0]:
-        datagrams.append(receiver.recv(2000))
-    return datagrams
-
-
-def gets_through(sender, receiver):
-    sender.send(str(time.monotonic_ns()).encode())
-    return bool(received(receiver))
-
-
-def send_until_copied(node, sender, copies):
-    """Send datagrams until `node` has sent `copies` more copies."""
-    target = node.counts().sent + copies
-    until(lambda: sender.send(str(time.monotonic_ns()).encode()) and node.counts().sent >= target, every_s=0.005)
+from vagus_lab.polling import until
 
 
 @both_versions
-def test_one_way_stream_keeps_flowing_after_a_cut(nodes, version):
+def test_one_way_stream_keeps_flowing_after_a_cut_once_a_probe_is_lost(nodes, version):
     a, b = nodes
     sender, receiver = a.udp(PORT, version), b.udp(PORT, version)
     sender.send(b"before")
     assert receiver.recv(100) == b"before"
     b.lose_incoming()
+    a.copy(probe_lost=True)
     until(lambda: gets_through(sender, receiver))
     counts = b.counts()
     assert counts.first > counts.late == 0
@@ -146,20 +43,14 @@ def test_one_way_stream_keeps_flowing_after_a_cut(nodes, version):
 @both_versions
 def test_tcp_connection_carries_a_large_transfer_after_a_cut(nodes, version):
     a, b = nodes
-    with b.netns.socket(FAMILIES[version]) as listener, a.netns.socket(FAMILIES[version]) as client:
-        listener.bind((b.addresses[version], PORT))
-        listener.listen()
-        client.settimeout(DEFAULT_TIMEOUT_S)
-        client.connect((b.addresses[version], PORT))
-        with listener.accept()[0] as server:
-            server.settimeout(DEFAULT_TIMEOUT_S)
-            a.lose_incoming()
-            b.lose_incoming()
-            # Send several times the budget for copies that the peer has not asked for.
-            for block in range(100):
-                client.sendall(bytes([block]) * 20_000)
-                with server.makefile("rb") as stream:
-                    assert stream.read(20_000) == bytes([block]) * 20_000
+    client, server = tcp_pair(a, b, version=version)
+    a.lose_incoming()
+    b.lose_incoming()
+    # Send several times the budget for copies that the peer has not asked for.
+    for block in range(100):
+        client.sendall(bytes([block]) * 20_000)
+        with server.makefile("rb") as stream:
+            assert stream.read(20_000) == bytes([block]) * 20_000
     assert a.counts().sent_bytes >= 2_000_000
 
 
@@ -178,6 +69,7 @@ def test_ping_keeps_working_after_a_cut(nodes):
         a.lose_incoming()
         b.lose_incoming()
         received(ping)
+        a.copy(probe_lost=True)
         until(answered)
 
 
@@ -185,9 +77,7 @@ def test_node_that_hears_nothing_asks_its_peer_for_copies(nodes):
     a, b = nodes
     at_a, at_b = open_flow(a, b)
     b.lose_incoming()
-    # Keep `a` from ever doubting, as if it heard a dense stream from `b`.
-    a.netns.run("nft", f'add element ip vagus-copies heard {{ {b.addresses[4]} . "primary" timeout 1h }}')
-    a.netns.run("nft", "flush chain ip vagus-copies note-answer")
+    b.copy(probe_lost=True)
     assert not gets_through(at_a, at_b)
     assert a.counts().sent == 0
     until(lambda: at_b.send(b"anyone there?") and gets_through(at_a, at_b))
@@ -263,6 +153,7 @@ def test_replies_to_a_translated_destination_get_through_as_copies(nodes):
     until(lambda: gets_through(client, server))
     until(lambda: gets_through(server, client))
     a.lose_incoming()
+    b.copy(probe_lost=True)
     until(lambda: gets_through(server, client))
 
 
@@ -283,6 +174,7 @@ def test_forwarded_traffic_is_copied_and_checked(nodes):
         until(lambda: gets_through(old, receiver))
         b.lose_incoming()
         received(receiver)
+        a.copy(probe_lost=True)
         until(lambda: gets_through(old, receiver))
         received(receiver)
         send_until_copied(a, new, 5)
@@ -340,6 +232,7 @@ def test_vxlan_packets_from_a_new_source_port_get_through_as_copies(nodes):
         sender.connect((b.addresses[4], 8472))
     until(lambda: gets_through(old, receiver))
     b.lose_incoming()
+    a.copy(probe_lost=True)
     until(lambda: gets_through(new, receiver))
 
 
@@ -368,7 +261,7 @@ def test_probes_and_new_connections_are_not_copied(nodes):
     assert a.counts().sent == before
 
 
-def test_copies_of_a_stream_without_answers_are_limited(nodes):
+def test_copies_that_the_peer_has_not_asked_for_are_limited(nodes):
     a, b = nodes
     sender, _ = a.udp(PORT), b.udp(PORT)
     send_until_copied(a, sender, 1)
@@ -380,7 +273,7 @@ def test_copies_of_a_stream_without_answers_are_limited(nodes):
 
 def test_packets_too_large_for_the_standby_are_not_copied(nodes):
     a, b = nodes
-    a.copy(max_bytes=1280)
+    a.copy(mtu=1280)
     sender, _ = a.udp(ALWAYS_PORT), b.udp(ALWAYS_PORT)
     for size in (1280, 1281):
         sender.send(bytes(size - 28))
@@ -406,14 +299,14 @@ def test_kernel_reports_which_peer_does_not_answer_on_which_path(nodes):
             NotificationSocket(PROBE_PORT)
 
 
-def test_first_packet_after_an_unanswered_one_is_copied_without_waking_the_agent(nodes):
+def test_first_packet_after_an_unanswered_one_does_not_wake_the_agent(nodes):
     a, b = nodes
     with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as doubts:
         sender, _ = a.udp(PORT), b.udp(PORT)
         sender.send(b"needs no answer")
         time.sleep(0.3)
         sender.send(b"next request")
-        assert (a.counts().sent, list(doubts.read())) == (1, [])
+        assert list(doubts.read()) == []
 
 
 def test_kernel_reports_that_it_copies_ipv6_packets(nodes):
@@ -425,10 +318,10 @@ def test_kernel_reports_that_it_copies_ipv6_packets(nodes):
 
 def test_saved_ruleset_loads_on_a_host_whose_tunnels_do_not_exist_yet(nodes, tmp_path):
     a, b = nodes
-    b.copy(max_bytes=1280)
     for version in (4, 6):
         open_flow(a, b, ALWAYS_PORT, version)
         send_until_copied(b, open_flow(a, b, PORT, version)[1], 3)
+    b.copy(mtu=1280, probe_lost=True, round_trip_ms=80, lead_ms=10)
     assert a.addresses[6] in b.netns.run("nft", "--json", "list ruleset")
     saved = tmp_path / "nftables.conf"
     saved.write_text(b.netns.run("nft", "list ruleset"))
@@ -446,7 +339,7 @@ def test_table_for_a_large_fleet_loads():
     layout = TableLayout((4, 6), ("one", "two", "three"), peers, PROBE_PORT)
     with closing(Netns()) as netns, netns.inside():
         table.install(layout)
-        table.set_copying(layout, dict.fromkeys(peers, (CopyRoute("first", "one", "second", 1),)), [ALWAYS_PORT])
+        table.set_copying(layout, dict.fromkeys(peers, (CopyRoute("first", "one", "second", 1, 1280),)), [ALWAYS_PORT])
         assert table.read_counts(layout).keys() == peers.keys()
         table.remove()
         assert netns.run("nft", "list ruleset") == ""

@@ -28,10 +28,11 @@ CONFIG = Config(
 DEVICES = {"overlay": PathDevice(2, 1280), "backup": PathDevice(3, 1420), "lte": PathDevice(4, 1420)}
 
 
-def plan(current="overlay", *, config=CONFIG, devices=DEVICES, blocked="", states=None, **options):
+def plan(current="overlay", *, config=CONFIG, devices=DEVICES, blocked="", states=None, rtts=None, **options):
     links = Prober(config, bytes(32), 1, 0.0, 0.0).links
     for link in links:
         link.state = (states or {}).get(link.path, LinkState.UP)
+        link.rtt = (rtts or {}).get(link.path)
         link.blocked_ports = (2380,) if link.path == blocked else ()
     return plan_peer(config, links, current, devices, **({"allowed": True, "peer_accepts": True} | options))
 
@@ -44,7 +45,11 @@ def test_each_path_is_copied_to_the_best_other_path_that_is_not_metered():
     result = plan()
     assert result.state is CopyState.READY
     assert standbys(result) == {"overlay": "backup", "backup": "overlay", "lte": "overlay"}
-    assert [(route.standby_index, route.max_bytes) for route in result.routes] == [(3, None), (2, None), (2, None)]
+    assert [(route.standby_index, route.standby_is_narrower) for route in result.routes] == [
+        (3, False),
+        (2, False),
+        (2, False),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -91,7 +96,23 @@ def test_peer_that_has_never_answered_is_not_called_unsupported():
 def test_copies_are_limited_to_the_mtu_of_the_standby():
     config = replace(CONFIG, paths=(PathConfig(name="overlay", interface="eth0"), CONFIG.paths[1]))
     result = plan(config=config, devices=DEVICES | {"overlay": PathDevice(2, 1500)})
-    assert [route.max_bytes for route in result.routes] == [1420, None]
+    assert [(route.mtu, route.standby_is_narrower) for route in result.routes] == [(1420, True), (1420, False)]
+
+
+def test_routes_follow_the_round_trip_but_not_its_jitter():
+    first = plan(rtts={"overlay": 0.28, "backup": 0.04}).routes
+    assert [(route.round_trip_ms, route.lead_ms) for route in first[:2]] == [(280, 120), (40, 0)]
+    assert plan(rtts={"overlay": 0.31, "backup": 0.06}, previous=first).routes == first
+    direct = plan(rtts={"overlay": 0.04, "backup": 0.04}, previous=first).routes[0]
+    assert (direct.round_trip_ms, direct.lead_ms) == (40, 0)
+
+
+def test_lost_probe_counts_only_on_the_current_path_and_not_while_all_paths_are_silent():
+    def lost(**states):
+        return [route.path for route in plan(states=states, previous=plan().routes).routes if route.probe_lost]
+
+    assert lost(overlay=LinkState.DOWN) == ["overlay"]
+    assert lost(lte=LinkState.DOWN) == lost(overlay=LinkState.SUSPECT) == lost() == []
 
 
 def test_address_inside_another_peers_prefix_is_matched_first():
