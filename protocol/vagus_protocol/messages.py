@@ -221,6 +221,9 @@ class Link(Message, frozen=True, kw_only=True):
     # True if the sender's access rules refuse the peer's probes on this path. Tailscale then admits them only as
     # replies to the sender's own probes.
     refuses_probes: bool = False
+    # For how long the peer's machine has been answering pings on this path, while its agent answers on no path. None if
+    # the agent answers, or if the pings get no answer either.
+    pinged_s: Seconds | None = None
 
     @property
     def hidden(self) -> bool:
@@ -574,6 +577,10 @@ class UnprotectedCode(StrEnum):
     TAILSCALE_SERVE = "tailscale-serve"
     # This node has open connections to `ports` on `peer`. The peer's tailscaled itself handles these connections.
     TAILSCALE_SESSION = "tailscale-session"
+    # The servers on `ports` are bound to the primary path's interface.
+    BOUND_SERVICE = "bound-service"
+    # dnsmasq or Pi-hole answers on the primary path's interface, but not on that of a standby path.
+    BOUND_DNSMASQ = "bound-dnsmasq"
 
 
 class FirewallRule(Message, frozen=True, kw_only=True):

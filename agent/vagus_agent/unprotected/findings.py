@@ -65,6 +65,15 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             subject = f"peer {finding.peer}"
             text = f"a move would reset the open connection to port {ports} of {finding.peer}, which ends in tailscaled"
             remedy = "close it before a drill or switchover"
+        case Code.BOUND_SERVICE:
+            subject = "services"
+            text = f"the server on port {ports} is bound to {config.paths[0].interface}, so a move cuts it off"
+            remedy = "let it listen on this node's address instead of the interface (in systemd: not BindToDevice=)"
+        case Code.BOUND_DNSMASQ:
+            subject = "services"
+            text = f"dnsmasq or Pi-hole answers on {config.paths[0].interface}, but would ignore queries after a move"
+            options = " and ".join(f"`interface={path.interface}`" for path in config.paths[1:])
+            remedy = f"add {options} to its settings (in Pi-hole: misc.dnsmasq_lines), and restart it"
         case _:
             text, remedy = f"the running agent reports {finding.code}", "run `systemctl restart vagus-agent`"
     return Obstacle(finding.code, subject, text, remedy)

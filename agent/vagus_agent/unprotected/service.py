@@ -18,7 +18,7 @@ from vagus_agent.config import Config, Network, Peer
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.ports.proof import PortTarget
-from vagus_agent.unprotected import tailscale_ports
+from vagus_agent.unprotected import bound_services, tailscale_ports
 from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
 from vagus_agent.unprotected.peers import PeerExchange
 from vagus_protocol.messages import MAX_UNPROTECTED, Unprotected
@@ -126,7 +126,7 @@ class UnprotectedTraffic:
         self._from_firewall = findings
 
     def _slow_check(self, context: FirewallInputs) -> list[Unprotected]:
-        findings = list(tailscale_ports.findings(self._services))
+        findings = [*tailscale_ports.findings(self._services), *bound_services.findings(context.config)]
         try:
             findings += self._firewall.unexplained_nat(context)
         except OSError as error:

@@ -40,6 +40,12 @@ def describe(located: UnprotectedAt) -> str:
             return f"Connections to port {ports} of {node} end inside tailscaled (tailscale serve), and cannot move."
         case Code.TAILSCALE_SESSION:
             return f"A move resets {session(located)}."
+        case Code.BOUND_SERVICE:
+            return (
+                f"The server on port {ports} of {node} is bound to one interface, so no peer reaches it after a move."
+            )
+        case Code.BOUND_DNSMASQ:
+            return f"dnsmasq or Pi-hole on {node} is limited to some interfaces, and would ignore queries after a move."
         case _:
             return f"{node} has traffic that would not survive a move ({finding.code})."
 
