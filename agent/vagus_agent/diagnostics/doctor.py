@@ -50,6 +50,7 @@ from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
 from vagus_agent.routing import layout
+from vagus_agent.routing.new_address import rules_for_new_address
 from vagus_agent.routing.steering import rules_ahead
 from vagus_agent.settings import loader
 from vagus_agent.unprotected import findings as unprotected_findings
@@ -458,7 +459,8 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
     for rule in sorted(ahead & rules, key=str):
         yield Finding("ok", "rule", f"a rule is in place before those of a full-tunnel VPN: {rule}")
     clear_remedy = "run `systemctl restart vagus-agent`, or `vagus-agent routes clear` if no agent should run here"
-    for rule in sorted(rules - ahead - layout.wanted_rules(config, kernel.families), key=str):
+    expected = ahead | layout.wanted_rules(config, kernel.families) | await rules_for_new_address(kernel, config)
+    for rule in sorted(rules - expected, key=str):
         if rule.protocol == config.steering.protocol:
             yield Finding("problem", "rule", f"a rule is left over: {rule}", clear_remedy)
     for stray in sorted(await kernel.strays(), key=str):

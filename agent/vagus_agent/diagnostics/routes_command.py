@@ -18,6 +18,7 @@ from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing import layout
 from vagus_agent.routing.layout import OVERRIDE_METRIC
+from vagus_agent.routing.new_address import rules_for_new_address
 from vagus_agent.routing.steering import clear as clear_kernel
 from vagus_agent.routing.steering import installed_overrides, rules_ahead
 from vagus_protocol.phrases import count
@@ -184,6 +185,7 @@ async def _route_lines(config: Config, kernel: Kernel) -> list[RouteLine]:
 async def _rule_lines(config: Config, kernel: Kernel) -> list[RuleLine]:
     rules = await kernel.rules()
     wanted = layout.wanted_rules(config, kernel.families) | await rules_ahead(kernel, config, rules)
+    wanted |= await rules_for_new_address(kernel, config)
     return [
         *(RuleLine(str(rule), "ok" if rule in rules else "missing") for rule in sorted(wanted, key=str)),
         *(

@@ -76,11 +76,12 @@ class Rule:
     protocol: int = 0
     selector: str = ""
     action: str = "lookup"
-    # Three conditions from `selector`, named as in `ip rule`: the `to` prefix, the `ipproto` number, and whether the
-    # rule has `suppress_prefixlength`.
+    # Four conditions from `selector`, named as in `ip rule`: the `to` prefix, the `ipproto` number, whether the rule
+    # has `suppress_prefixlength`, and the `from` prefix.
     destination: str = field(default="", compare=False)
     ip_protocol: int = field(default=0, compare=False)
     suppresses: bool = field(default=False, compare=False)
+    source: str = field(default="", compare=False)
 
     @property
     def owner(self) -> str:

@@ -45,6 +45,7 @@ class LookupReply(NamedTuple):
     table: int
     interface: int
     gateway: str | None
+    source: str | None = None
 
 
 class RouteEntry(NamedTuple):
@@ -101,6 +102,7 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
         _U32.unpack(fields[_TABLE])[0] if _TABLE in fields else table,
         _U32.unpack(fields[_OIF])[0] if _OIF in fields else 0,
         socket.inet_ntop(family, fields[_GATEWAY]) if _GATEWAY in fields else None,
+        socket.inet_ntop(family, fields[_PREFSRC]) if _PREFSRC in fields else None,
     )
 
 

@@ -12,7 +12,7 @@ import logging
 import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, partial
 from ipaddress import ip_address
 from typing import Any, Final, Protocol, cast
@@ -61,6 +61,8 @@ class Lookup:
     gateway: str | None = None
     table: int = 0
     error: str = ""
+    # The source address that the kernel would choose.
+    source: str | None = field(default=None, compare=False)
 
 
 class Kernel(Protocol):
@@ -294,7 +296,8 @@ class Netlink:
             ) from error
         if reply.kind != route_socket.UNICAST:
             return Lookup(table=reply.table, error=f"{error_prefix}: type {reply.kind}")
-        return Lookup(self._interface_name(reply.interface) if reply.interface else None, reply.gateway, reply.table)
+        device = self._interface_name(reply.interface) if reply.interface else None
+        return Lookup(device, reply.gateway, reply.table, source=reply.source)
 
     async def drop_reason(self, peer: str, own: str, device: str) -> str:
         if ip_address(own).version == 6:
@@ -441,6 +444,7 @@ def _parse_rule(message: Any, family: int) -> Rule:
         selector=" ".join(selector),
         action=_RULE_ACTIONS.get(message["action"], f"action {message['action']}"),
         destination=f"{attributes['FRA_DST']}/{message['dst_len']}" if "FRA_DST" in attributes else "",
+        source=f"{attributes['FRA_SRC']}/{message['src_len']}" if "FRA_SRC" in attributes else "",
         ip_protocol=attributes.get("FRA_IP_PROTO", 0),
         suppresses=suppresses,
     )
@@ -455,6 +459,8 @@ def _rule_request(rule: Rule) -> dict[str, Any]:
     }
     if rule.mask:
         request |= {"fwmark": rule.mark, "fwmask": rule.mask}
+    if rule.source:
+        request["src"] = rule.source
     if rule.destination:
         request["dst"] = rule.destination
     if rule.ip_protocol:

@@ -16,6 +16,7 @@ from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import EVENTS_LOST, ROUTE_CHANGED, InterfaceState, Kernel, SteeringError
 from vagus_agent.routing import layout
 from vagus_agent.routing.layout import OVERRIDE_METRIC, WantedRoutes
+from vagus_agent.routing.new_address import rules_for_new_address
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +81,7 @@ class Steering:
         # the times at which the VPN got ahead of these rules, so that we had to move them.
         self._rules_ahead: frozenset[Rule] = frozenset()
         self._overtakes: list[float] = []
+        self._new_address_rules: frozenset[Rule] = frozenset()
         self._last = SteeringOutcome()
 
     @property
@@ -298,6 +300,7 @@ class Steering:
             drift += self._describe_drift(table.own, rules, previous_devices)
         if drift is not None:
             drift += await self._follow_vpn(rules)
+            self._new_address_rules = await rules_for_new_address(self._kernel, self._config)
         if drift is not None and not self._has_read_kernel:
             leftovers: list[object] = sorted(table.own - self._wanted_routes(self._overrides).routes, key=str)
             leftovers += self._rule_diff(rules)[1]
@@ -387,6 +390,7 @@ class Steering:
         wanted: frozenset[Rule] = frozenset()
         if self._config.steering.enabled:
             wanted = layout.wanted_rules(self._config, self._kernel.families) | self._rules_ahead
+            wanted |= self._new_address_rules
         return sorted(wanted - own, key=str), sorted(own - wanted, key=str)
 
     async def _install_routes(self, routes: Iterable[Route]) -> dict[str, str]:
