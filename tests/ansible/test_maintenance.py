@@ -133,7 +133,9 @@ def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> No
 
 
 def test_newly_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
-    first_step, second_step = doc_commands.steps("maintenance.md", "Add a standby controller", LOCATIONS)
+    first_step, second_step = doc_commands.steps(
+        "maintenance.md", "Add a standby controller", ("on the first controller", "on paris")
+    )
     admin.run_step(first_step)
     admin.copy_file("/root/standby.tar.gz", "dallas", "paris")
     admin.install_software("paris")

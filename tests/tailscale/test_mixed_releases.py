@@ -28,7 +28,8 @@ def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path
         lab.start(*(lab.hosts.keys() - set(OLD_NODES)))
         with monkeypatch.context() as patch:
             patch.setenv("PYTHONPATH", os.pathsep.join(str(old / part) for part in ("agent", "protocol", "runtime")))
-            lab.start_agents(*OLD_NODES)
+            # The earlier releases do not know this setting.
+            lab.start_agents(*OLD_NODES, settings={"tailscale": {"enforce_access": None}})
         until_healthy(lab)
         assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == version} == set(OLD_NODES)
         until(lambda: not lab.detours(), lab.detours, every_s=0.5)
@@ -56,6 +57,7 @@ def assert_only_new_nodes_get_copies(lab):
     until(lambda: copies_of(lab, "b1", "a1")["state"] == "peer-unsupported", lambda: copies_of(lab, "b1", "a1"))
     with (
         frozen(lab, copied=[BOTH_NEW]),
+        TcpStream(lab, *BOTH_NEW),
         UdpStream(lab, *BOTH_NEW, interval_s=0.05) as new_to_new,
         UdpStream(lab, "b1", "a1", interval_s=0.05) as new_to_old,
         UdpStream(lab, "a1", "b1", interval_s=0.05) as old_to_new,

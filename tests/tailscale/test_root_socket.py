@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from access_samples import filter_rule
 from vagus_agent.overlay.netmap import ROOT_SOCKET
-from vagus_lab.fleet import node, until
+from vagus_lab.fleet import fleet, until
 from vagus_lab.tailscale.cluster import ClusterLab
 from vagus_lab.tailscale.policy import Attempt, answered, serve, set_rules
 from vagus_lab.tailscale.programs import programs
@@ -24,7 +24,7 @@ def test_backup_stays_closed_with_an_error_until_the_root_socket_gives_the_rules
         lab.start_agents("vps", "a1")
 
         def report():
-            return node(lab, "a1")["report"] or {"links": []}
+            return next((entry["report"] for entry in fleet(lab)["nodes"] if entry["name"] == "a1"), None) or {}
 
         until(lambda: [link["state"] for link in report().get("links", ())] == ["up", "up"], lambda: str(report()))
         assert report()["access"]["state"] == "no-rules"

@@ -118,6 +118,9 @@ class TailscaleLab(Lab):
 
     def undelete_node(self, host: LabHost) -> None:
         (self.dir / f"{host.name}.deleted").unlink()
+        # `break-tcp-conns` has closed descriptors that tailscaled would use again for its next request.
+        host.processes["tailscaled"].stop()
+        self.start_tailscaled(host)
         for peer in self.others(host):
             self.hide(peer)
 
