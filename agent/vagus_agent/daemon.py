@@ -51,6 +51,7 @@ from vagus_agent.failover.state_file import StateFile
 from vagus_agent.kernel.addresses import wait_for_addresses
 from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.pacer import ProbePacer
+from vagus_agent.links.ping_service import PingService
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
@@ -252,6 +253,7 @@ class Agent:
                 ),
             ),
             self._pacer.run(),
+            self._pings.run(),
             self._wireguard.run(),
             self._cluster.run(self._links.carriers),
             self._unprotected.run(),
@@ -285,6 +287,7 @@ class Agent:
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)
         self._pacer.reconfigure(config)
+        self._pings.reconfigure(config)
         self._tailscale.reconfigure(config)
         self._ports.reconfigure(config)
         self._configure_tunnels(config)
@@ -328,6 +331,7 @@ class Agent:
         )
         self._links = LinkTable(config, self._prober.links, lambda: self._selector.paths)
         self._traffic = TrafficWatch(config, self._links.by_peer)
+        self._pings = PingService(config, self._links, lambda now: self._failover.on_links(now))
 
     def _create_tunnels(self, config: Config) -> None:
         self._wireguard = WireGuardService(config, self._keys.probe, self._health.on_restored)
@@ -454,7 +458,7 @@ class Agent:
             obstacles=lambda link: [*self._ports.obstacles(link), *self._obstacles.for_link(link)],
             refused=lambda: self._access.refused_links,
             on_down=self._uplink.path_down,
-            on_published=self._failover.on_links,
+            on_published=self._on_link_changes,
         )
         sources = ReportSources(
             system=self._system,
@@ -499,6 +503,10 @@ class Agent:
         # A tunnel without its access rules would let the peers in everywhere, so it gets no peers.
         peers = () if self._access.has_failed else config.peers
         self._wireguard.reconfigure(replace(config, peers=peers), self._settings.file_peer_names)
+
+    def _on_link_changes(self, now: float) -> None:
+        self._failover.on_links(now)
+        self._pings.wake()
 
     def _on_tailscale_change(self) -> None:
         self._obstacles.schedule_check()

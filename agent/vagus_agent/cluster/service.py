@@ -16,10 +16,10 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.cluster import changes, flannel, plan, pods, snat
-from vagus_agent.cluster.ping import Pinger
 from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwner, SubnetOwners
 from vagus_agent.cluster.proof import PingState
 from vagus_agent.config import Address, ClusterConfig, Config, Network
+from vagus_agent.kernel.ping import Pinger
 from vagus_agent.netfilter import notices
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.wireguard.sockets import source_for

@@ -1,6 +1,6 @@
 """Decides when the agent moves a peer's traffic on its own, and when the traffic returns to the assigned path.
 
-A move that the agent makes on its own is called a reflex. There are two reasons for a reflex.
+A move that the agent makes on its own is called a reflex. There are three reasons for a reflex.
 
 The first reason is a dead link. The agent leaves the link if all of these conditions hold:
 
@@ -13,6 +13,9 @@ The peer's agent sees the same failure and moves too.
 The second reason is a link that answers probes, but drops large packets or new connections. Only the sender can detect
 such a fault, so the agent ignores the peer's view. The peer moves only if its own direction is affected too.
 
+The third reason is a peer whose agent is gone, so that no move can be agreed or verified. The agent then judges the
+paths by ping, and returns to the primary path, which the two nodes would use without vagus. This needs no permit.
+
 With the default setting `reflex = "orphaned"`, the agent needs a permit while a controller is leading. A permit is the
 controller's advance permission to fail over. It only covers a move from a dead path to a proven path, and only for a
 pair of nodes with active traffic. Idle pairs lose nothing by waiting for the controller. When a whole overlay fails,
@@ -23,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.pace import BUSY_S
@@ -33,6 +36,10 @@ from vagus_protocol.path_names import path_name
 from vagus_protocol.usability import ALIVE, Usability
 
 ReflexMode = Literal["orphaned", "always", "off"]
+
+# While the peer's agent is gone, traffic leaves a standby path that still works once the primary path has answered
+# pings for this many seconds. An agent that is only restarting is back by then.
+_RETURN_AFTER_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +76,8 @@ def decide(
         return ReflexMove(peer, None, f"{describe_failure(current)} and {path_name(assigned)} answers")
     if mode == "off":
         return None
+    if all(link.state is LinkState.DOWN for link in links):
+        return _without_peer_agent(peer, links[0], current, by_path.get(assigned, current))
     dead = current.usability is Usability.DEAD
     # A peer reports "unknown" for as long as this node is missing from its Tailscale, so do not wait for that to end.
     undecided = current.peer_state is LinkState.UNKNOWN and current.listing is not Listing.SELF_OUTSIDE
@@ -87,6 +96,21 @@ def decide(
     else:
         return None
     return ReflexMove(peer, best.path, f"{describe_failure(current)}, {path_name(best.path)} answers, and {authority}")
+
+
+def _without_peer_agent(
+    peer: str, primary: LinkMonitor, current: LinkMonitor, assigned: LinkMonitor
+) -> ReflexMove | None:
+    """Return a move to the primary path if it answers pings, or back to the assigned path if only that one does."""
+    for link in (primary, assigned):
+        if link is current or not (answered_s := link.pings.answered_s):
+            continue
+        reason = f"the agent of {peer} does not answer, and {path_name(link.path)} answers pings"
+        if current.pings.has_failed:
+            return ReflexMove(peer, link.path, f"{reason} while {path_name(current.path)} does not")
+        if link is primary and answered_s >= _RETURN_AFTER_S and not (link.black_hole or link.blocked_ports):
+            return ReflexMove(peer, link.path, reason)
+    return None
 
 
 def _is_urgent(link: LinkMonitor) -> bool:

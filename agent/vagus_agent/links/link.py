@@ -33,6 +33,7 @@ from typing import Final
 from msgspec import Struct
 
 from vagus_agent.config import ProbeConfig
+from vagus_agent.links.pings import PingRecord
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
@@ -190,6 +191,7 @@ class LinkMonitor:
         "peer_state",
         "peer_wants_s",
         "phase",
+        "pings",
         "plain_interval",
         "reason",
         "reordered",
@@ -234,6 +236,7 @@ class LinkMonitor:
         self.phase = start
         self.peer_state: LinkState | None = None
         self.listing = Listing.LISTED
+        self.pings = PingRecord()
         # How many seconds this node and the peer are running late. The delay is in the agent's event loop or, on a
         # machine that is short of CPU, in the tunnel daemon.
         self.own_lag = self.peer_lag = 0.0

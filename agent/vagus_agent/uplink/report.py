@@ -140,6 +140,7 @@ def describe_link(
         every_s=link.idle_interval,
         blocked_ports=link.blocked_ports,
         unlisted=link.listing.is_missing,
+        pinged_s=link.pings.answered_s,
     )
 
 

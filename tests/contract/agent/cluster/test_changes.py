@@ -22,12 +22,12 @@ from msgspec.structs import replace
 from contract.netns import Netns
 from vagus_agent import config as settings
 from vagus_agent.cluster import changes, firewall, flannel, plan
-from vagus_agent.cluster.ping import Pinger
 from vagus_agent.copies import table as copies_table
 from vagus_agent.copies.plan import table_layout
 from vagus_agent.diagnostics import facts
 from vagus_agent.diagnostics.checks.tailscale import check_cgnat
 from vagus_agent.diagnostics.model import HostFacts
+from vagus_agent.kernel.ping import Pinger
 from vagus_agent.kernel.routes import Netlink
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 

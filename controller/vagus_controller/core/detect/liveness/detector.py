@@ -10,9 +10,9 @@ A node that sends reports has one of these states:
 
 A node that has stopped sending reports has one of these states:
 
-- "offline": its agent announced a clean shutdown.
+- "offline": its agent announced a clean shutdown, or answers no probes while the machine answers pings.
 - "cut off": at least one peer still gets probe replies from the node.
-- "node down": every peer that probes the node finds every path to the node down.
+- "node down": every peer that probes the node finds every path to the node down, and gets no answer to its pings.
 - "unknown": no peer has evidence either way, or the controller doubts its own connection.
 
 A node that stays offline or unknown causes a warning, except during a pause or a maintenance window for that node.
@@ -68,6 +68,8 @@ _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
 # An offline node causes a warning after this many seconds. An upgrade or a reboot takes less time than that.
 OFFLINE_S: Final = 120.0
+# A machine that was down answers pings before its agent has started. Only after this many seconds is the agent missing.
+_BOOT_S: Final = 60.0
 # A node that has never reported causes a warning after this many seconds. The wait is long because, during
 # installation, the controller runs for minutes before the agents are set up.
 INSTALL_S: Final = 900.0
@@ -102,7 +104,7 @@ def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple
         if (links := peer.links_to(node))
     )
     current = [observation for witness in observations for observation in witness.paths if not observation.stale]
-    if any(observation.answered_s is not None for observation in current):
+    if any(observation.answered_s is not None or observation.pinged_s is not None for observation in current):
         return True, observations
     states = {observation.state for observation in current}
     return False if states.isdisjoint(ALIVE) and not states.isdisjoint(UNANSWERED) else None, observations
@@ -110,7 +112,8 @@ def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple
 
 def _path_observation(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> PathObservation:
     answered_s = reply_age(peer, seen, now) if seen.link.state in ALIVE else None
-    return PathObservation(seen.link.path, seen.link.state, _is_stale(peer, seen, missed_at, now), answered_s)
+    stale = _is_stale(peer, seen, missed_at, now)
+    return PathObservation(seen.link.path, seen.link.state, stale, answered_s, seen.link.pinged_s)
 
 
 def _missed_at(state: NodeState) -> float | None:
@@ -246,7 +249,7 @@ class LivenessDetector:
         elif state.stopped_cleanly:
             status, detail = LivenessState.OFFLINE, None
         else:
-            status, detail = _classify_overdue(fleet, state, contact, now)
+            status, detail = _classify_overdue(fleet, state, previous, contact, now)
         reason, evidence = text.describe(status, detail)
         # Name an expired certificate as the likely cause, even if the node shut down cleanly. An agent that restarts
         # with an expired certificate cannot reconnect, so the node still appears to be shut down.
@@ -268,7 +271,7 @@ class LivenessDetector:
         """
         since = max(self._not_fresh.get(state.name, now), state.report_at or 0.0, state.first_seen or 0.0)
         if status is LivenessState.OFFLINE:
-            return now - since >= OFFLINE_S
+            return not state.stopped_cleanly or now - since >= OFFLINE_S
         if status is not LivenessState.UNKNOWN or contact.state in _NO_CONTACT:
             return False
         limit_s = INSTALL_S if state.first_seen is None else max(UNKNOWN_S, _SIMULTANEOUS_INTERVALS * state.interval_s)
@@ -399,7 +402,9 @@ def _classify_reporting(fleet: Fleet, state: NodeState, now: float) -> tuple[Liv
     return (LivenessState.CLONED, Cloned(clones)) if clones else (LivenessState.FRESH, None)
 
 
-def _classify_overdue(fleet: Fleet, state: NodeState, contact: Verdict, now: float) -> tuple[LivenessState, Overdue]:
+def _classify_overdue(
+    fleet: Fleet, state: NodeState, previous: Verdict | None, contact: Verdict, now: float
+) -> tuple[LivenessState, Overdue]:
     """Return the state of a node whose report is overdue and whose agent has not announced a shutdown."""
     silent_s = None if state.report_at is None else now - state.report_at
     overdue, timeout_s = Overdue(silent_s, state.interval_s), _silence_timeout(fleet, state, now)
@@ -418,4 +423,9 @@ def _classify_overdue(fleet: Fleet, state: NodeState, contact: Verdict, now: flo
         )
     reached, observations = check_peers(fleet, state.name, now)
     status = LivenessState.UNKNOWN if reached is None else LivenessState.CUT_OFF if reached else LivenessState.DOWN
+    paths = [path for peer in observations for path in peer.paths if not path.stale]
+    if reached and all(path.answered_s is None for path in paths):
+        was_down = previous is not None and previous.state == LivenessState.DOWN
+        booting = was_down and max(path.pinged_s or 0.0 for path in paths) < _BOOT_S
+        status = LivenessState.DOWN if booting else LivenessState.OFFLINE
     return status, overdue._replace(lost_connection=state.lost_connection, witnesses=observations)

@@ -51,6 +51,8 @@ class PathObservation(NamedTuple):
     state: LinkState
     stale: bool
     answered_s: float | None
+    # For how long the machine has been answering pings, although its agent answers no probes.
+    pinged_s: float | None = None
 
 
 class PeerObservation(NamedTuple):

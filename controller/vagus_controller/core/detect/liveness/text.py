@@ -53,6 +53,12 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
             return "the node may be fine, because it is the controller that has lost contact with the fleet"
         case LivenessState.CUT_OFF, _:
             return f"its peers still reach it, but {last}{lost}"
+        case LivenessState.OFFLINE, _:
+            return f"the machine answers pings, but its agent has crashed, hangs or was removed; {last}"
+        case LivenessState.DOWN, _ if any(
+            path.pinged_s is not None for peer in overdue.witnesses for path in peer.paths
+        ):
+            return f"the machine answers pings again, but its agent has not started yet; {last}"
         case LivenessState.DOWN, _:
             return f"no peer reaches it on any path, and {last}{lost}"
         case LivenessState.UNKNOWN, _:
@@ -67,6 +73,8 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
 
 def _sighting(seen: PathObservation) -> str:
     answered = "" if seen.answered_s is None else f", answered {seconds(seen.answered_s)} ago"
+    if seen.pinged_s is not None:
+        return f"{seen.path} answers pings, but no probes"
     return f"{seen.path} {seen.state.value}{', not probed since' if seen.stale else answered}"
 
 

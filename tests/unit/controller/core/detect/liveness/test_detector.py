@@ -85,6 +85,27 @@ def test_silent_node_that_peers_still_reach_counts_as_cut_off_and_not_as_down() 
     assert "backup up, answered" in verdict.evidence[0]
 
 
+def test_silent_node_that_answers_pings_has_lost_only_its_agent() -> None:
+    harness = LivenessHarness(*NODES)
+    harness.run(6.0)
+    harness.run(12.0, *without("e"), links=(link("e", state="down", pinged_s=4.0), link("e", "backup", state="down")))
+    verdict = harness.verdict("e")
+    assert (verdict.state, verdict.severity) == ("offline", Severity.WARNING)
+    assert verdict.evidence[0] == "a: overlay answers pings, but no probes; backup down"
+    harness.run(4.0, *without("e"), links=links("e", state="down"))
+    assert harness.state("e") == "node down"
+
+
+def test_node_that_was_down_gets_time_to_start_its_agent_after_it_answers_pings() -> None:
+    harness = LivenessHarness(*NODES)
+    harness.run(6.0)
+    states = []
+    for pinged_s in (None, 10.0, 60.0):
+        harness.run(12.0, *without("e"), links=(link("e", state="down", pinged_s=pinged_s),))
+        states.append(harness.state("e"))
+    assert states == ["node down", "node down", "offline"]
+
+
 def test_old_probe_reply_does_not_prove_that_a_node_is_alive() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)

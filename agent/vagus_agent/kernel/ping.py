@@ -1,4 +1,4 @@
-"""Sends pings from this node's address in a pod network. The remote kernel answers, so no port has to be open."""
+"""Sends pings from one of this node's addresses. The remote kernel answers, so no port has to be open."""
 
 from __future__ import annotations
 
@@ -39,6 +39,13 @@ class Pinger:
         # A ping that cannot be sent counts as unanswered.
         with suppress(OSError):
             self._socket.sendto(self._request, (str(target), 0))
+
+    def send_through(self, interface: str, target: Address) -> None:
+        """Send a ping through `interface`, whatever the routes prefer. Its reply may arrive on any. Raises OSError."""
+        with socket.socket(self._socket.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, self._socket.proto) as bound:
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+            bound.bind((self._socket.getsockname()[0], 0))
+            bound.sendto(self._request, (str(target), 0))
 
     def close(self) -> None:
         asyncio.get_running_loop().remove_reader(self._socket)

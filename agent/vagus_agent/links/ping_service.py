@@ -1,0 +1,90 @@
+"""Pings a peer over each path while its agent answers on none; see `pings.py`. A healthy fleet sends no pings."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+
+from vagus_agent.config import Address, Config
+from vagus_agent.kernel.ping import Pinger
+from vagus_agent.links.link import DOWN, SUSPECT, LinkMonitor
+from vagus_agent.links.pings import PingRecord
+from vagus_agent.links.table import LinkTable
+
+
+class PingService:
+    """`on_results` is called with the current time after each round of pings."""
+
+    def __init__(self, config: Config, links: LinkTable, on_results: Callable[[float], None]) -> None:
+        self._config = config
+        self._links = links
+        self._on_results = on_results
+        # One socket for each path and source address. They are open only while a peer is silent.
+        self._pingers: dict[tuple[str, Address], Pinger] = {}
+        self._pinged: dict[tuple[str, Address], LinkMonitor] = {}
+        self._due = asyncio.Event()
+
+    def reconfigure(self, config: Config) -> None:
+        self._config = config
+        self.wake()
+
+    def wake(self) -> None:
+        """Call this when a link's state has changed."""
+        self._due.set()
+
+    async def run(self) -> None:
+        try:
+            while True:
+                self._due.clear()
+                silent = self._silent_links()
+                if due := [link for link in silent if link.pings.due <= monotonic()]:
+                    for link in due:
+                        self._send(link)
+                    self._on_results(monotonic())
+                if not silent:
+                    self._close()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(min((link.pings.due for link in silent), default=None)):
+                        await self._due.wait()
+        finally:
+            self._close()
+
+    def _silent_links(self) -> list[LinkMonitor]:
+        """Return the links of the peers whose agent answers on no path, and forget the pings of all others."""
+        silent = []
+        for links in self._links.by_peer.values():
+            if all(link.state in (SUSPECT, DOWN) for link in links):
+                silent += links
+            else:
+                for link in links:
+                    link.pings = PingRecord()
+        self._pinged = {key: link for key, link in self._pinged.items() if link in silent}
+        return silent
+
+    def _send(self, link: LinkMonitor) -> None:
+        link.pings.on_sent(monotonic())
+        own = {address.version: address for address in reversed(self._config.addresses)}
+        addresses = (address for peer in self._config.peers if peer.name == link.peer for address in peer.addresses)
+        target = next((address for address in addresses if address.version in own), None)
+        if target is None:
+            return
+        self._pinged[link.path, target] = link
+        interface = next(path.interface for path in self._config.paths if path.name == link.path)
+        key = link.path, own[target.version]
+        # A ping that cannot be sent counts as unanswered.
+        with suppress(OSError):
+            if key not in self._pingers:
+                self._pingers[key] = Pinger(own[target.version], partial(self._on_reply, link.path))
+            self._pingers[key].send_through(interface, target)
+
+    def _on_reply(self, path: str, sender: Address) -> None:
+        if (link := self._pinged.get((path, sender))) is not None:
+            link.pings.on_reply()
+
+    def _close(self) -> None:
+        for pinger in self._pingers.values():
+            pinger.close()
+        self._pingers.clear()

@@ -1,0 +1,50 @@
+"""Keeps count of the pings that test a path while the peer's agent answers on none.
+
+Probes need an agent at the other end, but the peer's kernel answers a ping by itself. A ping is forced through the
+path's interface, and its reply follows the peer's own routes. An answered ping therefore shows that the two nodes are
+connected if this node uses that path.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+INTERVAL_S: Final = 2.0
+# A path has failed after this many unanswered pings in a row, not counting the one that is on its way.
+_FAILED_AFTER: Final = 3
+# After this many, the peer is probably switched off, and is pinged only every `_SLOW_INTERVAL_S`.
+_SLOW_AFTER, _SLOW_INTERVAL_S = 30, 10.0
+
+
+@dataclass(slots=True)
+class PingRecord:
+    sent_at: float = -inf
+    # The pings that were sent since the last reply.
+    unanswered: int = 0
+    # The replies since the path last failed.
+    replies: int = 0
+
+    @property
+    def has_failed(self) -> bool:
+        return self.unanswered > _FAILED_AFTER
+
+    @property
+    def answered_s(self) -> float | None:
+        """Return roughly for how long the path has been answering, or None if it does not answer."""
+        return (self.replies - 1) * INTERVAL_S if self.replies else None
+
+    @property
+    def due(self) -> float:
+        return self.sent_at + (_SLOW_INTERVAL_S if self.unanswered >= _SLOW_AFTER else INTERVAL_S)
+
+    def on_sent(self, now: float) -> None:
+        self.sent_at, self.unanswered = now, self.unanswered + 1
+        if self.has_failed:
+            self.replies = 0
+
+    def on_reply(self) -> None:
+        # A duplicate must not count twice.
+        self.replies += bool(self.unanswered)
+        self.unanswered = 0
