@@ -179,10 +179,11 @@ def test_rollback_playbook_restores_previous_release_on_all_hosts(
 def test_rollout_refuses_to_start_while_a_node_is_offline(fleet: PlaybookFleet, releases: Callable[..., Path]) -> None:
     tokyo = fleet.hosts["tokyo"]
     tokyo.ssh("systemctl stop vagus-agent")
-    fleet.until("/fleet", lambda view: view["incidents"], 60)
+    # The rollout must not rely on an incident, because a stopped agent opens none for two minutes.
+    fleet.until("/nodes", lambda nodes: not all(node["online"] for node in nodes))
     result = roll_out(fleet, releases("9.4.0"))
     assert result.returncode != 0
-    assert f"{wording.NO_ROLLOUT}: incident" in flat_output(result)
+    assert wording.NO_ROLLOUT in flat_output(result)
     assert f"tokyo is offline: {wording.AGENT_STOPPED}" in flat_output(result)
     assert set(changed_tasks(result).values()) == {0}
     assert "9.4.0" not in fleet.hosts["austin"].ssh("ls /opt/vagus/releases").stdout

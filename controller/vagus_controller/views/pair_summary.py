@@ -41,6 +41,9 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
         return text.blocked(current.link, waiting)
     is_down = current.link.unusable or current.link.condition in UNUSABLE
     if is_down and silent and not any(candidate.proven for candidate in others):
+        ends = (end for candidate in paths.values() for end in candidate.link.ends if end is not None)
+        if any(end.link.current and end.link.pinged_s is not None for end in ends):
+            return text.without_agent(silent[0])
         return text.unreachable(pair, silent[0])
     if current.link.unusable:
         return text.cut_off(current.link, others, _advice(engine.fleet, current.link), held=intent.origin == "operator")

@@ -122,6 +122,15 @@ def unreachable(pair: Pair, node: str) -> SummaryView:
     )
 
 
+def without_agent(node: str) -> SummaryView:
+    return SummaryView(
+        state="unprotected",
+        text=f"{node} answers pings, so traffic flows. It cannot fail over, because its agent does not answer.",
+        advice=f"On {node}, run `sudo systemctl restart vagus-agent`, unless you stopped it on purpose.",
+        brief=f"{node} has no agent",
+    )
+
+
 def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, held: bool) -> SummaryView:
     following = "Traffic will resume as soon as any path works again."
     target = next((each.link for each in others if each.can_replace(current)), None)

@@ -62,6 +62,9 @@ def rate_pair(pair: PairView) -> PairView:
     """Return a copy of the pair's view with all severities filled in, and `cut_off` set if its traffic is lost."""
     dead = [path.path for path in pair.paths if path.unusable]
     cut_off = any(path in pair.observed for path in dead) or 0 < len(dead) == len(pair.paths)
+    if len(dead) == len(pair.paths) and pair.summary is not None and pair.summary.state == "unprotected":
+        # The probes fail only because one agent is gone.
+        cut_off = False
     primary = pair.paths[0].path if pair.paths else ""
     if cut_off:
         status = Severity.CRITICAL

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 import wording
 from unit.controller.core.engine_harness import HOLD_S, ControllerHarness
 from vagus_controller.models.records import DrillRequest
@@ -70,6 +72,27 @@ def test_summary_says_that_a_node_without_power_is_unreachable() -> None:
         harness.report("a", "c")
         harness.engine.tick(harness.now)
     assert summary(harness).text == "b is unreachable from a, and is not reporting."
+
+
+def test_pair_is_not_called_cut_off_while_the_node_without_an_agent_answers_pings(monkeypatch) -> None:
+    harness = ControllerHarness()
+    for path in ("overlay", "backup"):
+        harness.cut(path, "a--b", "b--c")
+    links = harness.links
+
+    def with_pings(node):
+        return tuple(
+            replace(link, pinged_s=4.0, current=link.path == "overlay") if link.peer == "b" else link
+            for link in links(node)
+        )
+
+    monkeypatch.setattr(harness, "links", with_pings)
+    for _ in range(30):
+        harness.now += 1
+        harness.report("a", "c")
+        harness.engine.tick(harness.now)
+    assert summary(harness).text.startswith("b answers pings, so traffic flows.")
+    assert not harness.pair("a--b").cut_off
 
 
 def test_summary_names_the_pause_that_blocks_a_move() -> None:
