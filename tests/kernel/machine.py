@@ -77,6 +77,9 @@ def booted(folder: Path) -> Iterator[VirtualMachine]:
     # Emulate only one CPU. With two, QEMU may run an outdated copy of code that the kernel has just patched, and the
     # kernel crashes with "Oops: int3".
     argv += ["-accel", "tcg", "-smp", "1", "-m", "1024", "-nodefaults", "-display", "none", "-no-reboot"]
+    # The guest's clock advances by 1 ns per instruction, and skips idle time. On the host's clock, the agents' timers
+    # alone would use up the emulated CPU, and the agents would then miss each other's probes.
+    argv += ["-icount", "shift=0,sleep=off"]
     argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
     argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={VM_TIMEOUT_S:.0f}", "-device", "virtio-rng"]
     for disk in (system / "root.img", _agent_disk(folder)):
