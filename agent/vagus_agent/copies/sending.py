@@ -3,7 +3,8 @@
 A packet is copied in three cases:
 
 - Its destination is in doubt; see `evidence`. The copy then asks the peer to copy its own packets too.
-- Its destination has asked for copies. This covers a path that has failed in only one direction.
+- Its destination has asked for copies, or only copies arrive from there. This covers a path that has failed in only one
+  direction, and slow flows that give no evidence themselves.
 - It is from or to a port that is always copied.
 
 Link probes and TCP SYNs are never copied. They must show whether one particular path works.
@@ -94,7 +95,7 @@ class SendingRules:
         yield (
             "check-doubt",
             [
-                doubted.lacks(fields.outgoing) + accept,
+                doubted.lacks(fields.outgoing) + fields.missing.lacks(destination) + accept,
                 self._budget.exceeds(destination, _BUDGET_BYTES_PER_S, _BUDGET_BYTES) + accept,
                 nft.verdict(nft.GOTO, "mark-copy"),
             ],

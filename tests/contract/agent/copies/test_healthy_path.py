@@ -124,6 +124,20 @@ def test_tcp_data_becomes_overdue_although_datagrams_keep_arriving(nodes):
     assert until(lambda: gets_through(at_b, at_a) and received(server), every_s=0.005) == [b"request"]
 
 
+def test_slow_flow_is_copied_while_only_copies_arrive_from_its_destination(nodes):
+    a, b = nodes
+    at_a, at_b = open_flow(a, b)
+    b.lose_incoming()
+
+    def is_copied_without_a_request():
+        send_until_copied(a, at_a, 10)
+        b.netns.run("nft", "flush set ip vagus-copies asked")
+        at_b.send(b"slow")
+        return b.counts().sent
+
+    until(is_copied_without_a_request)
+
+
 @pytest.mark.parametrize(("flags", "copied"), [(0x18, True), (0x10, False)], ids=["data", "acknowledgement"])
 def test_tcp_data_inside_vxlan_needs_an_answer(nodes, flags, copied):
     a, b = nodes
