@@ -67,11 +67,11 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             remedy = "close it before a drill or switchover"
         case Code.BOUND_SERVICE:
             subject = "services"
-            text = f"the server on port {ports} is bound to {config.paths[0].interface}, so a move cuts it off"
+            text = f"the server on port {ports} is bound to the interface of the primary path, so a move cuts it off"
             remedy = "let it listen on this node's address instead of the interface (in systemd: not BindToDevice=)"
         case Code.BOUND_DNSMASQ:
             subject = "services"
-            text = f"dnsmasq or Pi-hole answers on {config.paths[0].interface}, but would ignore queries after a move"
+            text = "dnsmasq or Pi-hole is limited to some interfaces, and would ignore queries after a move"
             options = " and ".join(f"`interface={path.interface}`" for path in config.paths[1:])
             remedy = f"add {options} to its settings (in Pi-hole: misc.dnsmasq_lines), and restart it"
         case _:
