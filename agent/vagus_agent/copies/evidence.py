@@ -92,6 +92,7 @@ class EvidenceRules:
             [
                 heard.lacks(key) + nft.verdict(nft.JUMP, "end-silence"),
                 heard.renew(key) + self._began_hearing.lacks(key) + self._streaming.renew(key),
+                self._alarm.has(peer) + self._false_alarm.has(peer) + self._false_alarm.remove(peer),
                 matches.is_protocol(socket.IPPROTO_TCP) + nft.verdict(nft.GOTO, "note-tcp"),
                 *(matches.is_udp_to(port) + nft.verdict(nft.GOTO, "note-tcp") for port in matches.VXLAN_PORTS),
             ],
@@ -103,7 +104,6 @@ class EvidenceRules:
             [
                 self._began_hearing.renew(key),
                 *(state.has(key) + state.remove(key) for state in ended),
-                self._alarm.has(peer) + self._false_alarm.has(peer) + self._false_alarm.remove(peer),
             ],
         )
 
