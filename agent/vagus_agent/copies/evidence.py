@@ -27,15 +27,15 @@ from vagus_agent.kernel.nftables import ChainRules
 
 ANSWER_CHAIN: Final = "note-answer"
 
-# All times are in milliseconds. A sender pauses if it sends nothing for this long. The time is shorter than
-# `packets.SILENT_MS`, so that a pause which causes silence one round trip later is always noticed.
+# All times are in milliseconds. If this node sends nothing for this long, the peer's answers are expected to pause one
+# round trip later. The time must be shorter than `packets.SILENT_MS`, or such a pause would look like a cut.
 _PAUSE_MS: Final = 45
 # Answers count as a stream once they have arrived for this long without silence.
 _STREAM_AFTER_MS: Final = 250
-# A stream that stops is noticed only by a packet that is sent within this time.
+# After the last answer of a stream, this node must send within this time for the stream to count as interrupted.
 _STREAM_KEPT_MS: Final = 200
 # A stream of answers may also have stopped because it was complete. The peer then stays silent on every path. After
-# such a false alarm, streams are ignored for this long, which keeps the copies under 1 % of the traffic.
+# such a false alarm, a stopped stream from that address causes no copies for this long.
 _FALSE_ALARM_MS: Final = 60_000
 # An answer is overdue this long after the round trip. That allows for a delayed ACK, and still ends before TCP's first
 # retransmission, which waits at least 200 ms.
@@ -61,22 +61,28 @@ class EvidenceRules:
         def timed(name: str, timeout_ms: int) -> TimedSet:
             return TimedSet(name, fields.outgoing, timeout_ms)
 
-        # Each set holds pairs of a remote address and an interface. Some rules override the timeout with the link's.
+        # Most sets hold pairs of a remote address and an interface. Some rules add the link's round trip to a timeout.
         self.doubted = timed("doubted", _OVERDUE_MS)
-        # Streams: a packet was just sent; sending or hearing began only recently; answers are arriving densely.
+        # The destinations to which this node has just sent a packet.
         self._sending = timed("sending", _PAUSE_MS)
+        # Those to which it resumed sending, or from which it resumed hearing, only recently.
         self._began_sending = timed("began-sending", _OVERDUE_MS)
         self._began_hearing = timed("began-hearing", _STREAM_AFTER_MS)
+        # Those from which a stream of answers is arriving.
         self._streaming = timed("streaming", _STREAM_KEPT_MS)
+        # When a stream stops, its address enters both sets. Any packet that arrives while the address is still in
+        # `_alarm` removes it from `_false_alarm`.
         self._false_alarm = TimedSet("false-alarm", (fields.destination,), _FALSE_ALARM_MS)
         self._alarm = TimedSet("alarm", (fields.destination,), _OVERDUE_MS)
-        # A TCP packet has just arrived; TCP data is unacknowledged; its acknowledgement is not due yet.
+        # The destinations from which a TCP packet has just arrived.
         self._heard_tcp = timed("heard-tcp", packets.SILENT_MS)
+        # Those that have not acknowledged TCP data, and those of them whose acknowledgement is not due yet.
         self._waiting = timed("waiting", _HOUR_MS)
         self._not_due = timed("not-due", _OVERDUE_MS)
-        # One packet is unanswered; a second one is too; the agent needs no notification yet.
+        # The destinations that have left one packet unanswered, and those that have left two or more.
         self._unanswered = timed("unanswered", _HOUR_MS)
         self._repeated = timed("repeated", _HOUR_MS)
+        # Those about which the agent gets no notification for now.
         self._muted = timed("muted", _NOTIFY_EVERY_MS)
         self.sets = (
             *(self.doubted, self._sending, self._began_sending, self._began_hearing, self._streaming),
@@ -128,7 +134,6 @@ class EvidenceRules:
         yield unanswered.add(key)
         notify = packets.notify(self._layout.log_group, Notification(DOUBT, peer, route.path))
         yield repeated.has(key) + muted.lacks(key) + muted.add(key) + notify
-        # An alarm counts as false, unless a packet arrives on any path before the alarm ends.
         stopped = self._streaming.has(key) + self._began_sending.lacks(key) + self._false_alarm.lacks(address)
         alarm = self._false_alarm.add(address) + self._alarm.renew(address, 2 * overdue_ms)
         yield stopped + alarm + self.doubted.renew(key, overdue_ms)

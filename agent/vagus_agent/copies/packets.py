@@ -1,7 +1,8 @@
 """The nftables expressions that read and mark packets, shared by the other modules.
 
 A packet that is copied and its copy are called twins. The sender marks both in the DSCP field of the IP header, and the
-receiver resets the field to 0. The three values are from the range that RFC 2474 reserves for local use.
+receiver resets the field to 0, except in a TCP copy for a local socket. The three values are from the range that
+RFC 2474 reserves for local use.
 """
 
 from __future__ import annotations
@@ -39,14 +40,15 @@ _TTL_OFFSET: Final = {4: 8, 6: 7}
 _ICMP: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
 _UNREACHABLE: Final = {4: 3, 6: 1}
 _ICMP_HEADER_BYTES: Final = 8
-# `vary_ttl` uses only lower values, so that a routing loop still ends. Their number is prime, so that flows which take
-# turns do not each get a fixed one.
+# A copied datagram whose TTL is in the range `_USUAL_TTLS` gets the next value of `_TWIN_TTLS`. These values are all
+# lower, so a packet in a routing loop still expires. There are 17 of them, a prime number. With an even number, two
+# flows that send alternately would each cycle through only half of the values.
 _USUAL_TTLS, _TWIN_TTLS = (62, 128), range(45, 62)
 _MAX_NOTIFICATIONS_PER_S: Final = 10
 
 # An address counts as silent if no packet has arrived from it for this many milliseconds.
 SILENT_MS: Final = 70
-# How long originals count as missing after the last copy, in milliseconds. See `receiving`.
+# When copies arrive from an address but no originals do, the node remembers that for this many milliseconds.
 _MISSING_MS: Final = 2_000
 # How long a node copies its packets after the peer's last request, in milliseconds.
 _ASKED_MS: Final = 200

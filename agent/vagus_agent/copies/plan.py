@@ -12,8 +12,8 @@ from vagus_agent.routing.layout import destinations
 from vagus_protocol.messages import CopyState, LinkState
 from vagus_protocol.usability import Usability
 
-# A time in the kernel's rules is updated only when it is wrong by more than this many milliseconds and by this share.
-# Otherwise jitter would rewrite the rules all the time.
+# The kernel's rules contain measured delays. A delay is updated only when the new measurement differs by more than
+# both of these limits. Otherwise jitter would rewrite the rules all the time.
 _TOLERANCE_MS, _TOLERANCE_SHARE = 25, 0.15
 
 
@@ -56,8 +56,8 @@ class CopyRoute(NamedTuple):
     # If True, `mtu` also limits TCP packets that the kernel would split later. A copy that is too large for the standby
     # would cause an ICMP error, which would lower the MTU of the working path too.
     standby_is_narrower: bool = False
-    # The path's usual round trip, and how much sooner than its original a copy usually arrives.
     round_trip_ms: int = 0
+    # If the standby is the faster path, a copy usually arrives this much earlier than its original.
     lead_ms: int = 0
     # True while the path carries traffic and its probes get no answer, although the peer answers on another path.
     probe_lost: bool = False

@@ -100,7 +100,8 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
         for name in _counters(peer):
             yield _NEW_OBJECT, table + attribute(2, name) + nft.u32(3, nft.COUNTER_OBJECT) + nested(4)
     incoming = [matches.arrived_on(name) + nft.verdict(nft.JUMP, receiving.ENTRY_CHAIN) for name in layout.interfaces]
-    # A copy must not keep its mark beyond this node, where it would be taken for a new copy.
+    # TCP copies still have their DSCP mark here. Clear it before forwarding, or the next vagus node would check the
+    # packet as a copy and drop it.
     unmark = [fields.is_copy() + matches.arrived_on(name) + fields.set_dscp(0) for name in layout.interfaces]
     outgoing = [matches.leaves_on(name) + nft.verdict(nft.GOTO, sending.ENTRY_CHAIN) for name in layout.interfaces]
     chains = [*sender.chains(), *receiver.chains()]

@@ -37,8 +37,8 @@ from vagus_protocol.usability import ALIVE, Usability
 
 ReflexMode = Literal["orphaned", "always", "off"]
 
-# While the peer's agent is gone, traffic leaves a standby path that still works once the primary path has answered
-# pings for this many seconds. An agent that is only restarting is back by then.
+# If the peer's agent is gone and both paths answer pings, traffic returns to the primary path after this many seconds.
+# An agent that is only restarting is back by then.
 _RETURN_AFTER_S: Final = 60.0
 
 

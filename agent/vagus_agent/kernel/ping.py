@@ -41,7 +41,10 @@ class Pinger:
             self._socket.sendto(self._request, (str(target), 0))
 
     def send_through(self, interface: str, target: Address) -> None:
-        """Send a ping through `interface`, whatever the routes prefer. Its reply may arrive on any. Raises OSError."""
+        """Send a ping through `interface`, even if the routes prefer another one. Raises OSError.
+
+        The reply is accepted on any interface.
+        """
         with socket.socket(self._socket.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, self._socket.proto) as bound:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
             bound.bind((self._socket.getsockname()[0], 0))

@@ -1,4 +1,4 @@
-"""Keeps count of the pings that test a path while the peer's agent answers on none.
+"""Counts the pings that test a path while the peer's agent answers no probes.
 
 Probes need an agent at the other end, but the peer's kernel answers a ping by itself. A ping is forced through the
 path's interface, and its reply follows the peer's own routes. An answered ping therefore shows that the two nodes are
@@ -23,7 +23,7 @@ class PingRecord:
     sent_at: float = -inf
     # The pings that were sent since the last reply.
     unanswered: int = 0
-    # The replies since the path last failed.
+    # The number of pings that were answered. It starts again at 0 when the path counts as failed.
     replies: int = 0
 
     @property

@@ -111,7 +111,7 @@ def _send_shape(address: str, run: str, name: str) -> None:
         sent = sum(bool(sock.send(message)) for message in _messages(run, name))
         for _ in range(sent if shape.port != SILENT else 0):
             _record(sock.recv(65536))
-        # Any further answer is a duplicate.
+        # All expected answers have arrived. Wait a little longer, to record a duplicate if there is one.
         sock.settimeout(1.0)
         with contextlib.suppress(TimeoutError):
             _record(sock.recv(65536))

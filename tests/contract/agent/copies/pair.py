@@ -114,7 +114,7 @@ def gets_through(sender, receiver):
 
 
 def send_until_copied(node, sender, copies):
-    """Report a lost probe to the kernel, and send datagrams until `node` has sent `copies` more copies."""
+    """Make `node` copy as it would after a lost probe, and send datagrams until it has sent `copies` more copies."""
     node.copy(probe_lost=True)
     target = node.counts().sent + copies
     until(lambda: sender.send(str(time.monotonic_ns()).encode()) and node.counts().sent >= target, every_s=0.005)

@@ -68,7 +68,8 @@ _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
 # An offline node causes a warning after this many seconds. An upgrade or a reboot takes less time than that.
 OFFLINE_S: Final = 120.0
-# A machine that was down answers pings before its agent has started. Only after this many seconds is the agent missing.
+# A booting machine answers pings before its agent has started. A node that was down therefore stays down until it has
+# answered pings for this many seconds.
 _BOOT_S: Final = 60.0
 # A node that has never reported causes a warning after this many seconds. The wait is long because, during
 # installation, the controller runs for minutes before the agents are set up.
