@@ -176,11 +176,13 @@ def test_needless_copies_never_reach_a_udp_socket(nodes, version):
 def test_copies_do_not_reset_a_connection_to_a_server_that_is_bound_to_the_primary(nodes, version):
     a, b = nodes
     client, server = tcp_pair(a, b, ALWAYS_PORT, version, device="primary")
+    a.netns.run("nft", "add rule inet host cut tcp flags & rst == rst counter")
     for _ in range(10):
         client.send(b"k")
         server.send(server.recv(1))
         assert client.recv(1) == b"k"
     assert b.counts().first >= 10
+    assert "counter packets 0 " in a.netns.run("nft", "list chain inet host cut")
 
 
 @both_versions
