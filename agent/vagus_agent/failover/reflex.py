@@ -70,14 +70,16 @@ def decide(
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
-    if current is None or not current.usability.unusable:
+    if current is None:
+        return None
+    if mode != "off" and all(link.state in (LinkState.DOWN, LinkState.UNKNOWN) for link in links):
+        return _without_peer_agent(peer, links[0], current, by_path.get(assigned, current))
+    if not current.usability.unusable:
         return None
     if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
         return ReflexMove(peer, None, f"{describe_failure(current)} and {path_name(assigned)} answers")
     if mode == "off":
         return None
-    if all(link.state is LinkState.DOWN for link in links):
-        return _without_peer_agent(peer, links[0], current, by_path.get(assigned, current))
     dead = current.usability is Usability.DEAD
     # A peer reports "unknown" for as long as this node is missing from its Tailscale, so do not wait for that to end.
     undecided = current.peer_state is LinkState.UNKNOWN and current.listing is not Listing.SELF_OUTSIDE

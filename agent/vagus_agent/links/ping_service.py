@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from time import monotonic
 
 from vagus_agent.config import Address, Config
 from vagus_agent.kernel.ping import Pinger
-from vagus_agent.links.link import DOWN, SUSPECT, LinkMonitor
-from vagus_agent.links.pings import PingRecord
+from vagus_agent.links.link import DOWN, SUSPECT, UNKNOWN, LinkMonitor
+from vagus_agent.links.pings import INTERVAL_S, PingRecord
 from vagus_agent.links.table import LinkTable
+
+
+def is_silent(links: Sequence[LinkMonitor]) -> bool:
+    """Return whether the peer's agent answers on none of its `links`."""
+    return all(link.state in (SUSPECT, DOWN, UNKNOWN) for link in links)
+
+
+def next_ping(link: LinkMonitor) -> float:
+    """Return when the next ping to a silent peer is due. A new link first gets time for its first probes."""
+    return max(link.pings.due, link.since + INTERVAL_S) if link.state is UNKNOWN else link.pings.due
 
 
 class PingService:
@@ -40,14 +50,14 @@ class PingService:
             while True:
                 self._due.clear()
                 silent = self._silent_links()
-                if due := [link for link in silent if link.pings.due <= monotonic()]:
+                if due := [link for link in silent if next_ping(link) <= monotonic()]:
                     for link in due:
                         self._send(link)
                     self._on_results(monotonic())
                 if not silent:
                     self._close()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(min((link.pings.due for link in silent), default=None)):
+                    async with asyncio.timeout_at(min(map(next_ping, silent), default=None)):
                         await self._due.wait()
         finally:
             self._close()
@@ -56,7 +66,7 @@ class PingService:
         """Return the links of the peers whose agent answers on no path, and forget the pings of all others."""
         silent = []
         for links in self._links.by_peer.values():
-            if all(link.state in (SUSPECT, DOWN) for link in links):
+            if is_silent(links):
                 silent += links
             else:
                 for link in links:

@@ -12,6 +12,8 @@ from math import inf
 from typing import Final
 
 INTERVAL_S: Final = 2.0
+# After a lost ping, the pings that confirm the failure follow each other more quickly.
+_RETRY_S: Final = 0.75
 # A path has failed after this many unanswered pings in a row, not counting the one that is on its way.
 _FAILED_AFTER: Final = 3
 # After this many, the peer is probably switched off, and is pinged only every `_SLOW_INTERVAL_S`.
@@ -37,6 +39,8 @@ class PingRecord:
 
     @property
     def due(self) -> float:
+        if 1 < self.unanswered <= _FAILED_AFTER:
+            return self.sent_at + _RETRY_S
         return self.sent_at + (_SLOW_INTERVAL_S if self.unanswered >= _SLOW_AFTER else INTERVAL_S)
 
     def on_sent(self, now: float) -> None:
