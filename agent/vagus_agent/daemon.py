@@ -103,6 +103,7 @@ class Agent:
     _cluster: ClusterService
     _claims: ClaimGuard
     _copies: CopyService
+    _tailscale: TailscaleWatch
     _selector: PathSelector
     _failover: FailoverDriver
     _link_reporter: LinkReporter
@@ -295,6 +296,7 @@ class Agent:
         self._cluster.reconfigure(config)
         self._unprotected.reconfigure(config)
         self._copies.reconfigure(config)
+        self._inbox.reconfigure(config)
         self._reporter.reconfigure(config)
         self._reporter.publish_presence()
         # Reconfigure the sockets last. They send probes at once, and sending a probe can call any component above.
@@ -334,7 +336,9 @@ class Agent:
         self._pings = PingService(config, self._links, lambda now: self._failover.on_links(now))
 
     def _create_tunnels(self, config: Config) -> None:
-        self._wireguard = WireGuardService(config, self._keys.probe, self._health.on_restored)
+        self._wireguard = WireGuardService(
+            config, self._keys.probe, self._health.on_restored, lambda peer: self._tailscale.public_address(peer)
+        )
         self._access = AccessService(
             config,
             on_failure_change=lambda: self._configure_tunnels(self._settings.config),
@@ -422,7 +426,7 @@ class Agent:
         )
 
     def _create_uplink(self, config: Config) -> None:
-        inbox = UplinkInbox(
+        inbox = self._inbox = UplinkInbox(
             config,
             self._keys.node,
             failover=self._failover,

@@ -18,6 +18,11 @@ class BrokerSettings(Section, frozen=True, kw_only=True):
     port: int = 1883
     tls: bool = False
 
+    @property
+    def certified_host(self) -> str:
+        """Return the name or address that the broker's certificate must cover."""
+        return self.host
+
 
 class MqttSettings(Section, frozen=True, kw_only=True):
     """The keys of `[mqtt]` that both the agent and the controller accept."""

@@ -58,6 +58,7 @@ class MqttConnection(mqtt.Client, ABC):
         self.connect_timeout = CONNECT_S
         self.watchdog = BrokerWatchdog(monotonic())
         self._connack: ReasonCode | None = None
+        self._certified_host = ""
         self.on_connect = self._record_connack
         self.on_socket_open = self._set_socket_options
 
@@ -76,6 +77,7 @@ class MqttConnection(mqtt.Client, ABC):
         if settings.username:
             self.username_pw_set(settings.username, _read_password(settings.password_file) or None)
         if broker.tls:
+            self._certified_host = broker.certified_host
             self.tls_set_context(_tls_context(settings))
         try:
             self.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
@@ -116,8 +118,8 @@ class MqttConnection(mqtt.Client, ABC):
         # paho's implementation leaks the socket when the TLS handshake fails.
         assert self._ssl_context is not None
         # Pass an ASCII host name as bytes. A str would make Python load the IDNA codec, which takes 0.3 MB of memory.
-        host = self._host.encode() if self._host.isascii() else self._host
-        return tls.wrap(self._ssl_context, tcp_sock, host)
+        host = self._certified_host
+        return tls.wrap(self._ssl_context, tcp_sock, host.encode() if host.isascii() else host)
 
     def _sock_recv(self, bufsize: int) -> bytes:
         data = super()._sock_recv(bufsize)

@@ -55,6 +55,7 @@ SECTIONS_NOT_RUN = {
     },
     ("maintenance.md", "Upgrade"): "it needs a clone: test_footprint.py and test_readme.py run these commands",
     ("maintenance.md", "Upgrade with Ansible"): "it needs Ansible: test_rollout.py runs these playbooks",
+    ("maintenance.md", "Change the controller's address"): "tests/rollout/test_joining.py runs it",
     ("maintenance.md", "From 0.4 to 0.5"): "tests/rollout/test_joining.py runs its command",
     ("maintenance.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
     ("maintenance.md", "History in PostgreSQL"): "it needs a PostgreSQL server",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from ipaddress import ip_interface
 from itertools import combinations
 
 import pytest
@@ -238,6 +239,25 @@ def test_traffic_to_an_unreachable_vps_is_relayed_by_the_other_vps(cut, other):
 def test_home_with_forwarded_port_connects_the_fleet_without_a_vps():
     fleet = settled_fleet(a=SiteSpec(nodes=2, forwards=True), b=SiteSpec(), c=CARRIER_GRADE)
     assert [fleet.transport(*pair.split()) for pair in ("a1 a2", "a2 b1", "b1 c1")] == ["lan", "direct", "a1"]
+
+
+def test_fleet_finds_the_vps_at_the_new_address_that_tailscale_reaches():
+    fleet = settled_fleet()
+    vps = fleet.nodes["v1"]
+    vps.site.reboot(new_address=True)
+    vps.local = (ip_interface(vps.site.public),)
+    fleet.run(60)
+    assert ("c1", "v1") in fleet.dead_pairs()
+    for node in fleet.nodes.values():
+        if node is not vps:
+            node.mesh.suggest("v1", vps.site.public)
+    fleet.run(30)
+    assert not fleet.dead_pairs()
+    # The address is remembered, so it also works after a reboot while Tailscale is down.
+    fleet.nodes["c1"].power_off()
+    fleet.nodes["c1"].start()
+    fleet.run(30)
+    assert not fleet.dead_pairs()
 
 
 @pytest.mark.parametrize("stopped", ["a1", "c1", "v1"])

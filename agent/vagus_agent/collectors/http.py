@@ -27,12 +27,18 @@ def aborting(writer: asyncio.StreamWriter) -> Iterator[None]:
 
 
 async def get(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, target: str, token: str = ""
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    host: str,
+    target: str,
+    token: str = "",
+    *,
+    method: str = "GET",
 ) -> tuple[int, dict[str, str]]:
-    """Send a GET request and return the response's status and headers. Header names are in lower case."""
+    """Send a request without a body, and return the response's status and headers. Header names are in lower case."""
     bearer = f"Authorization: Bearer {token}\r\n" if token else ""
-    request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\n{bearer}User-Agent: vagus-agent\r\nConnection: close\r\n\r\n"
-    writer.write(request.encode("ascii"))
+    headers = f"Host: {host}\r\n{bearer}User-Agent: vagus-agent\r\nConnection: close\r\n"
+    writer.write(f"{method} {target} HTTP/1.1\r\n{headers}\r\n".encode("ascii"))
     status = 100
     # Skip informational (1xx) responses, which precede the final one.
     while status < 200:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from vagus_agent.config import Network
+from vagus_agent.config import Address, Network
 from vagus_agent.overlay.ranges import in_tailscale_range, is_covered
 from vagus_protocol.messages import Relay
 from vagus_protocol.tailscale import TAILSCALE_RANGES
@@ -48,6 +48,8 @@ class TailscaleConnection:
     relayed_by: str = ""
     # The subnet routes that the peer offers and that the tailnet has approved.
     subnets: tuple[Network, ...] = field(default=(), compare=False)
+    # The address on the internet at which Tailscale reaches the peer directly.
+    public_address: Address | None = field(default=None, compare=False)
 
 
 class TailscalePeer(NamedTuple):

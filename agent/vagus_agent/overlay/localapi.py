@@ -96,6 +96,10 @@ class _ServeConfig(Struct, rename="pascal"):
     foreground: dict[str, _ServeConfig] | None = None
 
 
+class _PingResult(Struct, rename="pascal"):
+    err: str
+
+
 _decoder = msgspec.json.Decoder(_LocalApiStatus)
 
 DevicesCallback = Callable[[tuple[ListedDevice, ...]], None]
@@ -194,11 +198,25 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     return TailscaleServices(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat)
 
 
-async def get(path: str, resource: str, *, first_line: bool = False) -> bytes:
+async def answers_ping(tailscale: config.TailscaleConfig, address: Address) -> bool:
+    """Return whether Tailscale reaches the device that it routes `address` to.
+
+    The two tailscaleds exchange this ping inside their tunnel, so routes, firewalls and access rules do not affect it.
+    """
+    try:
+        async with asyncio.timeout(tailscale.timeout_s):
+            response = await get(tailscale.socket, f"ping?ip={address}&type=TSMP", method="POST")
+        return not msgspec.json.decode(response, type=_PingResult).err
+    except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
+        return False
+
+
+async def get(path: str, resource: str, *, first_line: bool = False, method: str = "GET") -> bytes:
     """Return the body of a LocalAPI resource. Raises OSError and HttpError. The caller sets the timeout."""
     reader, writer = await asyncio.open_unix_connection(path)
     with http.aborting(writer):
-        status, headers = await http.get(reader, writer, "local-tailscaled.sock", f"/localapi/v0/{resource}")
+        target = f"/localapi/v0/{resource}"
+        status, headers = await http.get(reader, writer, "local-tailscaled.sock", target, method=method)
         if status != 200:
             raise http.HttpError(f"returned {status}, expected 200")
         return await http.read_body(reader, headers, MAX_RESPONSE_BYTES, first_line=first_line)
@@ -310,8 +328,9 @@ def _connection(
         endpoint = _endpoint_address(peer.cur_addr)
         if endpoint is not None and any(endpoint in network for network in other_networks):
             return TailscaleConnection(Relay.RIDING_BACKUP)
-        on_lan = endpoint is not None and any(endpoint in network for network in lans)
-        return TailscaleConnection(Relay.DIRECT, Transport.LAN if on_lan else Transport.DIRECT)
+        if endpoint is not None and any(endpoint in network for network in lans):
+            return TailscaleConnection(Relay.DIRECT, Transport.LAN)
+        return TailscaleConnection(Relay.DIRECT, Transport.DIRECT, public_address=endpoint)
     if peer.peer_relay:
         address = _endpoint_address(peer.peer_relay.partition(":vni:")[0])
         return TailscaleConnection(

@@ -9,7 +9,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from vagus_agent.config import Config, Network
+from vagus_agent.config import Address, Config, Network
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
@@ -58,6 +58,10 @@ class TailscaleWatch:
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
+
+    def public_address(self, peer: str) -> Address | None:
+        """Return the address on the internet at which Tailscale reaches the peer directly, if there is one."""
+        return next((item.public_address for (name, _), item in self.connections.items() if name == peer), None)
 
     def check_soon(self) -> None:
         """Poll tailscaled ahead of schedule."""

@@ -6,8 +6,18 @@ from collections.abc import Collection
 
 from msgspec.structs import asdict, replace
 
-from vagus_agent.config import BrokerConfig, MqttConfig, ReportConfig
+from vagus_agent.config import BrokerConfig, Config, MqttConfig, ReportConfig
 from vagus_protocol.messages import BrokerAddress, ReportSettings, Roster
+
+
+class BrokerOverTailscale(BrokerConfig, frozen=True, kw_only=True):
+    """A broker at the service address of its node. Its certificate covers `listed_host` instead of that address."""
+
+    listed_host: str
+
+    @property
+    def certified_host(self) -> str:
+        return self.listed_host
 
 
 def merge_report(own: ReportConfig, explicit_keys: Collection[str], fleet: ReportSettings | None) -> ReportConfig:
@@ -38,3 +48,21 @@ def merge_brokers(own: MqttConfig, roster: Roster | None, *redirects: BrokerAddr
     first = (broker for host_port, broker in configured.items() if host_port not in fleet and broker.host not in former)
     rest = (configured.get((host, port)) or BrokerConfig(host=host, port=port, tls=True) for host, port in fleet)
     return (*first, *rest) or own.brokers
+
+
+def with_tailscale(brokers: tuple[BrokerConfig, ...], config: Config) -> tuple[BrokerConfig, ...]:
+    """Return `brokers`, followed by a way over Tailscale to each peer's broker that does not have one yet.
+
+    If the broker's machine gets a new public address, Tailscale is the only network that follows by itself.
+    """
+    if config.tailscale is None:
+        return brokers
+    path, versions = config.tailscale.path, {address.version for address in config.addresses}
+    added: list[BrokerConfig] = []
+    for peer in config.peers:
+        listed = [broker for broker in brokers if broker.peer == peer.name]
+        host = next((str(address) for address in peer.addresses if address.version in versions), "")
+        if listed and host and not any(broker.path == path or broker.host == host for broker in listed):
+            settings = asdict(listed[0]) | {"host": host, "path": path, "listed_host": listed[0].host}
+            added.append(BrokerOverTailscale(**settings))
+    return (*brokers, *added)

@@ -25,8 +25,7 @@ log = logging.getLogger("vagus")
 class UplinkInbox:
     """Handles the MQTT client's callbacks, and redirects (datagrams in which a controller names a broker to use).
 
-    `key` is this node's key. `on_session_change` is called when a session starts or ends. This class has no
-    `reconfigure`, because it uses only settings that need a restart.
+    `key` is this node's key. `on_session_change` is called when a session starts or ends.
     """
 
     def __init__(
@@ -53,6 +52,11 @@ class UplinkInbox:
         self._on_session_change = on_session_change
         # The brokers that controllers have named in redirects. The dict serves as an ordered set.
         self._redirects: dict[BrokerAddress, None] = {}
+        self._brokers = config.mqtt.brokers
+
+    def reconfigure(self, config: Config) -> None:
+        self._config = config
+        self._set_brokers(fleet.with_tailscale(self._brokers, config))
 
     def update_brokers(self, *redirects: BrokerAddress) -> None:
         """Update the MQTT client's list of brokers.
@@ -60,7 +64,8 @@ class UplinkInbox:
         The list combines the brokers from the settings file, those from the controller's list of nodes, and
         `redirects`. `redirects` are brokers that a controller has named in a UDP datagram.
         """
-        self._set_brokers(fleet.merge_brokers(self._config.mqtt, self._membership.roster, *redirects))
+        self._brokers = fleet.merge_brokers(self._config.mqtt, self._membership.roster, *redirects)
+        self._set_brokers(fleet.with_tailscale(self._brokers, self._config))
 
     def on_desired(self, payload: bytes) -> None:
         if not payload:

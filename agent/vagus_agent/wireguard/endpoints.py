@@ -125,15 +125,20 @@ def overlay_sources(path: PathConfig, interfaces: Iterable[tuple[str, LocalAddre
     )
 
 
+def has_own_uplink(config: Config, path: PathConfig) -> bool:
+    """Return whether the tunnel must stay on its own internet connection, because it is metered or one of several."""
+    return path.metered or sum(other.tunnel is not None or other.endpoint != "" for other in config.paths) > 1
+
+
 def local_addresses(
     config: Config, path: PathConfig, interfaces: Iterable[tuple[str, LocalAddress]], version: int
 ) -> list[LocalAddress]:
     """Return this node's addresses that peers may try as endpoints.
 
-    The list is empty if the tunnel is metered, or if the node has several tunnels. Such a tunnel must stay on its own
-    internet connection. A peer that used a local address could move the tunnel to a different connection.
+    The list is empty if the tunnel has its own internet connection. A peer that used a local address could move the
+    tunnel to a different connection.
     """
-    if path.metered or sum(other.tunnel is not None or other.endpoint != "" for other in config.paths) > 1:
+    if has_own_uplink(config, path):
         return []
     paths, networks = {other.interface for other in config.paths}, forbidden_networks(config, path)
     return [

@@ -173,6 +173,8 @@ class _MeshPeer:
     offered: tuple[Endpoint, ...] = ()
     ping_sources: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
+    # The configured endpoint's port, at the address where another network reaches the peer.
+    suggested: Endpoint | None = None
     blocked_until: dict[Endpoint, float] = field(default_factory=dict)
     # True if the peer's IPv6 endpoint has lost full-size packets.
     avoids_ipv6: bool = False
@@ -307,6 +309,16 @@ class Mesh:
         self.moves = {name: target for name, target in self.moves.items() if name in self._peers}
         if moved or relays != [peer.member for peer in self._relays()]:
             self._reconsider_all(now)
+
+    def suggest(self, name: str, address: Address | None) -> None:
+        """Record the public address at which another network reaches the peer.
+
+        The address is pinged only when the endpoint in use fails. This finds a peer whose configured address has
+        changed. Such a peer cannot announce the change itself, because home routers drop packets from its new address.
+        """
+        peer = self._peers[name]
+        if address is not None and peer.member.configured:
+            peer.suggested = Endpoint(address, peer.member.configured[0].port)
 
     def observe(self, states: Mapping[str, PeerState], busy: Collection[str], now: float) -> None:
         """Process the state that the WireGuard device reports for each peer. Call this about once a second.
@@ -669,7 +681,7 @@ class Mesh:
         return [candidate for candidate in self._direct_candidates(peer) if self._is_better(peer, candidate, inf)]
 
     def _fallbacks(self, peer: _MeshPeer) -> list[Endpoint]:
-        direct = [*self._direct_candidates(peer), *filter(None, [peer.last_direct])]
+        direct = [*self._direct_candidates(peer), *filter(None, [peer.last_direct, peer.suggested])]
         if peer.unanswered < _MISSES_WITHOUT_RELAY:
             # Do not ping the peer's public IPv4 address yet, unless that address is configured. If the peer has not
             # just opened a hole in its router's NAT, our packet could block the port that the peer needs.

@@ -61,11 +61,16 @@ _FAULTS: Final = {
 
 class WireGuardService:
     def __init__(
-        self, config: Config, probe_key: bytes, on_restored: Callable[[list[str]], None] = lambda _: None
+        self,
+        config: Config,
+        probe_key: bytes,
+        on_restored: Callable[[list[str]], None] = lambda _: None,
+        public_address: Callable[[str], Address | None] = lambda _: None,
     ) -> None:
+        """`public_address(peer)` returns the address on the internet at which Tailscale reaches the peer."""
         self._files = _TunnelFiles(config.state_dir)
         self._paths = {
-            path.name: _Reconciler(config, path, probe_key, self._files, on_restored)
+            path.name: _Reconciler(config, path, probe_key, self._files, on_restored, public_address)
             for path in peers.wireguard_paths(config)
         }
 
@@ -249,8 +254,10 @@ class _Reconciler:
         probe_key: bytes,
         files: _TunnelFiles,
         on_restored: Callable[[list[str]], None],
+        public_address: Callable[[str], Address | None],
     ) -> None:
         self._on_restored = on_restored
+        self._public_address = public_address
         # `_index` is the interface index. `_present` holds the keys of the agent's peers that were on the interface at
         # the last read.
         self._index = 0
@@ -407,6 +414,9 @@ class _Reconciler:
                 self._unmanaged[peer.name] = endpoints.rank(endpoint.address, local).transport
         members = [member for member, _ in self._members.values()]
         self._mesh.configure(host, members, monotonic())
+        if not endpoints.has_own_uplink(config, path):
+            for member in members:
+                self._mesh.suggest(member.name, self._public_address(member.name))
         if members:
             self._files.endpoints[path.interface] = {
                 name: str(endpoint) for name, endpoint in self._mesh.last_direct.items()
