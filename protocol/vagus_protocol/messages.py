@@ -581,6 +581,8 @@ class UnprotectedCode(StrEnum):
     BOUND_SERVICE = "bound-service"
     # dnsmasq or Pi-hole answers on the primary path's interface, but not on that of a standby path.
     BOUND_DNSMASQ = "bound-dnsmasq"
+    # Containers in `networks` see their bridge's address as the client over Tailscale, and the peer's on the backup.
+    CLIENT_ADDRESS = "client-address"
 
 
 class FirewallRule(Message, frozen=True, kw_only=True):

@@ -162,13 +162,29 @@ def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
         yield NatEntry(*(ip_address(end[0]) for end in (client, seen_as, server))), server != service
 
 
+def published_connections(version: int) -> Iterator[NatEntry]:
+    """Yield a sample of the recent TCP and UDP connections whose source and destination are both translated."""
+    for entry in _source_nat_entries(version, _SAMPLE_BYTES):
+        protocol = dict(attributes(dict(attributes(entry[_ORIGINAL]))[2]))[1]
+        if protocol[0] in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
+            (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
+            if server != service:
+                yield NatEntry(*(ip_address(end[0]) for end in (client, seen_as, server)))
+
+
 def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[int, bytes]]:
+    for entry in _source_nat_entries(version, max_bytes):
+        tcp = dict(attributes(dict(attributes(entry.get(_PROTOCOL_INFO, b""))).get(1, b"")))
+        if tcp.get(1) == _ESTABLISHED:
+            yield entry
+
+
+def _source_nat_entries(version: int, max_bytes: float) -> Iterator[dict[int, bytes]]:
     head = bytes([_FAMILIES[version], 0, 0, 0])
     translated = nft.u32(_STATUS, _SOURCE_NAT) + nft.u32(_STATUS_MASK, _SOURCE_NAT)
     for reply in netlink.request(netlink.NETFILTER, netlink.message(_GET, DUMP, head, translated), max_bytes=max_bytes):
         entry = dict(attributes(reply[4:]))
-        tcp = dict(attributes(dict(attributes(entry.get(_PROTOCOL_INFO, b""))).get(1, b"")))
-        if tcp.get(1) == _ESTABLISHED and int.from_bytes(entry[_STATUS]) & _SOURCE_NAT:
+        if int.from_bytes(entry[_STATUS]) & _SOURCE_NAT:
             yield entry
 
 

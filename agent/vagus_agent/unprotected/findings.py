@@ -74,6 +74,13 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             text = "dnsmasq or Pi-hole is limited to some interfaces, and would ignore queries after a move"
             options = " and ".join(f"`interface={path.interface}`" for path in config.paths[1:])
             remedy = f"add {options} to its settings (in Pi-hole: misc.dnsmasq_lines), and restart it"
+        case Code.CLIENT_ADDRESS:
+            subject = "containers"
+            text = f"Tailscale hides its clients' addresses from containers in {networks}, and the backup does not"
+            remedy = (
+                "if a container checks client addresses, let it accept the nodes' addresses too, or run "
+                "`tailscale set --snat-subnet-routes=false` so that both paths agree"
+            )
         case _:
             text, remedy = f"the running agent reports {finding.code}", "run `systemctl restart vagus-agent`"
     return Obstacle(finding.code, subject, text, remedy)

@@ -51,6 +51,8 @@ class FirewallCheck:
         self._masquerades: list[Masquerade] = []
         self._forwarding: list[Unprotected] = []
         self._reconciled = False
+        # The container networks that have got a connection from a peer whose address Tailscale had replaced.
+        self._hiding_clients: set[Network] = set()
 
     def run(self, context: FirewallInputs) -> list[Unprotected]:
         config, networks = context.config, host.read(context.config)
@@ -89,6 +91,28 @@ class FirewallCheck:
             if not (redirected and context.pod_networks) and self._is_unexplained(entry, context, networks, rules)
         )
         return _finding(UnprotectedCode.TRANSLATED, sources)
+
+    def hidden_clients(self, context: FirewallInputs) -> list[Unprotected]:
+        """Report containers that see another client address over Tailscale than over the backup.
+
+        Tailscale masquerades the connections that it forwards, including those to a published port. Whether it gets to
+        do so depends on the order of the firewall's rules, so only a real connection counts as evidence.
+        """
+        if not context.tailscale_snat or not self._masquerades:
+            self._hiding_clients = set()
+            return []
+        bridges = {flow.local for flow in _container_flows(host.read(context.config), self._masquerades)}
+        peers = [prefix for peer in context.config.peers for prefix in layout.destinations(peer)]
+        servers = {
+            server
+            for version in self._rulesets
+            for client, seen_as, server in snat.published_connections(version)
+            if client != seen_as and _any_contains(peers, client) and not _any_contains(context.pod_networks, server)
+        }
+        self._hiding_clients = {
+            bridge for bridge in bridges if bridge in self._hiding_clients or _any_contains([bridge], *servers)
+        }
+        return _finding(UnprotectedCode.CLIENT_ADDRESS, self._hiding_clients)
 
     def _is_unexplained(
         self, connection: NatEntry, context: FirewallInputs, networks: HostNetworks, rules: Ruleset

@@ -128,7 +128,7 @@ class UnprotectedTraffic:
     def _slow_check(self, context: FirewallInputs) -> list[Unprotected]:
         findings = [*tailscale_ports.findings(self._services), *bound_services.findings(context.config)]
         try:
-            findings += self._firewall.unexplained_nat(context)
+            findings += self._firewall.unexplained_nat(context) + self._firewall.hidden_clients(context)
         except OSError as error:
             log.debug("cannot list tracked connections: %s", error)
         return findings

@@ -9,9 +9,9 @@ from vagus_protocol.messages import Unprotected, UnprotectedCode
 
 # These findings mean that the agent could not determine whether the traffic would survive a move.
 UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARDING_RETURN_ROUTE)
-# These findings mean only that a move would reset open sessions. The agent reports each open session as a separate
+# These findings are worth knowing, but cut no traffic by themselves. An open Tailscale SSH session is a separate
 # finding.
-HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH,)
+HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH, UnprotectedCode.CLIENT_ADDRESS)
 # These findings mean that the traffic is lost for as long as the pair is off its primary path.
 _LOST: Final = (UnprotectedCode.FORWARDING_BLOCKED, UnprotectedCode.FORWARDING_OFF)
 

@@ -46,6 +46,11 @@ def describe(located: UnprotectedAt) -> str:
             )
         case Code.BOUND_DNSMASQ:
             return f"dnsmasq or Pi-hole on {node} is limited to some interfaces, and would ignore queries after a move."
+        case Code.CLIENT_ADDRESS:
+            return (
+                f"After a move, containers in {networks} on {node} see the real addresses of new clients, which"
+                " Tailscale hides."
+            )
         case _:
             return f"{node} has traffic that would not survive a move ({finding.code})."
 

@@ -169,7 +169,7 @@ class ForwardingNetwork(NamedTuple):
     def check(self, config=CONFIG, check=None, **context):
         check, context = check or FirewallCheck(), FirewallInputs(config, **context)
         with self.node.inside():
-            results = [*check.run(context), *check.unexplained_nat(context)]
+            results = [*check.run(context), *check.unexplained_nat(context), *check.hidden_clients(context)]
         assert check.error == ""
         return results
 
@@ -394,3 +394,32 @@ def test_agent_warns_if_tailscale_ssh_is_the_only_way_to_log_in(network, tmp_pat
             server.bind(listens)
             server.listen()
         assert [finding.code for finding in tailscale_ports.findings(TailscaleServices(ssh=True), tmp_path)] == [code]
+
+
+@pytest.mark.parametrize("tailscale_comes_first", [True, False])
+def test_agent_reports_a_published_port_that_sees_another_client_address_on_the_backup(network, tailscale_comes_first):
+    network.shell(f"""{DOCKER}; {TAILSCALE}
+        iptables -t nat -A POSTROUTING -m mark --mark 0x40000/0xff0000 -j MASQUERADE
+        iptables -t nat -A PREROUTING -d {OWN[0]} -p tcp --dport {PORT} -j DNAT --to {INNER[0]}
+        iptables {"-A" if tailscale_comes_first else "-I"} FORWARD -d {INNER[0]} -p tcp --dport {PORT} -j ACCEPT""")
+
+    def client_address(device):
+        network.route_via(device)
+        with network.inner.socket(socket.AF_INET) as listener, network.peer.socket(socket.AF_INET) as client:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((INNER[0], PORT))
+            listener.listen()
+            client.settimeout(DEFAULT_TIMEOUT_S)
+            client.connect((OWN[0], PORT))
+            server, (address, _) = listener.accept()
+            server.close()
+        return address
+
+    check = FirewallCheck()
+    assert (client_address("tailscale0") != client_address("wg0")) == tailscale_comes_first
+    expected = [("client-address", (INNER_NETWORK[0],))] * tailscale_comes_first
+    # The finding must outlast the connection's conntrack entry.
+    for _ in range(2):
+        assert [(each.code, each.networks) for each in network.check(PROTECTED, check, tailscale_snat=True)] == expected
+        network.shell("conntrack -F")
+    assert network.check(PROTECTED, check, tailscale_snat=False) == []
