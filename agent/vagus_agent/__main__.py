@@ -77,6 +77,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return _run_install_command(options)
         if options.command == "bug-report":
             return _write_bug_report(options.config, options.file)
+        if options.command == "fall-back":
+            return _fall_back(options.config)
         config = load(options.config, files=options.command == "run")
         if options.command == "run":
             return _run(options.config, config)
@@ -176,6 +178,7 @@ def _build_parser() -> argparse.ArgumentParser:
     _add_command(commands, "run", "run the agent in the foreground, as systemd does", shared)
     _add_command(commands, "discover", "look for etcd and k3s now, without waiting for the timer")
     _add_command(commands, "restore-access", "install the saved access rules, as systemd does", shared)
+    _add_command(commands, "fall-back", "return to Tailscale while no agent runs, as systemd does", shared)
     tunnel = _add_command(commands, "tunnel", "create or remove the backup's WireGuard interfaces")
     tunnel_actions = tunnel.add_subparsers(dest="action", title="commands", required=True)
     _add_command(tunnel_actions, "up", "create the interfaces, or update them to match the settings", shared)
@@ -256,6 +259,19 @@ def _restore_access(config: Config) -> int:
     except OSError as error:
         remedy = "Start the agent, or close the backup with `systemctl stop vagus-tunnel`"
         return _fail(f"cannot restore the access rules: {error.strerror or error}. {remedy}", EXIT_FAILED)
+    return 0
+
+
+def _fall_back(file: Path) -> int:
+    from vagus_agent.diagnostics import fallback_command
+    from vagus_agent.kernel.routes import SteeringError
+
+    if not _can_change_routes():
+        return _fail("changing routes requires root: run this with sudo", EXIT_FAILED)
+    try:
+        fallback_command.run(file, _echo)
+    except SteeringError as error:
+        return _fail(str(error), EXIT_FAILED)
     return 0
 
 

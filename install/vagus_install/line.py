@@ -250,7 +250,7 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     # On an existing node, the access rules could close a port that is in use, so only the user may turn them on.
     is_off = existing is not None and not settings.enforces_access(existing_settings(system) or {})
     # The controller may offer a release that is older than itself, and that rejects the setting.
-    if is_off or not system.shipped().keys() >= set(plans.ACCESS_UNITS):
+    if is_off or not system.shipped().keys() >= set(plans.TAILSCALE_UNITS):
         offered = offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False))
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []

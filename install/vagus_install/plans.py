@@ -41,8 +41,9 @@ DISCOVER: Final = "vagus-discover"
 # Only Ansible installs it.
 ADDRESSES: Final = "vagus-addresses"
 NETMAP: Final = "vagus-netmap"
-# The units that read and restore the tailnet's access rules. Releases before 0.5 do not ship them.
-ACCESS_UNITS: Final = (f"{NETMAP}@.service", f"{NETMAP}.socket", f"{ACCESS}.service")
+FALLBACK: Final = "vagus-fallback"
+# The units that only nodes with Tailscale have. Releases before 0.5 do not ship them.
+TAILSCALE_UNITS: Final = (f"{FALLBACK}.service", f"{NETMAP}@.service", f"{NETMAP}.socket", f"{ACCESS}.service")
 
 _WIREGUARD_GO_DROP_IN: Final = """\
 # The agent keeps the peers of wireguard-go, which listens to root alone.
@@ -112,10 +113,10 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
 
 
 def access_plan(config: settings.Table, shipped: ShippedFiles) -> InstallPlan:
-    """Return the plan for `ACCESS_UNITS`. A node that does not enforce the rules reads them too, in order to warn."""
-    if "tailscale" not in config or not shipped.keys() >= set(ACCESS_UNITS):
+    """Return the plan for `TAILSCALE_UNITS`. A node reads the access rules even if it does not enforce them."""
+    if "tailscale" not in config or not shipped.keys() >= set(TAILSCALE_UNITS):
         return InstallPlan([])
-    files = [_unit_file(name, shipped) for name in ACCESS_UNITS]
+    files = [_unit_file(name, shipped) for name in TAILSCALE_UNITS]
     drop_in = PlannedFile(f"{UNITS}/{NETMAP}@.service.d/socket.conf", "", existing="edits")
     if "socket" not in config["tailscale"]:
         return InstallPlan(files, units=[f"{NETMAP}.socket", ACCESS], obsolete=[drop_in])

@@ -74,6 +74,7 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
     _remove_units(run, "vagus-upgrade", plans.DISCOVER, ACCESS)
     # Stop the agent before clearing its routes, because a running agent would add the routes again.
     run.stop(AGENT)
+    _remove_units(run, plans.FALLBACK)
     text = system.read(AGENT_TOML)
     if text is not None and run.record_change(InstallChange("run", "vagus-agent routes clear")):
         result = system.call(f"{CURRENT}/bin/{AGENT}", "routes", "clear")

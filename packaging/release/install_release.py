@@ -89,8 +89,9 @@ _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 _DISK_SPACE_FACTOR = 2.5
 _COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
-# The units that read and restore the tailnet's access rules, since release 0.5. The first one is a template.
-_ACCESS_UNITS = ("vagus-netmap@.service", "vagus-netmap.socket", "vagus-access.service")
+# The units that nodes with Tailscale have since release 0.5. Those that are not enabled are started by other units.
+_ENABLED_UNITS = ("vagus-netmap.socket", "vagus-access.service")
+_TAILSCALE_UNITS = ("vagus-fallback.service", "vagus-netmap@.service", *_ENABLED_UNITS)
 # The line of agent.toml that releases before 0.5 reject.
 _ENFORCE_ACCESS_LINE = re.compile(rb"^[ \t]*(?:tailscale\.)?enforce_access[ \t]*=.*\n?", re.MULTILINE)
 # The number of releases that --upgrade keeps.
@@ -725,12 +726,12 @@ class SavedSettings:
         return True
 
     def switch_access_units(self, version: str, other: str) -> list[str]:
-        """Add or remove `_ACCESS_UNITS` if only one of the two releases has them, and return notes for the user.
+        """Add or remove `_TAILSCALE_UNITS` if only one of the two releases has them, and return notes for the user.
 
         Call this after `version` has replaced `other` as the active release.
         """
         new, old = (self.tree.shipped(release) for release in (version, other))
-        wanted, had = (all(name in shipped for name in _ACCESS_UNITS) for shipped in (new, old))
+        wanted, had = (all(name in shipped for name in _TAILSCALE_UNITS) for shipped in (new, old))
         agent, settings = self.units / "vagus-agent.service", self.folder / "agent.toml"
         if wanted == had or not (agent.is_file() and settings.is_file() and Path(SYSTEMD).is_dir()):
             return []
@@ -739,18 +740,19 @@ class SavedSettings:
             return []
         if not re.search(rb"^[ \t]*\[?[ \t]*tailscale\b", settings.read_bytes(), re.MULTILINE):
             return []
-        for name in (name for name in _ACCESS_UNITS if not os.path.lexists(self.units / name)):
+        for name in (name for name in _TAILSCALE_UNITS if not os.path.lexists(self.units / name)):
             _replace(self.units / name, new[name], agent.stat())
         _run(["systemctl", "daemon-reload"], self.tree.root)
-        result = _run(["systemctl", "enable", "--quiet", "--now", *_ACCESS_UNITS[1:]], self.tree.root)
-        failure = f"cannot start {' and '.join(_ACCESS_UNITS[1:])}: {result.stderr.strip()}"
+        result = _run(["systemctl", "enable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
+        failure = f"cannot start {' and '.join(_ENABLED_UNITS)}: {result.stderr.strip()}"
         return [failure] if result.returncode != 0 else []
 
     def _remove_access_units(self, leaving: str) -> None:
-        _run(["systemctl", "disable", "--quiet", "--now", *_ACCESS_UNITS[1:]], self.tree.root)
-        for name in _ACCESS_UNITS:
+        _run(["systemctl", "stop", "vagus-fallback.service"], self.tree.root)
+        _run(["systemctl", "disable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
+        for name in _TAILSCALE_UNITS:
             (self.units / name).unlink(missing_ok=True)
-        shutil.rmtree(self.units / f"{_ACCESS_UNITS[0]}.d", ignore_errors=True)
+        shutil.rmtree(self.units / "vagus-netmap@.service.d", ignore_errors=True)
         _run(["systemctl", "daemon-reload"], self.tree.root)
         # A running agent removes its access rules when it stops. This command does so for a stopped agent, because the
         # settings no longer ask for them. A broken release must not prevent its own rollback.

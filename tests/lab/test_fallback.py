@@ -9,7 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from vagus_lab.fleet import CONTROLLER, describe_state, fleet, node, until, until_healthy, until_settled
+from vagus_lab.fleet import CONTROLLER, HistorySince, describe_state, fleet, node, until, until_healthy, until_settled
+from vagus_lab.harness.services import MQTT_TLS_PORT, command
 from vagus_lab.tailscale import flows
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows
 from vagus_lab.tailscale.policy import Attempt, answered
@@ -74,6 +75,39 @@ def test_node_without_an_agent_stays_reachable_when_tailscale_restarts(lab, how)
     assert_reachable(lab, connections)
 
 
+def test_node_without_an_agent_keeps_the_backup_until_tailscale_works_and_then_survives_its_loss(lab):
+    host, connections = lab[LOST], connect_and_fail_over(lab)
+    host.processes["agent"].stop()
+    # systemd runs this command whenever the agent stops.
+    unit = host.spawn(
+        [*command("vagus-agent"), "fall-back", "--config", str(host.directory / "agent.toml")], name="unit"
+    )
+    lab.restore("overlay", LOST, "vps")
+    until(lambda: lab["vps"].service6 in unit.tail() and lab["vps"].service in unit.tail(), unit.tail)
+    assert lab.interfaces["backup"] in host.run(["ip", "route", "get", lab["c1"].service]).stdout
+    assert_reachable(lab, connections)
+
+    lab.restore("overlay")
+    lab.cut("backup")
+    until(lambda: not unit.alive, unit.tail)
+    assert_reachable(lab, connections)
+    lab.restore("backup")
+    lab.start_agents(LOST)
+
+
+def test_agents_report_over_tailscale_if_they_cannot_reach_the_vps_in_any_other_way(lab):
+    history, vps = HistorySince(lab), lab["vps"]
+    rule = f"iifname != {{ lo, tailscale0 }} tcp dport {MQTT_TLS_PORT} drop"
+    vps.run(["nft", f"table inet closed {{ chain input {{ type filter hook input priority -30; {rule}; }}; }}"])
+    until(
+        lambda: (
+            {event["source"] for event in history.events() if f"broker {vps.service}:" in event["text"]} == {LOST, "c1"}
+        ),
+        history.events,
+    )
+    vps.run(["nft", "delete table inet closed"])
+
+
 def test_crashed_agent_is_a_warning_and_the_node_is_not_called_unreachable(lab):
     until(lambda: not fleet(lab)["incidents"], lambda: describe_state(lab))
     lab[LOST].processes["agent"].kill()
@@ -100,10 +134,7 @@ def test_node_that_is_uninstalled_while_on_the_backup_is_reachable_over_tailscal
 
 def test_node_with_a_new_tailscale_address_is_reachable_at_both_addresses(shared):
     lab, vps, host = shared, shared["vps"], shared["c1"]
-    host.processes["tailscaled"].stop()
-    host.run(["rm", "-r", str(host.directory / "tailscale")])
-    lab.start_tailscaled(host)
-    lab._log_in(host)
+    lab.log_in_anew(host)
     assert host.overlay != host.service
     until_settled(lab, "backup", [("c1", "vps")])
     ends = ((vps.service, host.service), (vps.service, host.overlay), (vps.service6, host.overlay6))

@@ -317,6 +317,21 @@ def test_access_rules_are_turned_on_with_one_command_and_outlive_the_agent(user:
     user.until(lambda: all(user.pairs().values()))
 
 
+def test_node_whose_agent_is_stopped_on_the_backup_returns_to_tailscale(user: JoiningUser) -> None:
+    berlin, state_file = user.hosts["berlin"], f"/{fake_tailscale.STATE}"
+    user.hosts.cut("overlay", "tokyo", "berlin")
+    user.until(lambda: user.route_device("berlin", "tokyo") == "wg-vagus")
+    berlin.ssh("systemctl stop vagus-agent")
+    user.hosts.restore_links()
+    state = berlin.ssh(["cat", state_file]).stdout
+    berlin.write(state_file, json.dumps(json.loads(state) | {"answers_pings": True}))
+    user.until(lambda: user.route_device("berlin", "tokyo") == "tailscale0")
+    user.until(lambda: berlin.ssh("systemctl is-active vagus-fallback", check=False).stdout == "inactive\n")
+    berlin.write(state_file, state)
+    berlin.ssh("systemctl start vagus-agent")
+    user.until(lambda: all(user.pairs().values()))
+
+
 def test_rebooted_node_reconnects_automatically(user: JoiningUser) -> None:
     user.hosts["tokyo"].reboot()
     user.until(lambda: all(user.pairs().values()))
@@ -361,6 +376,14 @@ def test_join_command_can_be_rerun_after_controller_crash(user: JoiningUser) -> 
     user.until(lambda: all(user.pairs().values()))
     # The same machine may repeat the command, in case the controller's response was lost.
     assert user.paste("tokyo", line)[0] == 0
+
+
+def test_controller_gets_another_address_on_the_same_machine(user: JoiningUser) -> None:
+    address = user.hosts["austin"].address
+    user.follow("maintenance.md", "Change the controller's address", **{"203.0.113.7": address})
+    assert f"https://{address}:" in user.add_node("paris")
+    user.hosts["austin"].ssh("vagusctl nodes remove paris")
+    user.until(lambda: list(user.pairs().values()) == [True] * 3)
 
 
 def test_removed_node_loses_its_routes_and_its_access_to_the_broker(user: JoiningUser) -> None:

@@ -24,6 +24,7 @@ from vagus_agent.diagnostics.model import AgentStatus
 
 log = logging.getLogger("vagus")
 
+_PREFIX: Final = "vagus-agent/"
 _TIMEOUT_S: Final = 10.0
 _RETRY_S: Final = 60.0
 _CREDENTIALS: Final = struct.Struct("iII")
@@ -63,8 +64,13 @@ def query(config: Config) -> AgentStatus | None:
     return None
 
 
+def is_served() -> bool:
+    """Return whether an agent is running in this network namespace. Unlike `query`, this needs no settings."""
+    return f" @{_PREFIX}".encode() in Path("/proc/self/net/unix").read_bytes()
+
+
 def _address(config: Config) -> str:
-    return f"\0vagus-agent/{config.node}/{config.probe.port}"
+    return f"\0{_PREFIX}{config.node}/{config.probe.port}"
 
 
 def _peer_uid(connection: socket.socket) -> int:

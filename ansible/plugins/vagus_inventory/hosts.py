@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from vagus_install.plans import ACCESS_UNITS
+from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory.fleet import InventoryFleet
 from vagus_inventory.variables import declared_variables
 
@@ -118,7 +118,7 @@ def enforces_access_by_default(facts_by_host: Mapping[str, Mapping[str, str]], n
     An installed node keeps its setting, because the rules could close a port that is in use. A new node enforces them,
     unless it is added to a fleet that does not.
     """
-    if not all((release / "systemd" / unit).exists() for unit in ACCESS_UNITS):
+    if not all((release / "systemd" / unit).exists() for unit in TAILSCALE_UNITS):
         return False
     if current := facts_by_host.get(name, {}).get("access"):
         return current == "on"

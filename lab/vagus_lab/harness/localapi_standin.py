@@ -10,8 +10,8 @@ socket ARGV[1]. The lab writes the overlay's state to the JSON file ARGV[2]:
 handshakes come from wireguard-go. As in Tailscale, CurAddr is set only while the direct path is trusted, so it is
 cleared 6.5 s after a cut.
 
-Two keys are optional. "rules" replaces the default policy's packet filter. With "map_needs_root", only root gets the
-network map, as from Tailscale 1.106 on.
+Three keys are optional. "rules" replaces the default policy's packet filter. With "map_needs_root", only root gets the
+network map, as from Tailscale 1.106 on. With "answers_pings", POST /localapi/v0/ping reports success.
 """
 
 from __future__ import annotations
@@ -134,6 +134,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
                 "200 OK",
                 json.dumps({"NetMap": network_map() if may_read_map(writer) else None}).encode() + b"\n",
             )
+        elif (method, target.partition("?")[0]) == ("POST", "/localapi/v0/ping") and read_state().get("answers_pings"):
+            code, body = "200 OK", b'{"Err": ""}'
         else:
             code, body = "404 Not Found", b"not found (lab stand-in)"
         writer.write(

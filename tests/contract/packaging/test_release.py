@@ -411,7 +411,7 @@ def test_release_contains_systemd_units_and_example_settings(releases: dict[str,
             *("backoff.conf", "k3s.conf", "kubeadm.conf", "wg-endpoints@.service", "vagus-tunnel.service"),
             *("vagus-provision.path", "vagus-provision.service", "vagus-upgrade.service"),
             *("vagus-discover.service", "vagus-discover.timer"),
-            *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service"),
+            *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
         },
         "examples": {"agent.toml", "controller.toml", "mosquitto.conf", "mosquitto.acl", "wg-endpoints"},
     }

@@ -25,7 +25,7 @@ from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.models.views import AddedView
 from vagus_install import mosquitto
-from vagus_install.plans import ACCESS_UNITS
+from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory import hosts, joined, plan, secrets, table
 from vagus_inventory import settings as inventory_settings
 from vagus_protocol.signing import broker_password
@@ -618,7 +618,7 @@ def test_only_a_new_fleet_enforces_access_rules_unless_the_variable_is_set(
     tmp_path, variable, tokyo, other, ships, expected
 ):
     (tmp_path / "systemd").mkdir()
-    for name in ACCESS_UNITS * ships:
+    for name in TAILSCALE_UNITS * ships:
         (tmp_path / "systemd" / name).touch()
     default = hosts.enforces_access_by_default({"tokyo": {"access": tokyo}, "x": {"access": other}}, "tokyo", tmp_path)
     fleet = valid_fleet({"tokyo": {"vagus_tailscale": True, "vagus_enforce_access": variable}})

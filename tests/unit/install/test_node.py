@@ -24,7 +24,7 @@ from vagus_controller.maintenance import setup as controller
 from vagus_install import bundle, cluster, line, node, outside, playbook, record, remove, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
-from vagus_install.plans import ACCESS_UNITS
+from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory import descriptions, plan, secrets
 
 JOIN = JoinConfig(
@@ -75,7 +75,7 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
     planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "", enforce_access=True)
     planned["release_dir"] = str(tmp_path)
     (tmp_path / "systemd").mkdir()
-    for name in ACCESS_UNITS:
+    for name in TAILSCALE_UNITS:
         (tmp_path / "systemd" / name).write_text(machine.shipped()[name])
     task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
     described = NodeSpec(**task["description"])
@@ -165,7 +165,7 @@ def test_access_units_use_a_custom_socket_and_are_uninstalled(machine):
 
 
 def test_join_line_does_not_enforce_access_with_a_release_that_cannot(machine):
-    for name in ACCESS_UNITS:
+    for name in TAILSCALE_UNITS:
         machine.path(f"{SITE_PACKAGES}/vagus_agent/examples/{name}").unlink()
     join(machine)
     assert "enforce_access" not in machine.read(AGENT_TOML)

@@ -28,7 +28,7 @@ from install_release import (
     read_sums,
     versions_to_keep,
 )
-from vagus_install.plans import ACCESS_UNITS
+from vagus_install.plans import TAILSCALE_UNITS
 
 SHA = "ab" * 32
 
@@ -600,7 +600,7 @@ def test_access_units_come_with_an_upgrade_and_go_with_a_rollback(
     machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str], tailscale: bool
 ) -> None:
     release, calls = machine.root / "releases/2.0", machine.root / "calls"
-    for name in ACCESS_UNITS:
+    for name in TAILSCALE_UNITS:
         (release / "lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0\n")
     (release / "bin/vagus-agent").write_text(f'#!/bin/sh\necho "$1" >>{calls}\n')
     machine.settings.write_text("[tailscale]\n" * tailscale)
@@ -611,7 +611,7 @@ def test_access_units_come_with_an_upgrade_and_go_with_a_rollback(
         return {file.name for file in machine.unit.parent.iterdir()} - {machine.unit.name}
 
     run_json(capsys, "--activate", "2.0")
-    assert units() == set(ACCESS_UNITS * tailscale)
+    assert units() == set(TAILSCALE_UNITS * tailscale)
     assert ("enable vagus-netmap.socket" in systemd.calls) == tailscale
     run_json(capsys, "--rollback")
     assert (units(), systemd.calls[-1]) == (set(), "disable vagus-access.service")

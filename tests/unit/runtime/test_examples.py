@@ -16,7 +16,7 @@ EXAMPLES = {
         *("agent.toml", "vagus-agent.service", "vagus-address@.service", "backoff.conf", "k3s.conf", "kubeadm.conf"),
         *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service", "vagus-upgrade.service"),
         *("vagus-discover.service", "vagus-discover.timer"),
-        *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service"),
+        *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
     },
     controller: {
         *("controller.toml", "vagus-controller.service", "vagus-broker.service", "mosquitto.conf", "mosquitto.acl"),

@@ -1,0 +1,105 @@
+"""`vagus-agent fall-back`, which systemd starts whenever the agent stops; see `routing/fallback.py`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from contextlib import closing, suppress
+from functools import partial
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.config import Address, SteeringConfig, TailscaleConfig
+from vagus_agent.diagnostics import status
+from vagus_agent.kernel.entries import Route
+from vagus_agent.kernel.ping import Pinger
+from vagus_agent.kernel.routes import Netlink
+from vagus_agent.overlay import localapi
+from vagus_agent.overlay.ranges import is_covered
+from vagus_agent.routing import layout
+from vagus_agent.routing.fallback import INTERVAL_S, ROUNDS, Fallback, TailscaleTest
+from vagus_agent.settings.loader import ConfigError, load
+
+_PING_TIMEOUT_S: Final = 1.0
+
+
+def run(file: Path, echo: Callable[[str], None]) -> None:
+    """Wait until all traffic is back on Tailscale, or an agent is running. Raises SteeringError."""
+    steering, tailscale, interface = SteeringConfig(), TailscaleConfig(), "tailscale0"
+    try:
+        config = load(file, files=False)
+    except ConfigError:
+        # Invalid settings are a common reason why no agent is running.
+        echo(f"{file} is invalid; assuming the default routing table and Tailscale socket")
+    else:
+        steering, tailscale = config.steering, config.tailscale or tailscale
+        if not config.paths or config.paths[0].name != tailscale.path:
+            echo("nothing to do, because Tailscale is not the primary path")
+            return
+        interface = config.paths[0].interface
+    asyncio.run(_fall_back(Netlink(steering), partial(_carried_by_tailscale, tailscale, interface), echo))
+
+
+async def _fall_back(kernel: Netlink, test: TailscaleTest, echo: Callable[[str], None]) -> None:
+    fallback, rounds_with_agent = Fallback(kernel, test), 0
+    loop = asyncio.get_running_loop()
+    await kernel.open()
+    try:
+        # An agent that keeps crashing is present for a moment after each start, so one sighting is not enough.
+        while rounds_with_agent < ROUNDS:
+            next_round = loop.time() + INTERVAL_S
+            if status.is_served():
+                rounds_with_agent += 1
+            else:
+                rounds_with_agent = 0
+                for destination in await fallback.run_round():
+                    echo(f"{destination} is left to Tailscale, because it works and no agent is running")
+                if fallback.is_done:
+                    return
+            await asyncio.sleep(next_round - loop.time())
+    finally:
+        await kernel.close()
+
+
+async def _carried_by_tailscale(tailscale: TailscaleConfig, interface: str, routes: Collection[Route]) -> list[Route]:
+    if (own := await localapi.read_self(tailscale)) is None:
+        return []
+    # After a new login, Tailscale drops packets from this node's old address. Only the backup carries those.
+    usable = [route for route in routes if not route.source or is_covered(ip_network(route.source), own.allowed)]
+    connected, needed = await asyncio.gather(
+        asyncio.gather(*(localapi.answers_ping(tailscale, _target(route)) for route in usable)),
+        asyncio.gather(*(_answers_only_over(route, interface) for route in usable)),
+    )
+    # A network behind a peer may answer no pings. It has the peer's gateway, so it stays or returns with the peer.
+    staying = {route.gateway or route.destination for route, stays in zip(usable, needed, strict=True) if stays}
+    reached = (route for route, answered in zip(usable, connected, strict=True) if answered)
+    return [route for route in reached if (route.gateway or route.destination) not in staying]
+
+
+def _target(route: Route) -> Address:
+    return layout.address_in(ip_network(route.destination))
+
+
+async def _answers_only_over(route: Route, tailscale_interface: str) -> bool:
+    """Return whether the destination answers a ping over `route`, but not over Tailscale's interface.
+
+    Two tailscaleds can reach each other although the packets of other programs are lost.
+    """
+    if not route.source or not route.device or route.device == tailscale_interface:
+        return False
+    ping = partial(_answers, ip_address(route.source), _target(route))
+    # A ping that cannot be sent proves nothing.
+    with suppress(OSError):
+        return not await ping(tailscale_interface) and await ping(route.device)
+    return False
+
+
+async def _answers(source: Address, target: Address, interface: str) -> bool:
+    """Raises OSError if the ping cannot be sent."""
+    answered = asyncio.Event()
+    with closing(Pinger(source, lambda _: answered.set())) as pinger:
+        pinger.send_through(interface, target)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(answered.wait(), _PING_TIMEOUT_S)
+    return answered.is_set()
