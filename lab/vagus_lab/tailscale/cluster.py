@@ -220,6 +220,13 @@ class ClusterLab(ReferenceLab):
             host.run(["ip", "address", "replace", address, "dev", "lo"])
         return super()._run_agent(host)
 
+    def log_in_anew(self, host: LabHost) -> None:
+        """Delete Tailscale's state on the host and log in again, which gives it new Tailscale addresses."""
+        host.processes["tailscaled"].stop()
+        host.run(["rm", "-r", str(host.directory / "tailscale")])
+        self.start_tailscaled(host)
+        self._log_in(host)
+
     def vagus_agent(self, host: LabHost, *arguments: str) -> str:
         argv = [*command("vagus-agent"), *arguments, "--config", str(host.directory / "agent.toml")]
         result = host.run(argv, check=False)
