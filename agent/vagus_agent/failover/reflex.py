@@ -156,6 +156,9 @@ def remaining_moves(
 
 
 def _stays(held: LinkMonitor, assigned: LinkMonitor) -> bool:
+    # Pings are sent only while the peer's agent is gone. The controller does not judge paths by them.
+    if held is not assigned and held.pings.answered_s:
+        return True
     # A single late reply makes a link suspect. That is no reason to return to a link that is known to be down.
     return held.can_replace(assigned) or (held.state is LinkState.SUSPECT and assigned.state is LinkState.DOWN)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from vagus_agent.config import ProbeConfig
-from vagus_agent.failover.reflex import decide
+from vagus_agent.failover.reflex import decide, remaining_moves
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.pings import INTERVAL_S
 from vagus_protocol.messages import LinkState
@@ -65,3 +65,9 @@ def test_peer_that_stays_silent_is_pinged_less_often_until_it_answers():
     assert link.pings.due - link.pings.sent_at == 10.0
     link.pings.on_reply()
     assert link.pings.due - link.pings.sent_at == INTERVAL_S
+
+
+def test_repeated_assignment_does_not_send_traffic_back_into_the_dead_backup():
+    links = {"b": (pinged("overlay", "++++"), pinged("backup", "----"))}
+    assert remaining_moves({"b": "backup"}, {"b": "overlay"}, links) == {"b": "overlay"}
+    assert remaining_moves({"b": "overlay"}, {"b": "overlay"}, links) == {}
