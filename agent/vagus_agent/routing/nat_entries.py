@@ -51,11 +51,15 @@ class MoveTracker:
         """Return the new path of each peer that has moved since the last call.
 
         `paths` holds the path that the kernel reports for each peer, or "" if the route is not on a vagus path.
-        `on_trial` holds the peers whose move the controller has not confirmed yet. Such a move does not count, because
-        the move may still be rolled back.
+        `on_trial` holds the peers whose move the controller has not confirmed yet. Such a move does not count yet,
+        because it may still be rolled back. The rollback counts, because connections may have started during the trial.
         """
         moved: dict[str, str] = {}
         for peer, path in paths.items():
-            if path and peer not in on_trial and self._confirmed.setdefault(peer, path) != path:
+            if not path or self._confirmed.setdefault(peer, path) == path:
+                continue
+            if peer in on_trial:
+                self._confirmed[peer] = ""
+            else:
                 self._confirmed[peer] = moved[peer] = path
         return moved

@@ -61,11 +61,11 @@ def test_each_path_change_is_reported_as_a_move_once() -> None:
     assert tracker.update(paths, ()) == {"austin": "overlay"}
 
 
-def test_nat_entries_are_flushed_only_after_a_move_is_confirmed() -> None:
+def test_nat_entries_are_flushed_only_after_a_move_is_confirmed_or_rolled_back() -> None:
     tracker = MoveTracker()
     tracker.update({"austin": "overlay"}, ())
     assert tracker.update({"austin": "backup"}, {"austin"}) == {}
-    assert tracker.update({"austin": "overlay"}, ()) == {}, "a reverted trial is not a move"
+    assert tracker.update({"austin": "overlay"}, ()) == {"austin": "overlay"}, "the trial may have left entries"
     assert tracker.update({"austin": "backup"}, {"austin"}) == {}
     assert tracker.update({"austin": "backup"}, ()) == {"austin": "backup"}
 
