@@ -24,6 +24,7 @@ LAN = [ip_network("192.168.30.0/24")]
 NO_PORTS = frozenset()
 ANSWERS = dict.fromkeys(Code, "partly") | {
     Code.TAILSCALE_SSH: "yes",
+    Code.CLIENT_ADDRESS: "yes",
     Code.FORWARDING_UNCHECKED: "unknown",
     Code.FORWARDING_RETURN_ROUTE: "unknown",
 }
