@@ -63,6 +63,7 @@ def with_tailscale(brokers: tuple[BrokerConfig, ...], config: Config) -> tuple[B
         listed = [broker for broker in brokers if broker.peer == peer.name]
         host = next((str(address) for address in peer.addresses if address.version in versions), "")
         if listed and host and not any(broker.path == path or broker.host == host for broker in listed):
-            settings = asdict(listed[0]) | {"host": host, "path": path, "listed_host": listed[0].host}
+            settings = asdict(listed[0])
+            settings.update(host=host, path=path, listed_host=listed[0].host)
             added.append(BrokerOverTailscale(**settings))
     return (*brokers, *added)
