@@ -17,7 +17,7 @@ from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_protocol.messages import Etcd
 
 
-def collect_status(
+async def collect_status(
     obstacles: ObstacleWatch,
     ports: PortService,
     cluster: ClusterService,
@@ -29,9 +29,10 @@ def collect_status(
 ) -> AgentStatus:
     """Return the agent's status for `vagus-agent doctor`.
 
-    This also makes the agent repeat its own checks, so that the controller soon shows the same problems as the doctor.
+    The agent repeats its own checks, so that the doctor sees a setting that has just changed, and the controller soon
+    shows the same problems.
     """
-    unprotected.check_soon()
+    await unprotected.check_now()
     return replace(
         obstacles.doctor_status(),
         blocked=ports.blocked(),

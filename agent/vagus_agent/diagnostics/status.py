@@ -12,7 +12,7 @@ import logging
 import os
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,7 @@ _RETRY_S: Final = 60.0
 _CREDENTIALS: Final = struct.Struct("iII")
 
 
-async def serve(config: Config, status: Callable[[], AgentStatus]) -> None:
+async def serve(config: Config, status: Callable[[], Awaitable[AgentStatus]]) -> None:
     """Serve the agent's status until cancelled. Socket errors are logged and do not stop the agent."""
     loop = asyncio.get_running_loop()
     while True:
@@ -44,7 +44,7 @@ async def serve(config: Config, status: Callable[[], AgentStatus]) -> None:
                     with client, suppress(OSError):
                         if _peer_uid(client) in (0, os.geteuid()):
                             async with asyncio.timeout(_TIMEOUT_S):
-                                await loop.sock_sendall(client, msgspec.json.encode(status()))
+                                await loop.sock_sendall(client, msgspec.json.encode(await status()))
                     # Any local user can connect. Pause after each client, so that a flood of connections cannot delay
                     # the probes.
                     await asyncio.sleep(0.05)

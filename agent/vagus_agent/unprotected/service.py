@@ -31,6 +31,8 @@ _CHECK_INTERVAL_S: Final = 5.0
 # Seconds between the expensive checks, which query tailscaled and list the open connections. The results of these
 # checks rarely change.
 _SLOW_CHECK_INTERVAL_S: Final = 30.0
+# Seconds that the doctor waits for a new check, before it gets the result of the previous one.
+_CHECK_WAIT_S: Final = 3.0
 
 
 class UnprotectedTraffic:
@@ -60,6 +62,7 @@ class UnprotectedTraffic:
         self._from_slow_check: list[Unprotected] = []
         self._slow_check_at = -inf
         self._due = asyncio.Event()
+        self._next_check_done = asyncio.Event()
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -70,6 +73,11 @@ class UnprotectedTraffic:
     def check_soon(self) -> None:
         self._slow_check_at = -inf
         self._due.set()
+
+    async def check_now(self) -> None:
+        self.check_soon()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._next_check_done.wait(), _CHECK_WAIT_S)
 
     def report(self) -> tuple[Unprotected, ...] | None:
         """Return the traffic that would not survive a move, or None until the first check has finished."""
@@ -98,12 +106,14 @@ class UnprotectedTraffic:
     async def run(self) -> None:
         while True:
             self._due.clear()
+            done, self._next_check_done = self._next_check_done, asyncio.Event()
             try:
                 await self._check()
             except OSError as error:
                 self._from_firewall = None
                 if self._config.steering.enabled:
                     self._on_error(f"cannot check the firewall for traffic that a move would cut: {error}")
+            done.set()
             self._query_peers(monotonic())
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CHECK_INTERVAL_S):

@@ -213,7 +213,7 @@ def test_only_root_can_use_the_agents_status_socket(host: Netns) -> None:
     )
 
     async def query() -> None:
-        serving = asyncio.ensure_future(status.serve(CONFIG, lambda: agent_status))
+        serving = asyncio.ensure_future(status.serve(CONFIG, lambda: asyncio.sleep(0, agent_status)))
         await asyncio.sleep(0)
         assert await asyncio.to_thread(host.run, sys.executable, "-c", as_nobody) == "0\n"
         assert await asyncio.to_thread(status.query, CONFIG) == agent_status

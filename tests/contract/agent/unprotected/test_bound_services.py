@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from contextlib import ExitStack, closing
 
@@ -10,6 +11,7 @@ import pytest
 from contract.netns import Netns
 from vagus_agent.config import Config, MqttConfig, PathConfig
 from vagus_agent.unprotected import bound_services
+from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_protocol.messages import Unprotected
 
 PATHS = (PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="backup0"))
@@ -33,6 +35,27 @@ def test_only_servers_that_are_bound_to_the_primary_are_named():
         listen(123, b"overlay0", socket.AF_INET6, "fe80::1")
         with netns.inside():
             assert list(bound_services.findings(CONFIG)) == [Unprotected(code="bound-service", ports=(22, 443))]
+
+
+def test_doctor_sees_a_server_that_started_after_the_last_check():
+    async def before_and_after(server):
+        service = UnprotectedTraffic(
+            CONFIG, pod_networks=tuple, open_connections=tuple, reachable=tuple, send=print, on_error=pytest.fail
+        )
+        running = asyncio.create_task(service.run())
+        await service.check_now()
+        before = service.report()
+        server.listen()
+        await service.check_now()
+        running.cancel()
+        return before, service.report()
+
+    with closing(Netns()) as netns, netns.socket(socket.AF_INET) as server:
+        netns.ip("link add overlay0 up type veth peer name backup0")
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"overlay0")
+        server.bind(("", 22))
+        with netns.inside():
+            assert asyncio.run(before_and_after(server)) == ((), (Unprotected(code="bound-service", ports=(22,)),))
 
 
 @pytest.mark.parametrize(
