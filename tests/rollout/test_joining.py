@@ -381,9 +381,8 @@ def test_join_command_can_be_rerun_after_controller_crash(user: JoiningUser) -> 
 def test_controller_gets_another_address_on_the_same_machine(user: JoiningUser) -> None:
     address = user.hosts["austin"].address
     user.follow("maintenance.md", "Change the controller's address", **{"203.0.113.7": address})
-    assert f"https://{address}:" in user.add_node("paris")
-    user.hosts["austin"].ssh("vagusctl nodes remove paris")
     user.until(lambda: list(user.pairs().values()) == [True] * 3)
+    assert f"https://{address}:" in user.add_node("tokyo", "--again")
 
 
 def test_removed_node_loses_its_routes_and_its_access_to_the_broker(user: JoiningUser) -> None:
