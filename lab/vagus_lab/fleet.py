@@ -206,7 +206,7 @@ class HistorySince:
 
 
 def routes(lab: Lab, host: str, peers: Iterable[str]) -> dict[str, tuple[str, str]]:
-    """Return the devices of `host`'s TCP connections to each peer, as (IPv4, IPv6). "" means no route."""
+    """Return the devices through which `host` routes TCP to each peer, as (IPv4, IPv6). "" means no route."""
     wanted = {peer: (lab[peer].service, lab[peer].service6) for peer in peers}
     batch = "".join(f"route get {address} ipproto tcp\n" for addresses in wanted.values() for address in addresses)
     result = lab[host].run(["ip", "-force", "-json", "-batch", "-"], check=False, input=batch)

@@ -78,7 +78,7 @@ def test_node_without_an_agent_stays_reachable_when_tailscale_restarts(lab, how)
 def test_node_without_an_agent_keeps_the_backup_until_tailscale_works_and_then_survives_its_loss(lab):
     host, connections = lab[LOST], connect_and_fail_over(lab)
     host.processes["agent"].stop()
-    # systemd runs this command whenever the agent stops.
+    # The lab has no systemd, so start the command that vagus-fallback.service would run.
     unit = host.spawn(
         [*command("vagus-agent"), "fall-back", "--config", str(host.directory / "agent.toml")], name="unit"
     )

@@ -18,7 +18,7 @@ from vagus_lab.harness.services import command
 from vagus_lab.tailscale import traffic_mix
 from vagus_lab.tailscale.cluster import ClusterLab
 
-# Beside other fleets, the tunnels would lose datagrams with and without vagus.
+# These tests run alone, because a busy machine loses datagrams even without vagus.
 pytestmark = pytest.mark.alone
 
 # a2 is on the sender's LAN, and b1 is 80 ms away.
@@ -134,9 +134,9 @@ def test_agents_that_stop_on_the_backup_and_cannot_start_again(lab, without_vagu
     for host in map(lab.__getitem__, (SENDER, *SERVERS)):
         host.processes["agent"].stop()
         (invalid := host.directory / "invalid.toml").write_text("fleet = \n")
-        # systemd runs this command whenever the agent stops.
+        # The lab has no systemd, so start the command that vagus-fallback.service would run.
         units.append(host.spawn([*command("vagus-agent"), "fall-back", "--config", str(invalid)], name="fall-back"))
-    # Tailscale rebuilds its firewall, which then drops the backup's packets.
+    # Restart tailscaled. It rebuilds its firewall rules without vagus' exception, so they drop the backup's packets.
     lab[SENDER].processes["tailscaled"].stop()
     lab.start_tailscaled(lab[SENDER])
     lab.restore("overlay")

@@ -23,11 +23,11 @@ from vagus_agent.links.pings import PingRecord
 from vagus_agent.routing import fallback, steering
 
 BOUND_S = 30.0
-# The values of vagus-agent.service.
+# WatchdogSec and RestartSec from vagus-agent.service.
 WATCHDOG_S, RESTART_S = 20.0, 2.0
 NODES, [CONTROLLER] = settings.NODES[:2], settings.CONTROLLERS[:1]
 SEEDS = range(240)
-# An agent starts on a dead backup while its peer's agent is gone.
+# Seeds that once failed. In 125, an agent restarts with its route on a dead backup, while its peer's agent is stopped.
 REGRESSIONS = (125,)
 
 

@@ -46,7 +46,7 @@ async def _fall_back(kernel: Netlink, test: TailscaleTest, echo: Callable[[str],
     loop = asyncio.get_running_loop()
     await kernel.open()
     try:
-        # An agent that keeps crashing is present for a moment after each start, so one sighting is not enough.
+        # Exit only after the agent has run for several rounds. An agent that keeps crashing also runs briefly.
         while rounds_with_agent < ROUNDS:
             next_round = loop.time() + INTERVAL_S
             if status.is_served():
@@ -65,13 +65,15 @@ async def _fall_back(kernel: Netlink, test: TailscaleTest, echo: Callable[[str],
 async def _carried_by_tailscale(tailscale: TailscaleConfig, interface: str, routes: Collection[Route]) -> list[Route]:
     if (own := await localapi.read_self(tailscale)) is None:
         return []
-    # After a new login, Tailscale drops packets from this node's old address. Only the backup carries those.
+    # A new login can change this node's Tailscale address. Tailscale drops packets from the old address, so routes with
+    # that source must stay on the backup.
     usable = [route for route in routes if not route.source or is_covered(ip_network(route.source), own.allowed)]
     connected, needed = await asyncio.gather(
         asyncio.gather(*(localapi.answers_ping(tailscale, _target(route)) for route in usable)),
         asyncio.gather(*(_answers_only_over(route, interface) for route in usable)),
     )
-    # A network behind a peer may answer no pings. It has the peer's gateway, so it stays or returns with the peer.
+    # A LAN behind a peer may not answer pings. Group the routes by gateway, so that the LAN's route stays on the backup
+    # for as long as the peer's does.
     staying = {route.gateway or route.destination for route, stays in zip(usable, needed, strict=True) if stays}
     reached = (route for route, answered in zip(usable, connected, strict=True) if answered)
     return [route for route in reached if (route.gateway or route.destination) not in staying]
@@ -84,19 +86,19 @@ def _target(route: Route) -> Address:
 async def _answers_only_over(route: Route, tailscale_interface: str) -> bool:
     """Return whether the destination answers a ping over `route`, but not over Tailscale's interface.
 
-    Two tailscaleds can reach each other although the packets of other programs are lost.
+    Tailscale's own ping never passes that interface, so it can succeed while ordinary traffic is lost.
     """
     if not route.source or not route.device or route.device == tailscale_interface:
         return False
     ping = partial(_answers, ip_address(route.source), _target(route))
-    # A ping that cannot be sent proves nothing.
+    # If a ping cannot be sent, rely on Tailscale's own ping alone.
     with suppress(OSError):
         return not await ping(tailscale_interface) and await ping(route.device)
     return False
 
 
 async def _answers(source: Address, target: Address, interface: str) -> bool:
-    """Raises OSError if the ping cannot be sent."""
+    """Return whether `target` answers a ping sent through `interface`. Raises OSError if it cannot be sent."""
     answered = asyncio.Event()
     with closing(Pinger(source, lambda _: answered.set())) as pinger:
         pinger.send_through(interface, target)

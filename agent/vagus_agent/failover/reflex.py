@@ -156,7 +156,7 @@ def remaining_moves(
 
 
 def _stays(held: LinkMonitor, assigned: LinkMonitor) -> bool:
-    # Pings are sent only while the peer's agent is gone. The controller does not judge paths by them.
+    # While the peer's agent is gone, only pings show which path works, and the controller's assignment ignores them.
     if held is not assigned and held.pings.answered_s:
         return True
     # A single late reply makes a link suspect. That is no reason to return to a link that is known to be down.

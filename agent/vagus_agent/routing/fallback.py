@@ -15,10 +15,11 @@ from vagus_agent.kernel.routes import Kernel
 from vagus_agent.routing.layout import PRIMARY_METRIC
 
 INTERVAL_S: Final = 3.0
-# The number of rounds in a row in which Tailscale must work. An agent that is only restarting is back before then.
+# Routes are removed only after Tailscale has passed this many checks in a row. The delay gives an agent time to restart
+# with its routes intact.
 ROUNDS: Final = 4
 
-# Gets the route in use to each destination. Returns those whose traffic Tailscale could carry now.
+# Takes the current route to each destination, and returns the routes whose traffic Tailscale could carry now.
 TailscaleTest = Callable[[Collection[Route]], Awaitable[Collection[Route]]]
 
 
@@ -32,8 +33,11 @@ class Fallback:
         self._good_rounds: dict[str, int] = {}
 
     async def run_round(self) -> list[str]:
-        """Leave each destination that Tailscale reaches to Tailscale alone, and return those. Raises SteeringError."""
-        # With falling metrics, the route in use comes last, so traffic moves only once.
+        """Remove the non-primary routes to destinations that Tailscale reaches, and return those destinations.
+
+        Raises SteeringError.
+        """
+        # The kernel uses the route with the lowest metric. Remove that one last, so that traffic moves only once.
         routes = sorted((await self._kernel.routes()).own, key=lambda route: -route.metric)
         in_use = {route.destination: route for route in routes}
         others = [route for route in routes if route.metric != PRIMARY_METRIC]

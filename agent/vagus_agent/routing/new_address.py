@@ -27,7 +27,7 @@ _TAILSCALE_DNS: Final = {4: "100.100.100.100", 6: "fd7a:115c:a1e0::53"}
 
 
 async def rules_for_new_address(kernel: Kernel, config: Config) -> frozenset[Rule]:
-    """Return the rules for each IP version in which Tailscale's address has changed. Normally there are none."""
+    """Return the extra routing rules that this node needs if its Tailscale address has changed, or else none."""
     if config.tailscale is None or not config.steering.enabled:
         return frozenset()
     interface = next(path.interface for path in config.paths if path.name == config.tailscale.path)

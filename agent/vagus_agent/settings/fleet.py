@@ -51,7 +51,7 @@ def merge_brokers(own: MqttConfig, roster: Roster | None, *redirects: BrokerAddr
 
 
 def with_tailscale(brokers: tuple[BrokerConfig, ...], config: Config) -> tuple[BrokerConfig, ...]:
-    """Return `brokers`, followed by a way over Tailscale to each peer's broker that does not have one yet.
+    """Return `brokers`, plus an entry over Tailscale for each peer's broker that has no such entry yet.
 
     If the broker's machine gets a new public address, Tailscale is the only network that follows by itself.
     """

@@ -51,7 +51,7 @@ class FirewallCheck:
         self._masquerades: list[Masquerade] = []
         self._forwarding: list[Unprotected] = []
         self._reconciled = False
-        # The container networks that have got a connection from a peer whose address Tailscale had replaced.
+        # The container networks in which Tailscale's NAT has hidden a peer's address at least once.
         self._hiding_clients: set[Network] = set()
 
     def run(self, context: FirewallInputs) -> list[Unprotected]:

@@ -173,7 +173,7 @@ class _MeshPeer:
     offered: tuple[Endpoint, ...] = ()
     ping_sources: dict[Endpoint, float] = field(default_factory=dict)
     last_direct: Endpoint | None = None
-    # The configured endpoint's port, at the address where another network reaches the peer.
+    # An endpoint to try: the public address at which Tailscale reaches the peer, with the configured port.
     suggested: Endpoint | None = None
     blocked_until: dict[Endpoint, float] = field(default_factory=dict)
     # True if the peer's IPv6 endpoint has lost full-size packets.
