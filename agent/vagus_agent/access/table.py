@@ -20,7 +20,7 @@ from typing import Final
 from vagus_agent.access.plan import AccessPlan, Grant
 from vagus_agent.config import Network
 from vagus_agent.kernel import nft_matches as matches
-from vagus_agent.kernel import nft_sets
+from vagus_agent.kernel import nft_sets, nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute
 from vagus_agent.kernel.nft_sets import Key, TimedSet
@@ -43,9 +43,11 @@ _ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
 
 def install(plan: AccessPlan, *, keep_flows: bool = True) -> None:
     """Install or update the table in one transaction. With `keep_flows`, running UDP flows still get their replies."""
-    table, existing = attribute(1, TABLE), nft.chain_names(nft.INET, TABLE)
+    table, existing = attribute(nfta.TABLE_NAME, TABLE), nft.chain_names(nft.INET, TABLE)
     if keep_flows and existing and not nft.is_dormant(nft.INET, TABLE):
-        delete = ((nft.DELETE_CHAIN, table + attribute(3, name)) for name in existing if name not in _HOOKS)
+        delete = (
+            (nft.DELETE_CHAIN, table + attribute(nfta.CHAIN_NAME, name)) for name in existing if name not in _HOOKS
+        )
         # This fails if another program has changed the table's sets or hooks. The table is then replaced below.
         with suppress(OSError):
             nft.commit(nft.INET, (nft.DELETE_RULE, table), *delete, *_content(plan))
@@ -72,7 +74,7 @@ def _content(plan: AccessPlan) -> Iterator[BatchStep]:
     chains = dict(_chains(plan))
     yield from (_flows(version).create(TABLE) for version in (4, 6))
     for name in chains:
-        plain = nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, name)
+        plain = nft.NEW_CHAIN, attribute(nfta.CHAIN_TABLE, TABLE) + attribute(nfta.CHAIN_NAME, name)
         yield nft.filter_chain(TABLE, name, *_HOOKS[name]) if name in _HOOKS else plain
     yield from ((nft.NEW_RULE, nft.rule(TABLE, name, rule)) for name, rules in chains.items() for rule in rules)
 

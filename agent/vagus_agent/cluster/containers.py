@@ -18,6 +18,7 @@ from typing import Final
 from vagus_agent.cluster import snat
 from vagus_agent.cluster.plan import SnatRule
 from vagus_agent.config import Config, Network
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute
 from vagus_agent.netfilter import masquerade, ruleset
@@ -85,7 +86,10 @@ def reconcile(config: Config, masquerades: Sequence[Masquerade], *, adopt: bool)
             nft.INET,
             *nft.recreate_table(TABLE),
             snat.nat_chain(TABLE),
-            *((nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, chain)) for chain in chains),
+            *(
+                (nft.NEW_CHAIN, attribute(nfta.CHAIN_TABLE, TABLE) + attribute(nfta.CHAIN_NAME, chain))
+                for chain in chains
+            ),
             *((nft.NEW_RULE, nft.rule(TABLE, *rule)) for rule in rules),
         )
     if differs or adopt:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from vagus_agent.cluster.plan import FORWARD, INPUT, Admission
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, attributes
 from vagus_agent.overlay.ranges import CGNAT
@@ -74,7 +75,12 @@ def reconcile(chains: TailscaleChains, wanted: Collection[Admission]) -> None:
         steps.append((nft.INSERT_RULE, rule + attribute(_POSITION, chains.drops[chain])))
     for (chain, handle), admission in chains.own_rules.items():
         if admission not in wanted:
-            steps.append((nft.DELETE_RULE, attribute(1, _TABLE) + attribute(2, chain) + attribute(_HANDLE, handle)))
+            steps.append(
+                (
+                    nft.DELETE_RULE,
+                    attribute(nfta.RULE_TABLE, _TABLE) + attribute(nfta.RULE_CHAIN, chain) + attribute(_HANDLE, handle),
+                )
+            )
     if steps:
         # FileNotFoundError means that the chain changed after it was read. The change causes another call of this
         # function, so the error can be ignored.
@@ -83,9 +89,9 @@ def reconcile(chains: TailscaleChains, wanted: Collection[Admission]) -> None:
 
 
 def _compared_values(rule: nft.RawRule) -> list[bytes]:
-    return [value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[3])]
+    return [value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[nfta.CMP_DATA])]
 
 
 def _is_drop_rule(rule: nft.RawRule) -> bool:
-    data = (dict(attributes(part[2])) for part in nft.parts(rule, "immediate"))
-    return any(part.get(2) == nft.u32(1, nft.DROP) for part in data)
+    data = (dict(attributes(part[nfta.IMMEDIATE_DATA])) for part in nft.parts(rule, "immediate"))
+    return any(part.get(nfta.DATA_VERDICT) == nft.u32(nfta.VERDICT_CODE, nft.DROP) for part in data)

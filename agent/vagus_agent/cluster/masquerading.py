@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from vagus_agent.config import Network
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attributes
 
@@ -51,14 +52,14 @@ def _has_masquerade_rule(network: Network) -> bool:
 
 
 def _rule_masquerades(rule: nft.RawRule, network: Network) -> bool:
-    targets = [target.get(1) for target in nft.parts(rule, "target")]
+    targets = [target.get(nfta.TARGET_NAME) for target in nft.parts(rule, "target")]
     if not nft.parts(rule, "masq") and b"MASQUERADE\0" not in targets:
         return False
     # flannel's rules never match on an interface. A rule with an interface match was added by the user, usually for the
     # uplink.
     if nft.parts(rule, "meta"):
         return False
-    compared = {value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[3])}
+    compared = {value for comparison in nft.parts(rule, "cmp") for _, value in attributes(comparison[nfta.CMP_DATA])}
     address = network.network_address.packed
     # If the prefix length is a multiple of 8, the rule may contain only the bytes of the prefix, not the full address.
     return address in compared or address[: network.prefixlen // 8] in compared

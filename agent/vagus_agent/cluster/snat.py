@@ -21,7 +21,7 @@ from typing import Final
 
 from vagus_agent.cluster.plan import SnatRule
 from vagus_agent.config import Address
-from vagus_agent.kernel import netlink
+from vagus_agent.kernel import netlink, nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.entries import NatEntry
 from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
@@ -57,7 +57,7 @@ def install(rules: Sequence[SnatRule]) -> None:
         nft.INET,
         *nft.recreate_table(TABLE),
         nat_chain(TABLE),
-        (nft.NEW_CHAIN, attribute(1, TABLE) + attribute(3, "translate")),
+        (nft.NEW_CHAIN, attribute(nfta.CHAIN_TABLE, TABLE) + attribute(nfta.CHAIN_NAME, "translate")),
         *((nft.NEW_RULE, _encode_rule(rule)) for rule in rules),
     )
 
@@ -78,12 +78,19 @@ def match_family(version: int) -> bytes:
 def translate_to(own: Address) -> bytes:
     """Return the expressions that translate a connection's source to `own`."""
     family = _FAMILIES[own.version]
-    return nft.load(own.packed) + nft.expression("nat", nft.u32(1, 0), nft.u32(2, family), nft.u32(3, nft.REGISTER))
+    return nft.load(own.packed) + nft.expression(
+        "nat",
+        nft.u32(nfta.NAT_TYPE, nft.SOURCE_NAT),
+        nft.u32(nfta.NAT_FAMILY, family),
+        nft.u32(nfta.NAT_REG_ADDR_MIN, nft.REGISTER),
+    )
 
 
 def _base_chain(table: str, name: str, kind: str, hook: int, priority: int) -> nft.BatchStep:
-    hook_attribute = nested(4, nft.u32(1, hook), nft.u32(2, priority))
-    return nft.NEW_CHAIN, attribute(1, table) + attribute(3, name) + hook_attribute + attribute(7, kind)
+    hook_attribute = nested(nfta.CHAIN_HOOK, nft.u32(nfta.HOOK_HOOKNUM, hook), nft.u32(nfta.HOOK_PRIORITY, priority))
+    return nft.NEW_CHAIN, attribute(nfta.CHAIN_TABLE, table) + attribute(
+        nfta.CHAIN_NAME, name
+    ) + hook_attribute + attribute(nfta.CHAIN_TYPE, kind)
 
 
 def _encode_rule(rule: SnatRule) -> bytes:
@@ -133,7 +140,11 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
     # A packet may arrive after an entry is deleted and before the new entry exists. The kernel would give this packet
     # another port, or reset the connection. Drop such packets instead, because TCP retransmits them.
     stray = nft.meta(_META_PROTOCOL) + nft.equals(bytes([socket.IPPROTO_TCP]))
-    stray += nft.expression("ct", nft.u32(1, nft.REGISTER), nft.u32(2, 0)) + nft.masked(_CT_NEW) + nft.equals(_CT_NEW)
+    stray += (
+        nft.expression("ct", nft.u32(nfta.CT_DREG, nft.REGISTER), nft.u32(nfta.CT_KEY, nft.CT_STATE))
+        + nft.masked(_CT_NEW)
+        + nft.equals(_CT_NEW)
+    )
     stray += nft.payload(_TCP_FLAGS, 1, nft.TRANSPORT_HEADER) + nft.masked(_SYN) + nft.equals(b"\0")
     nft.commit(
         nft.INET,
@@ -148,7 +159,13 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
                 netlink.request(netlink.NETFILTER, delete, create)
                 adopted += 1
     finally:
-        nft.commit(nft.INET, *((nft.DELETE_CHAIN, attribute(1, table) + attribute(3, name)) for name in _GUARDS))
+        nft.commit(
+            nft.INET,
+            *(
+                (nft.DELETE_CHAIN, attribute(nfta.CHAIN_TABLE, table) + attribute(nfta.CHAIN_NAME, name))
+                for name in _GUARDS
+            ),
+        )
     return adopted
 
 

@@ -1,7 +1,4 @@
-"""Receives the notifications of the rules that copy packets. They arrive as NFLOG messages.
-
-The plain numbers in this module identify netlink attributes. They come from linux/netfilter/nfnetlink_log.h.
-"""
+"""Receives the notifications of the rules that copy packets. They arrive as NFLOG messages."""
 
 from __future__ import annotations
 
@@ -13,8 +10,10 @@ from typing import Final, NamedTuple
 from vagus_agent.kernel import netlink
 from vagus_agent.kernel.netlink import attribute, attributes
 
+# Constants from linux/netfilter/nfnetlink_log.h.
 _SUBSYSTEM: Final = 4
 _PACKET, _CONFIG = _SUBSYSTEM << 8, _SUBSYSTEM << 8 | 1
+_CONFIG_COMMAND, _CONFIG_MODE, _CONFIG_QUEUE_THRESHOLD = 1, 2, 5
 _BIND, _COPY_METADATA = 1, 1
 _PREFIX: Final = 10
 
@@ -38,9 +37,14 @@ class NotificationSocket:
         """Subscribe to an NFLOG group. Raises OSError if the kernel lacks NFLOG or another program uses the group."""
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, netlink.NETFILTER)
         # Request no packet contents, and have each message sent at once.
-        options = attribute(2, bytes(4) + bytes([_COPY_METADATA, 0])), attribute(5, (1).to_bytes(4))
+        options = (
+            attribute(_CONFIG_MODE, bytes(4) + bytes([_COPY_METADATA, 0])),
+            attribute(_CONFIG_QUEUE_THRESHOLD, (1).to_bytes(4)),
+        )
         try:
-            bind = netlink.message(_CONFIG, netlink.ACK, group.to_bytes(4), attribute(1, bytes([_BIND])), *options)
+            bind = netlink.message(
+                _CONFIG, netlink.ACK, group.to_bytes(4), attribute(_CONFIG_COMMAND, bytes([_BIND])), *options
+            )
             self._socket.send(bind)
             for reply in netlink.parse(self._socket.recv(65536)):
                 if reply.is_last and reply.errno:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from vagus_agent.copies.notifications import Notification
-from vagus_agent.kernel import nft_sets
+from vagus_agent.kernel import nft_sets, nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute
 from vagus_agent.kernel.nft_matches import (
@@ -156,12 +156,22 @@ class PacketFields:
 
     def _write(self, offset: int, length: int) -> bytes:
         """Write the register to the IP header."""
-        position = nft.u32(2, nft.NETWORK_HEADER) + nft.u32(3, offset) + nft.u32(4, length)
-        checksum = nft.u32(6, 1) + nft.u32(7, _IPV4_CHECKSUM) if self.version == 4 else b""
-        return nft.expression("payload", nft.u32(5, nft.REGISTER), position, checksum)
+        position = (
+            nft.u32(nfta.PAYLOAD_BASE, nft.NETWORK_HEADER)
+            + nft.u32(nfta.PAYLOAD_OFFSET, offset)
+            + nft.u32(nfta.PAYLOAD_LEN, length)
+        )
+        checksum = (
+            nft.u32(nfta.PAYLOAD_CSUM_TYPE, nft.INTERNET_CHECKSUM) + nft.u32(nfta.PAYLOAD_CSUM_OFFSET, _IPV4_CHECKSUM)
+            if self.version == 4
+            else b""
+        )
+        return nft.expression("payload", nft.u32(nfta.PAYLOAD_SREG, nft.REGISTER), position, checksum)
 
 
 def notify(group: int, notification: Notification) -> bytes:
     """Send the agent a notification through an NFLOG group."""
-    limit = nft.expression("limit", nft.u64(1, _MAX_NOTIFICATIONS_PER_S), nft.u64(2, 1))
-    return limit + nft.expression("log", attribute(1, group.to_bytes(2)), attribute(2, notification.to_text()))
+    limit = nft.expression("limit", nft.u64(nfta.LIMIT_RATE, _MAX_NOTIFICATIONS_PER_S), nft.u64(nfta.LIMIT_UNIT, 1))
+    return limit + nft.expression(
+        "log", attribute(nfta.LOG_GROUP, group.to_bytes(2)), attribute(nfta.LOG_PREFIX, notification.to_text())
+    )

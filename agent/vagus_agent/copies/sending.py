@@ -25,6 +25,7 @@ from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, Notification
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.kernel import nft_matches as matches
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.nft_sets import TimedSet, constant
 from vagus_agent.kernel.nftables import ChainRules
@@ -148,4 +149,6 @@ class SendingRules:
         # `nft` would list a plain index as the interface's name. A saved ruleset would then fail to load at boot, when
         # the tunnels do not exist yet.
         operands = self._fields.destination.load(address) + constant(interface_index).load(device)
-        return operands + nft.expression("dup", nft.u32(1, address), nft.u32(2, device))
+        return operands + nft.expression(
+            "dup", nft.u32(nfta.DUP_SREG_ADDR, address), nft.u32(nfta.DUP_SREG_DEV, device)
+        )

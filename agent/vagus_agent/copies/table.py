@@ -15,6 +15,7 @@ from vagus_agent.copies.counts import KernelCounts
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout, table_layout
 from vagus_agent.kernel import nft_matches as matches
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, attributes, nested
 from vagus_agent.kernel.nftables import BatchStep, ChainRules
@@ -50,7 +51,10 @@ def set_copying(layout: TableLayout, routes: Mapping[str, Sequence[CopyRoute]], 
         chains = [sender.port_rules(always_ports), receiver.port_rules(always_ports)]
         for peer, peer_routes in routes.items():
             chains += [*sender.peer_chains(peer, peer_routes), receiver.wait_rules(peer, peer_routes)]
-        flush = ((nft.DELETE_RULE, attribute(1, TABLE) + attribute(2, chain)) for chain, _ in chains)
+        flush = (
+            (nft.DELETE_RULE, attribute(nfta.RULE_TABLE, TABLE) + attribute(nfta.RULE_CHAIN, chain))
+            for chain, _ in chains
+        )
         nft.commit(_FAMILIES[version], *flush, *_rule_steps(chains))
 
 
@@ -75,10 +79,13 @@ def read_counts(layout: TableLayout) -> dict[str, KernelCounts]:
     packet_counts: Counter[str] = Counter()
     byte_counts: Counter[str] = Counter()
     for version in layout.versions:
-        for counter in nft.dump(_FAMILIES[version], _GET_OBJECT, attribute(1, TABLE)):
-            name, values = counter[2].rstrip(b"\0").decode(errors="replace"), dict(attributes(counter[4]))
-            byte_counts[name] += int.from_bytes(values.get(1, b""))
-            packet_counts[name] += int.from_bytes(values.get(2, b""))
+        for counter in nft.dump(_FAMILIES[version], _GET_OBJECT, attribute(nfta.OBJ_TABLE, TABLE)):
+            name, values = (
+                counter[nfta.OBJ_NAME].rstrip(b"\0").decode(errors="replace"),
+                dict(attributes(counter[nfta.OBJ_DATA])),
+            )
+            byte_counts[name] += int.from_bytes(values.get(nfta.COUNTER_BYTES, b""))
+            packet_counts[name] += int.from_bytes(values.get(nfta.COUNTER_PACKETS, b""))
     counts = {}
     for peer in layout.peers:
         sent, first, late = _counters(peer)
@@ -91,14 +98,20 @@ def _counters(peer: str) -> tuple[str, str, str]:
 
 
 def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchStep]:
-    table = attribute(1, TABLE)
+    table = attribute(nfta.TABLE_NAME, TABLE)
     sender, receiver = sending.SendingRules(layout, fields), receiving.ReceivingRules(layout, fields)
     yield from nft.recreate_table(TABLE)
     for timed_set in (*fields.sets, *sender.sets, *receiver.sets):
         yield timed_set.create(TABLE)
     for peer in layout.peers:
         for name in _counters(peer):
-            yield _NEW_OBJECT, table + attribute(2, name) + nft.u32(3, nft.COUNTER_OBJECT) + nested(4)
+            yield (
+                _NEW_OBJECT,
+                table
+                + attribute(nfta.OBJ_NAME, name)
+                + nft.u32(nfta.OBJ_TYPE, nft.COUNTER_OBJECT)
+                + nested(nfta.OBJ_DATA),
+            )
     incoming = [matches.arrived_on(name) + nft.verdict(nft.JUMP, receiving.ENTRY_CHAIN) for name in layout.interfaces]
     # TCP copies still have their DSCP mark here. Clear it before forwarding, or the next vagus node would check the
     # packet as a copy and drop it.
@@ -108,7 +121,7 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
     for name, (number, priority) in _HOOKS.items():
         yield nft.filter_chain(TABLE, name, number, priority)
     for name, _ in chains:
-        yield nft.NEW_CHAIN, table + attribute(3, name)
+        yield nft.NEW_CHAIN, table + attribute(nfta.CHAIN_NAME, name)
     yield from _rule_steps([*chains, ("input", incoming), ("forward", incoming + unmark), ("postrouting", outgoing)])
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 
 # Keys of the `meta` expression, from linux/netfilter/nf_tables.h.
@@ -14,6 +15,7 @@ TCP_SYN, TCP_RST, TCP_ACK = 0x02, 0x04, 0x10
 # flannel and Cilium use the first port, Calico and Docker the second.
 VXLAN_PORTS: Final = (8472, 4789)
 _TCP_FLAGS_OFFSET: Final = 13
+_HOST_TO_NETWORK: Final = 1
 
 
 def arrived_on(interface: str, *, negated: bool = False) -> bytes:
@@ -59,8 +61,14 @@ def has_tcp_flags(flags: int, mask: int, *, negated: bool = False) -> bytes:
 def has_length(operator: int, length: int) -> bytes:
     """Compare the packet's length with `length`. `operator` is `nft.AT_MOST` or `nft.AT_LEAST`."""
     # The kernel compares bytes, so the length must be converted to big-endian first.
-    registers = nft.u32(1, nft.REGISTER) + nft.u32(2, nft.REGISTER)
-    to_big_endian = nft.expression("byteorder", registers, nft.u32(3, 1), nft.u32(4, 4), nft.u32(5, 4))
+    registers = nft.u32(nfta.BYTEORDER_SREG, nft.REGISTER) + nft.u32(nfta.BYTEORDER_DREG, nft.REGISTER)
+    to_big_endian = nft.expression(
+        "byteorder",
+        registers,
+        nft.u32(nfta.BYTEORDER_OP, _HOST_TO_NETWORK),
+        nft.u32(nfta.BYTEORDER_LEN, 4),
+        nft.u32(nfta.BYTEORDER_SIZE, 4),
+    )
     return nft.meta(META_LENGTH) + to_big_endian + nft.compare(operator, length.to_bytes(4))
 
 

@@ -1,7 +1,4 @@
-"""Builds nftables sets that rules fill at run time, and the expressions that use them.
-
-The plain numbers in this module identify netlink attributes. They come from linux/netfilter/nf_tables.h.
-"""
+"""Builds nftables sets that rules fill at run time, and the expressions that use them."""
 
 from __future__ import annotations
 
@@ -10,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import reduce
 from typing import Final, NamedTuple
 
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, nested
 
@@ -19,6 +17,7 @@ _TYPE_BITS: Final = 6
 
 _NEW_SET: Final = 9
 _META_MARK: Final = 3
+_LIMIT_BYTES: Final = 1
 _TIMEOUT_FLAG, _DYNAMIC_FLAG = 0x10, 0x20
 _ADD, _UPDATE, _DELETE = 0, 1, 2
 # A key is loaded into consecutive registers of 4 bytes each, starting with this one (NFT_REG32_00).
@@ -67,9 +66,15 @@ def hashed(key: Key, *, modulus: int = 0xFFFFFFFF, offset: int = 0) -> KeyField:
     """Return `offset` plus a hash of `key`. The result cannot be combined with other fields into one key."""
 
     def load(register: int) -> bytes:
-        registers = nft.u32(1, register) + nft.u32(2, register) + nft.u32(3, _size(key))
+        registers = (
+            nft.u32(nfta.HASH_SREG, register) + nft.u32(nfta.HASH_DREG, register) + nft.u32(nfta.HASH_LEN, _size(key))
+        )
         # Without a seed, the kernel would choose another one for each rule.
-        numbers = attribute(4, modulus.to_bytes(4)) + nft.u32(5, 1) + nft.u32(6, offset)
+        numbers = (
+            attribute(nfta.HASH_MODULUS, modulus.to_bytes(4))
+            + nft.u32(nfta.HASH_SEED, 1)
+            + nft.u32(nfta.HASH_OFFSET, offset)
+        )
         return _load(key, register) + nft.expression("hash", registers, numbers)
 
     return KeyField(4, NUMBER, load)
@@ -87,11 +92,13 @@ class TimedSet(NamedTuple):
 
     def create(self, table: str) -> nft.BatchStep:
         data_type = reduce(lambda types, field: types << _TYPE_BITS | field.data_type, self.layout, 0)
-        names = attribute(1, table) + attribute(2, self.name) + nft.u32(10, 0)
-        key = nft.u32(4, data_type) + nft.u32(5, _size(self.layout))
+        names = attribute(nfta.SET_TABLE, table) + attribute(nfta.SET_NAME, self.name) + nft.u32(nfta.SET_ID, 0)
+        key = nft.u32(nfta.SET_KEY_TYPE, data_type) + nft.u32(nfta.SET_KEY_LEN, _size(self.layout))
         if data_type == NUMBER:
-            key += attribute(13, _number_type())
-        return _NEW_SET, names + nft.u32(3, _TIMEOUT_FLAG | _DYNAMIC_FLAG) + key + nft.u64(11, self.timeout_ms)
+            key += attribute(nfta.SET_USERDATA, _number_type())
+        return _NEW_SET, names + nft.u32(nfta.SET_FLAGS, _TIMEOUT_FLAG | _DYNAMIC_FLAG) + key + nft.u64(
+            nfta.SET_TIMEOUT, self.timeout_ms
+        )
 
     def has(self, key: Key) -> bytes:
         return self._look_up(key, negated=False)
@@ -105,14 +112,14 @@ class TimedSet(NamedTuple):
 
     def renew(self, key: Key, timeout_ms: int | None = None) -> bytes:
         """Add `key` if necessary, and make it expire after `timeout_ms`, or after the set's own timeout."""
-        return self._change(_UPDATE, key, b"" if timeout_ms is None else nft.u64(6, timeout_ms))
+        return self._change(_UPDATE, key, b"" if timeout_ms is None else nft.u64(nfta.DYNSET_TIMEOUT, timeout_ms))
 
     def remove(self, key: Key) -> bytes:
         return self._change(_DELETE, key)
 
     def exceeds(self, key: Key, bytes_per_s: int, burst_bytes: int) -> bytes:
         """Match a packet if the token bucket of `key` is empty. Otherwise take the packet's size from the bucket."""
-        by_bytes = nft.u32(4, 1)
+        by_bytes = nft.u32(nfta.LIMIT_TYPE, _LIMIT_BYTES)
         return self._change(_UPDATE, key, _over_limit(bytes_per_s, 1, burst_bytes, by_bytes))
 
     def is_repeated(self, key: Key) -> bytes:
@@ -124,19 +131,35 @@ class TimedSet(NamedTuple):
         return self._change(_ADD, key, _over_limit(1, _HOUR_S, 1))
 
     def _look_up(self, key: Key, *, negated: bool) -> bytes:
-        parts = attribute(1, self.name), nft.u32(2, _FIRST_REGISTER), nft.u32(5, negated)
+        parts = (
+            attribute(nfta.LOOKUP_SET, self.name),
+            nft.u32(nfta.LOOKUP_SREG, _FIRST_REGISTER),
+            nft.u32(nfta.LOOKUP_FLAGS, negated),
+        )
         return _load(key) + nft.expression("lookup", *parts)
 
     def _change(self, operation: int, key: Key, options: bytes = b"") -> bytes:
-        parts = attribute(1, self.name), nft.u32(3, operation), nft.u32(4, _FIRST_REGISTER), options
+        parts = (
+            attribute(nfta.DYNSET_SET_NAME, self.name),
+            nft.u32(nfta.DYNSET_OP, operation),
+            nft.u32(nfta.DYNSET_SREG_KEY, _FIRST_REGISTER),
+            options,
+        )
         return _load(key) + nft.expression("dynset", *parts)
 
 
 def _over_limit(rate: int, per_s: int, burst: int, unit: bytes = b"") -> bytes:
     """Return the option that gives each new element a token bucket. The rule continues only if the bucket is empty."""
-    inverted = nft.u32(5, 1)
-    bucket = nested(2, nft.u64(1, rate), nft.u64(2, per_s), nft.u32(3, burst), unit, inverted)
-    return nested(7, attribute(1, "limit"), bucket)
+    inverted = nft.u32(nfta.LIMIT_FLAGS, nft.INVERTED)
+    bucket = nested(
+        nfta.EXPR_DATA,
+        nft.u64(nfta.LIMIT_RATE, rate),
+        nft.u64(nfta.LIMIT_UNIT, per_s),
+        nft.u32(nfta.LIMIT_BURST, burst),
+        unit,
+        inverted,
+    )
+    return nested(nfta.DYNSET_EXPR, attribute(nfta.EXPR_NAME, "limit"), bucket)
 
 
 def _number_type() -> bytes:

@@ -1,7 +1,6 @@
 """Builds nftables expressions, commits transactions and lists rules over raw netlink.
 
-Calls block and may raise OSError. The plain numbers in this module identify netlink attributes. They come from the
-enums in linux/netfilter/nf_tables.h.
+Calls block and may raise OSError.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
-from vagus_agent.kernel import netlink
+from vagus_agent.kernel import netlink, nfta
 from vagus_agent.kernel.netlink import ACK, APPEND, CREATE, attribute, attributes, nested
 
 INET, IPV4, NETDEV, IPV6 = 1, 2, 5, 10
@@ -22,8 +21,16 @@ NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 
 INSERT_RULE: Final = -NEW_RULE
 DROP, ACCEPT, JUMP, GOTO, RETURN = 0, 1, -3, -4, -5
 REGISTER: Final = 1
+VERDICT_REGISTER: Final = 0
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 COUNTER_OBJECT: Final = 1
+NETDEV_INGRESS: Final = 0
+CT_STATE: Final = 0
+SOURCE_NAT: Final = 0
+INTERNET_CHECKSUM: Final = 1
+# The flag that negates a `lookup` or a `limit`.
+INVERTED: Final = 1
+_INCREMENTAL: Final = 0
 _EQUAL, _NOT_EQUAL, AT_MOST, AT_LEAST = 0, 1, 3, 5
 
 _SUBSYSTEM, _BEGIN, _END = 10, 16, 17
@@ -55,33 +62,39 @@ def commit(family: int, *steps: BatchStep) -> None:
 
 
 def recreate_table(table: str) -> list[BatchStep]:
-    return [(command, attribute(1, table)) for command in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
+    return [(command, attribute(nfta.TABLE_NAME, table)) for command in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
 
 
 def filter_chain(table: str, chain: str, hook: int, priority: int) -> BatchStep:
     """Return the command that creates a chain on a hook. The chain accepts packets that none of its rules match."""
-    position = nested(4, u32(1, hook), u32(2, priority))
-    return NEW_CHAIN, attribute(1, table) + attribute(3, chain) + position + attribute(7, "filter")
+    position = nested(nfta.CHAIN_HOOK, u32(nfta.HOOK_HOOKNUM, hook), u32(nfta.HOOK_PRIORITY, priority))
+    return NEW_CHAIN, attribute(nfta.CHAIN_TABLE, table) + attribute(nfta.CHAIN_NAME, chain) + position + attribute(
+        nfta.CHAIN_TYPE, "filter"
+    )
 
 
 def table_handle(family: int, table: str) -> bytes:
     """Return the number that the kernel gave the table, or b"" if there is none. A replaced table gets a new number."""
-    return _table(family, table).get(4, b"")
+    return _table(family, table).get(nfta.TABLE_HANDLE, b"")
 
 
 def is_dormant(family: int, table: str) -> bool:
     """Return whether the table exists, but has been turned off."""
-    return bool(int.from_bytes(_table(family, table).get(2, b"")) & _DORMANT)
+    return bool(int.from_bytes(_table(family, table).get(nfta.TABLE_FLAGS, b"")) & _DORMANT)
 
 
 def chain_names(family: int, table: str) -> list[str]:
-    chains = (chain for chain in dump(family, _GET_CHAIN, attribute(1, table)) if chain[1] == _name(table))
-    return [chain[3].rstrip(b"\0").decode(errors="replace") for chain in chains]
+    chains = (
+        chain
+        for chain in dump(family, _GET_CHAIN, attribute(nfta.CHAIN_TABLE, table))
+        if chain[nfta.CHAIN_TABLE] == _name(table)
+    )
+    return [chain[nfta.CHAIN_NAME].rstrip(b"\0").decode(errors="replace") for chain in chains]
 
 
 def remove_table(family: int, table: str) -> None:
     try:
-        commit(family, (DELETE_TABLE, attribute(1, table)))
+        commit(family, (DELETE_TABLE, attribute(nfta.TABLE_NAME, table)))
     except OSError as error:
         if error.errno not in _ABSENT_ERRNOS:
             raise
@@ -89,10 +102,15 @@ def remove_table(family: int, table: str) -> None:
 
 def rules(family: int, table: str, chain: str = "") -> list[RawRule]:
     """Return the rules in evaluation order, or an empty list if the table or chain does not exist."""
-    selector = attribute(1, table) + (attribute(2, chain) if chain else b"")
+    selector = attribute(nfta.RULE_TABLE, table) + (attribute(nfta.RULE_CHAIN, chain) if chain else b"")
     dumped = dump(family, _GET_RULE, selector)
     return [
-        RawRule(fields[3], fields.get(4, b""), fields.get(7, b"")[2:-1].decode(errors="replace")) for fields in dumped
+        RawRule(
+            fields[nfta.RULE_HANDLE],
+            fields.get(nfta.RULE_EXPRESSIONS, b""),
+            fields.get(nfta.RULE_USERDATA, b"")[2:-1].decode(errors="replace"),
+        )
+        for fields in dumped
     ]
 
 
@@ -117,25 +135,47 @@ def generation() -> int:
         if error.errno not in _ABSENT_ERRNOS:
             raise
         return 0
-    return int.from_bytes(dict(attributes(reply[4:]))[1])
+    return int.from_bytes(dict(attributes(reply[4:]))[nfta.GEN_ID])
 
 
 def rule(table: str, chain: str, expressions: bytes, comment: str = "") -> bytes:
-    userdata = attribute(7, bytes([0, len(comment) + 1]) + comment.encode() + b"\0") if comment else b""
-    return attribute(1, table) + attribute(2, chain) + nested(4, expressions) + userdata
+    userdata = (
+        attribute(nfta.RULE_USERDATA, bytes([0, len(comment) + 1]) + comment.encode() + b"\0") if comment else b""
+    )
+    return (
+        attribute(nfta.RULE_TABLE, table)
+        + attribute(nfta.RULE_CHAIN, chain)
+        + nested(nfta.RULE_EXPRESSIONS, expressions)
+        + userdata
+    )
 
 
 def meta(key: int, register: int = REGISTER) -> bytes:
-    return expression("meta", u32(1, register), u32(2, key))
+    return expression("meta", u32(nfta.META_DREG, register), u32(nfta.META_KEY, key))
 
 
 def payload(offset: int, length: int, header: int = NETWORK_HEADER, register: int = REGISTER) -> bytes:
-    return expression("payload", u32(1, register), u32(2, header), u32(3, offset), u32(4, length))
+    return expression(
+        "payload",
+        u32(nfta.PAYLOAD_DREG, register),
+        u32(nfta.PAYLOAD_BASE, header),
+        u32(nfta.PAYLOAD_OFFSET, offset),
+        u32(nfta.PAYLOAD_LEN, length),
+    )
 
 
 def masked(mask: bytes, xor: bytes = b"") -> bytes:
-    values = nested(4, attribute(1, mask)), nested(5, attribute(1, xor or bytes(len(mask))))
-    return expression("bitwise", u32(1, REGISTER), u32(2, REGISTER), u32(3, len(mask)), *values)
+    values = (
+        nested(nfta.BITWISE_MASK, attribute(nfta.DATA_VALUE, mask)),
+        nested(nfta.BITWISE_XOR, attribute(nfta.DATA_VALUE, xor or bytes(len(mask)))),
+    )
+    return expression(
+        "bitwise",
+        u32(nfta.BITWISE_SREG, REGISTER),
+        u32(nfta.BITWISE_DREG, REGISTER),
+        u32(nfta.BITWISE_LEN, len(mask)),
+        *values,
+    )
 
 
 def equals(value: bytes, *, negated: bool = False) -> bytes:
@@ -144,7 +184,12 @@ def equals(value: bytes, *, negated: bool = False) -> bytes:
 
 def compare(operator: int, value: bytes) -> bytes:
     """Compare the register with `value`, byte by byte. Numbers must therefore be big-endian."""
-    return expression("cmp", u32(1, REGISTER), u32(2, operator), nested(3, attribute(1, value)))
+    return expression(
+        "cmp",
+        u32(nfta.CMP_SREG, REGISTER),
+        u32(nfta.CMP_OP, operator),
+        nested(nfta.CMP_DATA, attribute(nfta.DATA_VALUE, value)),
+    )
 
 
 def address_in(network: Network, *, source: bool, negated: bool = False) -> bytes:
@@ -158,26 +203,34 @@ def address_in(network: Network, *, source: bool, negated: bool = False) -> byte
 
 
 def load(value: bytes, register: int = REGISTER) -> bytes:
-    return expression("immediate", u32(1, register), nested(2, attribute(1, value)))
+    return expression(
+        "immediate", u32(nfta.IMMEDIATE_DREG, register), nested(nfta.IMMEDIATE_DATA, attribute(nfta.DATA_VALUE, value))
+    )
 
 
 def every_nth_packet(n: int) -> bytes:
     """Match one of every `n` packets that reach this expression."""
-    return expression("numgen", u32(1, REGISTER), u32(2, n), u32(3, 0)) + equals(bytes(4))
+    return expression(
+        "numgen", u32(nfta.NG_DREG, REGISTER), u32(nfta.NG_MODULUS, n), u32(nfta.NG_TYPE, _INCREMENTAL)
+    ) + equals(bytes(4))
 
 
 def count(counter: str) -> bytes:
     """Return an expression that adds the packet to a named counter."""
-    return expression("objref", u32(1, COUNTER_OBJECT), attribute(2, counter))
+    return expression("objref", u32(nfta.OBJREF_IMM_TYPE, COUNTER_OBJECT), attribute(nfta.OBJREF_IMM_NAME, counter))
 
 
 def verdict(code: int, chain: str = "") -> bytes:
-    target = attribute(2, chain) if chain else b""
-    return expression("immediate", u32(1, 0), nested(2, nested(2, u32(1, code), target)))
+    target = attribute(nfta.VERDICT_CHAIN, chain) if chain else b""
+    return expression(
+        "immediate",
+        u32(nfta.IMMEDIATE_DREG, VERDICT_REGISTER),
+        nested(nfta.IMMEDIATE_DATA, nested(nfta.DATA_VERDICT, u32(nfta.VERDICT_CODE, code), target)),
+    )
 
 
 def expression(name: str, *parts: bytes) -> bytes:
-    return nested(1, attribute(1, name), nested(2, *parts))
+    return nested(nfta.LIST_ELEM, attribute(nfta.EXPR_NAME, name), nested(nfta.EXPR_DATA, *parts))
 
 
 def parts(rule: RawRule, name: str) -> list[dict[int, bytes]]:
@@ -189,7 +242,7 @@ def expressions(rule: RawRule) -> Iterator[tuple[str, dict[int, bytes]]]:
     """Yield the name and the attributes of each of the rule's expressions."""
     for _, raw in attributes(rule.expressions):
         expression = dict(attributes(raw))
-        yield expression[1].rstrip(b"\0").decode(), dict(attributes(expression.get(2, b"")))
+        yield expression[nfta.EXPR_NAME].rstrip(b"\0").decode(), dict(attributes(expression.get(nfta.EXPR_DATA, b"")))
 
 
 def u32(kind: int, value: int) -> bytes:
@@ -201,7 +254,7 @@ def u64(kind: int, value: int) -> bytes:
 
 
 def _table(family: int, table: str) -> dict[int, bytes]:
-    return next((found for found in dump(family, _GET_TABLE) if found[1] == _name(table)), {})
+    return next((found for found in dump(family, _GET_TABLE) if found[nfta.TABLE_NAME] == _name(table)), {})
 
 
 def _name(text: str) -> bytes:

@@ -80,7 +80,7 @@ def configure(interface: str, private: str, port: int, mark: int) -> None:
 
 def apply(interface: str, change: PeerChange) -> None:
     if _uapi_request(interface, _uapi_change(change)) is None:
-        _kernel_request(interface, _SET, netlink.ACK, nested(_PEERS, nested(0, *kernel_change(change))))
+        _kernel_request(interface, _SET, netlink.ACK, nested(_PEERS, nested(_LIST_ITEM, *kernel_change(change))))
 
 
 # --- kernel WireGuard (linux/wireguard.h) ----------------------------------------------------------------------------
@@ -91,6 +91,7 @@ _IFNAME, _PRIVATE, _PUBLIC, _PORT, _MARK, _PEERS = 2, 3, 4, 6, 7, 8
 _KEY, _FLAGS, _ENDPOINT, _KEEPALIVE, _HANDSHAKE, _RX, _TX, _ALLOWED = 1, 3, 4, 5, 6, 7, 8, 9
 _REMOVE, _REPLACE_ALLOWED, _UPDATE_ONLY = 1, 2, 4
 _FAMILY, _ADDRESS, _MASK = 1, 2, 3
+_LIST_ITEM: Final = 0
 # Constants from linux/rtnetlink.h and if_link.h.
 _GET_LINK, _LINK_HEAD_BYTES, _LINK_NAME, _LINK_INFO, _LINK_KIND = 18, 16, 3, 18, 1
 
@@ -155,7 +156,7 @@ def kernel_change(change: PeerChange) -> Iterator[bytes]:
 
 def _network_attribute(network: Network) -> bytes:
     family, mask = _int_attribute(_FAMILY, _FAMILIES[network.version], 2), _int_attribute(_MASK, network.prefixlen, 1)
-    return nested(0, family, attribute(_ADDRESS, network.network_address.packed), mask)
+    return nested(_LIST_ITEM, family, attribute(_ADDRESS, network.network_address.packed), mask)
 
 
 @lru_cache(maxsize=256)

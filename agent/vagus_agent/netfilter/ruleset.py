@@ -1,7 +1,6 @@
 """Reads the kernel's nftables rules over netlink and decodes them for `trace`.
 
-Calls block and may raise OSError. The plain numbers in this module identify netlink attributes. They come from
-linux/netfilter/nf_tables.h.
+Calls block and may raise OSError.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute, attributes
 from vagus_agent.netfilter.trace import (
@@ -31,6 +31,7 @@ _OWN_TABLE_PREFIX: Final = "vagus-"
 # exceed the agent's memory limit. The contents of a larger set count as unknown.
 _MAX_SET_BYTES: Final = 64 * 1024
 _INTERVAL_END: Final = 1
+_FIRST_ATTRIBUTE: Final = 1
 
 # Maps the number of each nftables `meta` key to the packet field that it loads, and to the field's size in bytes.
 _META: Final = {
@@ -99,12 +100,18 @@ def read(version: int) -> Ruleset:
     }
     for family in (nft.INET, nft.IPV4 if version == 4 else nft.IPV6):
         for chain in nft.dump(family, _GET_CHAIN):
-            hook, table, name = dict(attributes(chain.get(4, b""))), _text(chain[1]), _text(chain[3])
-            hooks = hooks_by_type.get((_number(hook, 1), chain.get(7, b"")))
+            hook, table, name = (
+                dict(attributes(chain.get(nfta.CHAIN_HOOK, b""))),
+                _text(chain[nfta.CHAIN_TABLE]),
+                _text(chain[nfta.CHAIN_NAME]),
+            )
+            hooks = hooks_by_type.get((_number(hook, nfta.HOOK_HOOKNUM), chain.get(nfta.CHAIN_TYPE, b"")))
             if hooks is not None and not table.startswith(_OWN_TABLE_PREFIX):
                 chains = _TableDecoder(family, table, version).reachable_from(name)
-                policy = _VERDICTS[_number(chain, 5)]
-                hooks.append((_number(hook, 2), Hook(f"{_FAMILY_NAMES[family]} {table}", name, policy, chains)))
+                policy = _VERDICTS[_number(chain, nfta.CHAIN_POLICY)]
+                hooks.append(
+                    (_number(hook, nfta.HOOK_PRIORITY), Hook(f"{_FAMILY_NAMES[family]} {table}", name, policy, chains))
+                )
     return Ruleset(
         *(tuple(hook for _, hook in sorted(hooks, key=lambda entry: entry[0])) for hooks in hooks_by_type.values())
     )
@@ -132,62 +139,83 @@ class _TableDecoder:
         for name, data in nft.expressions(raw):
             condition = None
             if name == "cmp":
-                condition = _compare(registers.get(_number(data, 1), _Register()), _number(data, 2), _value(data[3]))
+                condition = _compare(
+                    registers.get(_number(data, nfta.CMP_SREG), _Register()),
+                    _number(data, nfta.CMP_OP),
+                    _value(data[nfta.CMP_DATA]),
+                )
             elif name == "range":
-                register, low, high = registers.get(_number(data, 1), _Register()), _value(data[3]), _value(data[4])
+                register, low, high = (
+                    registers.get(_number(data, nfta.RANGE_SREG), _Register()),
+                    _value(data[nfta.RANGE_FROM_DATA]),
+                    _value(data[nfta.RANGE_TO_DATA]),
+                )
                 bounds = register.value(low), register.value(high)
-                condition = register.condition(len(low), (bounds,), bool(_number(data, 2)))
-            elif name == "lookup" and _number(data, 3) == 0:
-                yield from self._verdict_map(rule, registers.get(_number(data, 2), _Register()), _text(data[1]))
+                condition = register.condition(len(low), (bounds,), bool(_number(data, nfta.RANGE_OP)))
+            elif name == "lookup" and _number(data, nfta.LOOKUP_DREG) == nft.VERDICT_REGISTER:
+                yield from self._verdict_map(
+                    rule, registers.get(_number(data, nfta.LOOKUP_SREG), _Register()), _text(data[nfta.LOOKUP_SET])
+                )
                 return
             elif name == "lookup":
-                condition = self._in_set(registers.get(_number(data, 2), _Register()), data)
-                registers.pop(_number(data, 3), None)
+                condition = self._in_set(registers.get(_number(data, nfta.LOOKUP_SREG), _Register()), data)
+                registers.pop(_number(data, nfta.LOOKUP_DREG), None)
             elif name == "match":
-                condition = _iptables_match(_text(data[1]), _number(data, 2), data[3])
+                condition = _iptables_match(
+                    _text(data[nfta.MATCH_NAME]), _number(data, nfta.MATCH_REV), data[nfta.MATCH_INFO]
+                )
             elif name in _OTHER_MATCHES:
                 condition = _UNKNOWN
             elif name == "target":
-                rule = _iptables_target(rule, _text(data[1]), _number(data, 2), data[3])
+                rule = _iptables_target(
+                    rule, _text(data[nfta.TARGET_NAME]), _number(data, nfta.TARGET_REV), data[nfta.TARGET_INFO]
+                )
             elif name in _STATEMENTS:
                 rule = rule._replace(action=_STATEMENTS[name])
-            elif name == "immediate" and _number(data, 1) == 0:
-                rule = _with_verdict(rule, data[2])
-            elif name == "meta" and 3 in data:
+            elif name == "immediate" and _number(data, nfta.IMMEDIATE_DREG) == nft.VERDICT_REGISTER:
+                rule = _with_verdict(rule, data[nfta.IMMEDIATE_DATA])
+            elif name == "meta" and nfta.META_SREG in data:
                 rule = _with_meta(rule, data, registers, constants)
             elif name == "bitwise":
-                registers[_number(data, 2)] = _masked(registers.get(_number(data, 1), _Register()), data)
-                constants.pop(_number(data, 2), None)
-            elif name not in ("counter", "log") and (target := _number(data, 2 if name == "byteorder" else 1)) > 0:
+                registers[_number(data, nfta.BITWISE_DREG)] = _masked(
+                    registers.get(_number(data, nfta.BITWISE_SREG), _Register()), data
+                )
+                constants.pop(_number(data, nfta.BITWISE_DREG), None)
+            elif (
+                name not in ("counter", "log")
+                and (target := _number(data, nfta.BYTEORDER_DREG if name == "byteorder" else _FIRST_ATTRIBUTE)) > 0
+            ):
                 # Every remaining expression loads a value into a register. The expression's first attribute holds the
                 # register's number, except for `byteorder`, which uses the second attribute.
                 registers[target] = self._load(name, data)
                 constants.pop(target, None)
                 if name == "immediate":
-                    constants[target] = _value(data[2])
+                    constants[target] = _value(data[nfta.IMMEDIATE_DATA])
             if condition is not None:
                 rule = rule._replace(conditions=(*rule.conditions, condition))
         if rule.action is not None or rule.set_mark is not None:
             yield rule
 
     def _load(self, name: str, data: _Attributes) -> _Register:
-        if name == "meta" and _number(data, 2) in _META:
-            return _Register(*_META[_number(data, 2)])
-        if name == "ct" and _number(data, 2) == 0:
+        if name == "meta" and _number(data, nfta.META_KEY) in _META:
+            return _Register(*_META[_number(data, nfta.META_KEY)])
+        if name == "ct" and _number(data, nfta.CT_KEY) == nft.CT_STATE:
             return _Register(Field.STATE, 4)
-        if name == "payload" and _number(data, 2) == nft.NETWORK_HEADER:
-            offset, length = _number(data, 3), _number(data, 4)
+        if name == "payload" and _number(data, nfta.PAYLOAD_BASE) == nft.NETWORK_HEADER:
+            offset, length = _number(data, nfta.PAYLOAD_OFFSET), _number(data, nfta.PAYLOAD_LEN)
             for field, start, size in _HEADER[self._version]:
                 if start <= offset and offset + length <= start + size:
                     return _Register(field, size, offset - start)
         return _Register()
 
     def _in_set(self, register: _Register, data: _Attributes) -> Condition:
-        entries = self._entries(register, _text(data[1]))
+        entries = self._entries(register, _text(data[nfta.LOOKUP_SET]))
         if entries is None:
             return _UNKNOWN
         length = entries[0][0] if entries else 0
-        return register.condition(length, tuple(bounds for _, bounds, _ in entries), _number(data, 5) == 1)
+        return register.condition(
+            length, tuple(bounds for _, bounds, _ in entries), _number(data, nfta.LOOKUP_FLAGS) == nft.INVERTED
+        )
 
     def _verdict_map(self, rule: ChainRule, register: _Register, name: str) -> Iterator[ChainRule]:
         for length, bounds, verdict in self._entries(register, name) or ():
@@ -215,14 +243,20 @@ class _TableDecoder:
         return entries
 
     def _elements(self, name: str) -> list[tuple[bytes, bool, bytes]] | None:
-        selector = attribute(1, self._name) + attribute(2, name)
+        selector = attribute(nfta.SET_ELEM_LIST_TABLE, self._name) + attribute(nfta.SET_ELEM_LIST_SET, name)
         batches = nft.dump(self._family, _GET_SET_ELEMENTS, selector, max_bytes=_MAX_SET_BYTES)
-        lists = [batch.get(3, b"") for batch in batches]
+        lists = [batch.get(nfta.SET_ELEM_LIST_ELEMENTS, b"") for batch in batches]
         if sum(map(len, lists)) > _MAX_SET_BYTES // 2:
             return None
         elements = (dict(attributes(element)) for item in lists for _, element in attributes(item))
         return [
-            (_value(item[1]), _number(item, 3) == _INTERVAL_END, item.get(2, b"")) for item in elements if 1 in item
+            (
+                _value(item[nfta.SET_ELEM_KEY]),
+                _number(item, nfta.SET_ELEM_FLAGS) == _INTERVAL_END,
+                item.get(nfta.SET_ELEM_DATA, b""),
+            )
+            for item in elements
+            if nfta.SET_ELEM_KEY in item
         ]
 
 
@@ -234,24 +268,26 @@ def _compare(register: _Register, operator: int, data: bytes) -> Condition:
 
 
 def _masked(register: _Register, data: _Attributes) -> _Register:
-    if _number(data, 6) > 0 or 4 not in data or 5 not in data:
+    if _number(data, nfta.BITWISE_OP) > 0 or nfta.BITWISE_MASK not in data or nfta.BITWISE_XOR not in data:
         # We cannot evaluate a shift or an operation on two registers.
         return _Register()
-    mask, xor = register.value(_value(data[4])), register.value(_value(data[5]))
+    mask, xor = register.value(_value(data[nfta.BITWISE_MASK])), register.value(_value(data[nfta.BITWISE_XOR]))
     return register._replace(mask=register.mask & mask, xor=register.xor & mask ^ xor)
 
 
 def _with_verdict(rule: ChainRule, data: bytes) -> ChainRule:
-    verdict = dict(attributes(dict(attributes(data)).get(2, b"")))
-    return rule._replace(action=_VERDICTS.get(_number(verdict, 1)), target=_text(verdict.get(2, b"")))
+    verdict = dict(attributes(dict(attributes(data)).get(nfta.DATA_VERDICT, b"")))
+    return rule._replace(
+        action=_VERDICTS.get(_number(verdict, nfta.VERDICT_CODE)), target=_text(verdict.get(nfta.VERDICT_CHAIN, b""))
+    )
 
 
 def _with_meta(
     rule: ChainRule, data: _Attributes, registers: dict[int, _Register], constants: dict[int, bytes]
 ) -> ChainRule:
     """Apply a `meta mark set` statement to `rule`. Other `meta ... set` statements do not affect the verdict."""
-    source = _number(data, 3)
-    if _META.get(_number(data, 2)) != (Field.MARK, 4):
+    source = _number(data, nfta.META_SREG)
+    if _META.get(_number(data, nfta.META_KEY)) != (Field.MARK, 4):
         return rule
     if source in constants:
         return rule._replace(set_mark=(0, int.from_bytes(constants[source])))
@@ -289,7 +325,7 @@ def _number(data: _Attributes, key: int) -> int:
 
 
 def _value(data: bytes) -> bytes:
-    return dict(attributes(data)).get(1, b"")
+    return dict(attributes(data)).get(nfta.DATA_VALUE, b"")
 
 
 def _text(data: bytes) -> str:

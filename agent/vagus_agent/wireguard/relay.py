@@ -27,7 +27,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from vagus_agent.config import Network
-from vagus_agent.kernel import netlink
+from vagus_agent.kernel import netlink, nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import ACK, CREATE, attribute, nested
 from vagus_agent.wireguard.endpoints import Aliases
@@ -46,13 +46,18 @@ def table_name(interface: str) -> str:
 
 def install(interface: str, aliases: Aliases, members: Sequence[IPv4Address]) -> None:
     """Install or replace the relay's nftables table in one transaction."""
-    name = attribute(1, table_name(interface))
-    hook = nested(4, nft.u32(1, 0), nft.u32(2, 0), attribute(3, interface))
+    name = attribute(nfta.TABLE_NAME, table_name(interface))
+    hook = nested(
+        nfta.CHAIN_HOOK,
+        nft.u32(nfta.HOOK_HOOKNUM, nft.NETDEV_INGRESS),
+        nft.u32(nfta.HOOK_PRIORITY, 0),
+        attribute(nfta.HOOK_DEV, interface),
+    )
     nft.commit(
         nft.NETDEV,
         *nft.recreate_table(table_name(interface)),
-        (nft.NEW_CHAIN, name + attribute(3, "ingress") + hook + attribute(7, "filter")),
-        *((nft.NEW_CHAIN, name + attribute(3, chain)) for chain in ("senders", "receivers")),
+        (nft.NEW_CHAIN, name + attribute(nfta.CHAIN_NAME, "ingress") + hook + attribute(nfta.CHAIN_TYPE, "filter")),
+        *((nft.NEW_CHAIN, name + attribute(nfta.CHAIN_NAME, chain)) for chain in ("senders", "receivers")),
         *(
             (nft.NEW_RULE, nft.rule(table_name(interface), chain, rule))
             for chain, rule in _rules(socket.if_nametoindex(interface), aliases, members)
@@ -70,14 +75,14 @@ def counters(interface: str, members: int) -> list[int] | None:
     Return None if rules are missing, for example after `nft flush ruleset`.
     """
     rules = nft.rules(nft.NETDEV, table_name(interface))
-    counts = [int.from_bytes(counter[1]) for rule in rules for counter in nft.parts(rule, "counter")]
+    counts = [int.from_bytes(counter[nfta.COUNTER_BYTES]) for rule in rules for counter in nft.parts(rule, "counter")]
     return counts if (len(rules), len(counts)) == (2 * members + _FIXED_RULES, members) else None
 
 
 def _rules(index: int, aliases: Aliases, members: Sequence[IPv4Address]) -> Iterator[tuple[str, bytes]]:
     ipv4 = nft.meta(_META_PROTOCOL) + nft.equals(b"\x08\x00")
     udp = _match_field(_PROTOCOL, bytes([socket.IPPROTO_UDP]))
-    forward = nft.load(struct.pack("=I", index)) + nft.expression("fwd", nft.u32(1, nft.REGISTER))
+    forward = nft.load(struct.pack("=I", index)) + nft.expression("fwd", nft.u32(nfta.FWD_SREG_DEV, nft.REGISTER))
     to_alias = _match_field(_DESTINATION, aliases.network.network_address.packed[:2])
     yield "ingress", ipv4 + to_alias + nft.verdict(nft.GOTO, "senders")
     for member in members:
@@ -98,8 +103,12 @@ def _match_field(offset: int, value: bytes) -> bytes:
 
 
 def _set_field(offset: int, value: bytes) -> bytes:
-    field = nft.u32(2, nft.NETWORK_HEADER), nft.u32(3, offset), nft.u32(4, len(value))
-    return nft.load(value) + nft.expression("payload", *field, nft.u32(5, nft.REGISTER))
+    field = (
+        nft.u32(nfta.PAYLOAD_BASE, nft.NETWORK_HEADER),
+        nft.u32(nfta.PAYLOAD_OFFSET, offset),
+        nft.u32(nfta.PAYLOAD_LEN, len(value)),
+    )
+    return nft.load(value) + nft.expression("payload", *field, nft.u32(nfta.PAYLOAD_SREG, nft.REGISTER))
 
 
 # --- the route to a relay (linux/rtnetlink.h) ------------------------------------------------------------------------
