@@ -90,7 +90,8 @@ def run(file: Path, config: Config, keys: AgentKeys) -> int:
     """
     memory.use_single_heap()
     try:
-        return asyncio.run(Agent(file, config, keys).run())
+        with threads.reusing():
+            return asyncio.run(Agent(file, config, keys).run())
     except (OSError, SteeringError) as error:
         log.error("%s", error.strerror if isinstance(error, OSError) and error.strerror else error)
         return 1

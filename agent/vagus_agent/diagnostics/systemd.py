@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Collection, Sequence
 
 from vagus_agent.config import Address
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.schedule import ticks
 from vagus_protocol.messages import LinkState
 from vagus_protocol.phrases import join_names
 from vagus_runtime.sdnotify import Notifier
@@ -19,7 +19,7 @@ async def run_watchdog(notifier: Notifier) -> None:
     """Notify systemd's watchdog regularly, to show that the event loop is running."""
     while True:
         notifier.watchdog()
-        await asyncio.sleep(notifier.watchdog_interval_s or 3600.0)
+        await ticks.sleep(notifier.watchdog_interval_s or 3600.0)
 
 
 def status_line(links: Sequence[LinkMonitor], broker: str, moved: Collection[str]) -> str:

@@ -89,7 +89,7 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
-    AGENT: "config settings kernel collectors overlay links wireguard routing netfilter access ports copies "
+    AGENT: "config schedule settings kernel collectors overlay links wireguard routing netfilter access ports copies "
     "cluster unprotected failover uplink diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
@@ -318,6 +318,7 @@ PURE_MODULES = (
     ),
     *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
     *within(f"{AGENT}.access", "probes plan"),
+    *within(f"{AGENT}.schedule", "periods"),
     *within(f"{AGENT}.links", "link prober pace pings route_check obstacle table"),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),
