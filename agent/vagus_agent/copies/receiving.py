@@ -26,6 +26,7 @@ from vagus_agent.copies import packets
 from vagus_agent.copies.evidence import ANSWER_CHAIN
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
+from vagus_agent.copies.sampling import SamplingRules
 from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nft_sets
 from vagus_agent.kernel import nftables as nft
@@ -92,7 +93,7 @@ class ReceivingRules:
             nft.address_in(network, source=True) + nft.verdict(nft.GOTO, f"from/{peer}")
             for network, peer in self._layout.networks(fields.version)
         )
-        yield ENTRY_CHAIN, [*by_peer, fields.is_copy() + nft.verdict(nft.DROP)]
+        yield ENTRY_CHAIN, [SamplingRules(fields).skip_incoming(), *by_peer, fields.is_copy() + nft.verdict(nft.DROP)]
         for number, peer in enumerate(self._layout.peers):
             yield from self._peer_chains(peer, number)
             yield self.wait_rules(peer, ())

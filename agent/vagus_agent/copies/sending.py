@@ -24,6 +24,7 @@ from vagus_agent.copies.evidence import EvidenceRules
 from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, Notification
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
+from vagus_agent.copies.sampling import SamplingRules
 from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
@@ -54,6 +55,7 @@ class SendingRules:
         self._layout = layout
         self._fields = fields
         self._evidence = EvidenceRules(layout, fields)
+        self._sampling = SamplingRules(fields)
         self._budget = TimedSet("budget", (fields.destination,), _BUDGET_KEPT_MS)
         self._announced = TimedSet("announced", fields.outgoing, _NOTIFY_IPV6_EVERY_MS)
         self.sets = (*self._evidence.sets, self._budget, self._announced)
@@ -69,6 +71,7 @@ class SendingRules:
         yield (
             ENTRY_CHAIN,
             [
+                self._sampling.skip_outgoing(),
                 # A reset has the DSCP value of the packet that caused it. Resets are never copied.
                 fields.is_copy() + matches.has_tcp_flags(matches.TCP_RST, matches.TCP_RST) + drop,
                 # The kernel sends each copy through this hook again.
@@ -104,6 +107,7 @@ class SendingRules:
         yield (
             "mark-copy",
             [
+                self._sampling.note_copied(),
                 fields.give_id() + fields.set_dscp(packets.COPY),
                 matches.is_protocol(socket.IPPROTO_UDP) + fields.has_usual_ttl() + nft.verdict(nft.JUMP, "vary-ttl"),
                 doubted.has(fields.outgoing) + fields.set_dscp(packets.ASKING_COPY),

@@ -14,6 +14,7 @@ from vagus_agent.copies import receiving, sending
 from vagus_agent.copies.counts import KernelCounts
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout, table_layout
+from vagus_agent.copies.sampling import SamplingRules
 from vagus_agent.kernel import nft_matches as matches
 from vagus_agent.kernel import nfta
 from vagus_agent.kernel import nftables as nft
@@ -101,7 +102,7 @@ def _table_steps(layout: TableLayout, fields: PacketFields) -> Iterator[BatchSte
     table = attribute(nfta.TABLE_NAME, TABLE)
     sender, receiver = sending.SendingRules(layout, fields), receiving.ReceivingRules(layout, fields)
     yield from nft.recreate_table(TABLE)
-    for timed_set in (*fields.sets, *sender.sets, *receiver.sets):
+    for timed_set in (*fields.sets, *SamplingRules(fields).sets, *sender.sets, *receiver.sets):
         yield timed_set.create(TABLE)
     for peer in layout.peers:
         for name in _counters(peer):

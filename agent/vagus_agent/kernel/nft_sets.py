@@ -122,6 +122,10 @@ class TimedSet(NamedTuple):
         by_bytes = nft.u32(nfta.LIMIT_TYPE, _LIMIT_BYTES)
         return self._change(_UPDATE, key, _over_limit(bytes_per_s, 1, burst_bytes, by_bytes))
 
+    def exceeds_packets(self, key: Key, packets: int, burst: int, per_s: int = 1) -> bytes:
+        """Like `exceeds`, but each packet takes one token, and the bucket gains `packets` tokens every `per_s`."""
+        return self._change(_UPDATE, key, _over_limit(packets, per_s, burst))
+
     def is_repeated(self, key: Key) -> bytes:
         """Add `key`, and match every packet except the one that added it.
 
