@@ -1,6 +1,6 @@
 """Measure what a silent failure of Tailscale between two nodes costs their traffic.
 
-The benchmark uses five nodes of the reference fleet (see docs/benchmarks.md), with etcd. Node a1 sends to its LAN
+It uses five nodes of the reference fleet (docs/contributing/benchmarks.md), with etcd. Node a1 sends to its LAN
 neighbour, to the VPS, to another home, and to a home behind carrier-grade NAT. It sends a UDP datagram every 5 ms, and
 a TCP chunk every 20 ms, which the peer echoes. a1 is etcd's leader, and the two farthest peers are the other members.
 

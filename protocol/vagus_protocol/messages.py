@@ -192,7 +192,7 @@ class Link(Message, frozen=True, kw_only=True):
     # A problem on this node that blocks the path, such as a missing route, and how to fix the problem. Empty if no
     # problem is known.
     obstacle: Text = ""
-    # Codes for the problems on this node that block the path (see docs/interfaces.md). The most likely cause comes
+    # Codes for the problems on this node that block the path (docs/reference/codes.md). The most likely cause comes
     # first. Agents of release 0.1 send no codes.
     obstacles: tuple[Text, ...] = ()
     # The number of probes since the agent started: `sent` to the peer, `heard` from the peer, and `reordered` (received

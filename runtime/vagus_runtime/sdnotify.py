@@ -1,6 +1,6 @@
 """Implements systemd's notification protocol; see sd_notify(3) and sd_watchdog_enabled(3).
 
-docs/decisions/0002-dependencies.md explains why vagus does not use a library from PyPI for this.
+docs/contributing/decisions/0002-dependencies.md explains why vagus does not use a library from PyPI for this.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ def install_by_join_line(fleet: PlaybookFleet, option: str = "") -> None:
     subprocess.run(["tar", "-C", fleet.release.parent, "-cf", archive, fleet.release.name], check=True)
     fleet.vps.copy(archive, "/root/release.tar")
     titles = ("Install the controller's software", "Set up the controller from a release")
-    steps = [step for title in titles for step in doc_commands.steps("install.md", title, ("austin",))]
+    steps = [step for title in titles for step in doc_commands.steps("recipes/releases.md", title, ("austin",))]
     commands = "cd\n".join(step.commands for step in steps)
     commands = doc_commands.replace_all(commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
     commands = doc_commands.replace_all(commands, {" --keep-addresses": option})

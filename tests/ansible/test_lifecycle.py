@@ -49,8 +49,8 @@ def fleet(tmp_path_factory):
         yield fleet
 
 
-def follow_docs(fleet, name, title):
-    [step] = doc_commands.steps("maintenance.md", title, ("on the controller", "on dallas", "on the node"))
+def follow_docs(fleet, name, page, title):
+    [step] = doc_commands.steps(page, title, ("on the controller", "on dallas", "on the node"))
     return fleet.run_on(name, step.commands.replace("apt-get update\n", ""))
 
 
@@ -73,7 +73,7 @@ def test_fleet_can_be_set_up_with_the_join_commands_of_release_0_2(fleet):
 def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited(fleet):
     fleet.run_on("tokyo", "printf '# mine\\n[report]\\ninterval_s = 3.0\\n' >> /etc/vagus/agent.toml")
     keys = [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")]
-    follow_docs(fleet, "austin", "Upgrade from a release")
+    follow_docs(fleet, "austin", "recipes/releases.md", "Upgrade from a release")
     fleet.run_on("austin", "vagus-controller setup")
     fleet.join("austin", "--again")
     assert "autosave_interval 60" in fleet.run_on("austin", "cat /etc/vagus/broker/mosquitto.conf")
@@ -140,7 +140,7 @@ def test_controller_host_keeps_working_after_python_upgrade(fleet):
 def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
     austin, dallas, file = fleet.hosts["austin"], fleet.hosts["dallas"], "/root/vagus-backup.tar.gz"
     events = fleet.ctl_json("events -n 1000")
-    follow_docs(fleet, "austin", "Back up")
+    follow_docs(fleet, "austin", "maintenance.md", "Back up")
     dallas.ssh(f"base64 -d > {file}", input=austin.ssh(f"base64 {file}").stdout)
     austin.power_cut()
     # Route the VPS's service addresses to its replacement, dallas, as an operator would in Tailscale's admin console.
@@ -148,9 +148,11 @@ def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
     for name in ("tokyo", "berlin"):
         fleet.run_on(name, f"wg set tailscale0 peer {dallas.key['overlay'].public} allowed-ips {routes}")
     fleet.controller = "dallas"
-    [install] = doc_commands.steps("install.md", "Install the controller's software", ("on austin",))
+    [install] = doc_commands.steps("recipes/releases.md", "Install the controller's software", ("on austin",))
     fleet.run_on("dallas", install.commands.replace("apt-get update\n", ""))
-    assert "all 3 nodes report" in follow_docs(fleet, "dallas", "Restore on a new machine")
+    assert "all 3 nodes report" in follow_docs(
+        fleet, "dallas", "recipes/move-controller.md", "Restore on a new machine"
+    )
     wait_until_proven(fleet, 3)
     restored = fleet.ctl_json("events -n 1000")
     assert events
@@ -167,7 +169,7 @@ def test_key_rotation_replaces_keys_on_every_node(fleet):
 
     before = keys()
     fleet.until(lambda: all(pair["assigned"] == "overlay" for pair in fleet.ctl_json("links")))
-    assert "3/3" in follow_docs(fleet, "dallas", "Change keys without Ansible")
+    assert "3/3" in follow_docs(fleet, "dallas", "recipes/change-keys.md", "Change keys without Ansible")
     assert not keys() & before
     wait_until_proven(fleet, 3)
 
@@ -175,7 +177,7 @@ def test_key_rotation_replaces_keys_on_every_node(fleet):
 def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
     assert "nothing was changed" in fleet.run_on("tokyo", "vagus-agent uninstall", fails=True)
     for name in ("tokyo", "berlin"):
-        follow_docs(fleet, name, "2. Remove vagus from the machine")
+        follow_docs(fleet, name, "maintenance.md", "Uninstall")
     fleet.run_on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
     for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.run_on(name, "tailscale debug prefs"))

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/maintenance.md on booted hosts that were added with one-line join commands.
+"""Runs the manual's maintenance commands on booted hosts that were added with one-line join commands.
 
 The tests share one fleet and must run in order.
 """
@@ -44,11 +44,11 @@ class Admin:
         name = {"on the node": "tokyo"}.get(step.where, step.where.removeprefix("on "))
         return self.run_on(name if name in NAMES else self.controller, step.commands.replace("apt-get update\n", ""))
 
-    def follow(self, title: str, page: str = "maintenance.md") -> str:
+    def follow(self, page: str, title: str) -> str:
         return "".join(map(self.run_step, doc_commands.steps(page, title, LOCATIONS)))
 
     def install_software(self, name: str) -> None:
-        [step] = doc_commands.steps("install.md", "Install the controller's software", LOCATIONS)
+        [step] = doc_commands.steps("recipes/releases.md", "Install the controller's software", LOCATIONS)
         self.run_step(step._replace(where=f"on {name}"))
 
     def copy_file(self, file: str, source: str, target: str) -> None:
@@ -87,21 +87,21 @@ def admin(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     hosts["dallas"].write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n", "0600")
     admin.run_on("tokyo", "apt-get install -y -q --no-install-recommends curl")
     admin.install_software("austin")
-    admin.follow("Set up the controller from a release", "install.md")
+    admin.follow("recipes/releases.md", "Set up the controller from a release")
     admin.join("austin")
     admin.join("tokyo")
     return admin
 
 
 def test_all_agents_get_their_reporting_settings_from_the_controller(admin: Admin) -> None:
-    assert "2/2" in admin.follow("Change what agents report")
+    assert "2/2" in admin.follow("configuration.md", "Change what agents report")
     until(lambda: all("/data" in json.dumps(node["report"]) for node in admin.ctl_json("nodes")), every_s=2)
     assert "must be an absolute path" in admin.run_on("austin", "vagus-controller report --mounts data", status=2)
     assert "mounts: not set" in admin.run_on("austin", "vagus-controller report --reset")
 
 
 def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
-    admin.follow("Collect a bug report")
+    admin.follow("troubleshooting.md", "Collect a bug report")
     password = admin.run_on("austin", "cat /var/lib/vagus-controller/first-password").strip()
     for name, program in (("austin", "controller"), ("tokyo", "agent")):
         host = admin.hosts[name]
@@ -115,12 +115,12 @@ def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
 
 def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> None:
     before = admin.ctl_json("events -n 1000")
-    admin.follow("Back up")
+    admin.follow("maintenance.md", "Back up")
     admin.copy_file("/root/vagus-backup.tar.gz", "austin", "dallas")
     admin.hosts["austin"].power_cut()
     admin.controller = "dallas"
     admin.install_software("dallas")
-    assert "all 2 nodes report" in admin.follow("Restore on a new machine")
+    assert "all 2 nodes report" in admin.follow("recipes/move-controller.md", "Restore on a new machine")
     admin.wait_until_proven("austin--tokyo")
     after = admin.ctl_json("events -n 1000")
     assert before
@@ -134,7 +134,7 @@ def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> No
 
 def test_newly_added_standby_controller_sees_all_nodes(admin: Admin) -> None:
     first_step, second_step = doc_commands.steps(
-        "maintenance.md", "Add a standby controller", ("on the first controller", "on paris")
+        "recipes/standby-controller.md", "Add a standby controller", ("on the first controller", "on paris")
     )
     admin.run_step(first_step)
     admin.copy_file("/root/standby.tar.gz", "dallas", "paris")
@@ -151,7 +151,7 @@ def test_key_rotation_reaches_the_nodes_and_the_standby_controller(admin: Admin)
     before = keys()
     assert "nothing was changed" in admin.run_on("dallas", "vagus-controller rotate-keys --ssh-user nobody", status=1)
     assert keys() == before
-    assert "2/2" in admin.follow("Change keys without Ansible")
+    assert "2/2" in admin.follow("recipes/change-keys.md", "Change keys without Ansible")
     assert not set(keys()) & set(before)
     admin.wait_until_proven("austin--tokyo")
     assert "roster.json: " not in admin.hosts["tokyo"].ssh("journalctl -u vagus-agent").stdout

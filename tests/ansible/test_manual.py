@@ -38,27 +38,34 @@ LOCATIONS: Mapping[str, tuple[str, ...]] = {
 }
 # Replace the addresses in the documentation, because the hosts' fake Tailscale tunnel accepts only the lab's.
 ADDRESS_REPLACEMENTS = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
+# The pages with the steps to install and maintain a fleet.
+PAGES = (
+    "install.md",
+    "maintenance.md",
+    "configuration.md",
+    "recipes/ansible-upgrade.md",
+    "recipes/by-hand.md",
+    "recipes/change-keys.md",
+    "recipes/move-controller.md",
+    "recipes/releases.md",
+    "recipes/standby-controller.md",
+    "reference/releases.md",
+    "reference/upgrade-notes.md",
+)
 SECTIONS_NOT_RUN = {
-    ("install.md", "Set up the controller from a release"): "tests/rollout/test_joining.py runs it",
+    ("recipes/releases.md", "Set up the controller from a release"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Set up the controller from a clone"): "test_readme.py runs it",
     ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
-    ("install.md", "Install with pip"): "it has placeholders for the repository and the version",
-    ("maintenance.md", "Remove a node that joined by a line"): "tests/rollout/test_joining.py runs it",
-    **{
-        ("maintenance.md", title): "test_maintenance.py runs it"
-        for title in (
-            "Restore on a new machine",
-            "Add a standby controller",
-            "Change what agents report",
-            "Collect a bug report",
-        )
-    },
+    ("reference/releases.md", "Install with pip"): "it has placeholders for the repository and the version",
+    ("maintenance.md", "Remove a node"): "tests/rollout/test_joining.py runs it",
+    ("recipes/move-controller.md", "Restore on a new machine"): "test_maintenance.py runs it",
+    ("recipes/standby-controller.md", "Add a standby controller"): "test_maintenance.py runs it",
+    ("configuration.md", "Change what agents report"): "test_maintenance.py runs it",
     ("maintenance.md", "Upgrade"): "it needs a clone: test_footprint.py and test_readme.py run these commands",
-    ("maintenance.md", "Upgrade with Ansible"): "it needs Ansible: test_rollout.py runs these playbooks",
-    ("maintenance.md", "Change the controller's address"): "tests/rollout/test_joining.py runs it",
-    ("maintenance.md", "From 0.4 to 0.5"): "tests/rollout/test_joining.py runs its command",
-    ("maintenance.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
-    ("maintenance.md", "History in PostgreSQL"): "it needs a PostgreSQL server",
+    ("recipes/ansible-upgrade.md", "Upgrade with Ansible"): "it needs Ansible: test_rollout.py runs these playbooks",
+    ("recipes/move-controller.md", "Change the controller's address"): "tests/rollout/test_joining.py runs it",
+    ("reference/upgrade-notes.md", "From 0.4 to 0.5"): "tests/rollout/test_joining.py runs its command",
+    ("reference/upgrade-notes.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
 }
 # The edits that a user makes when the documentation opens a file in an editor, as (old, new) text by file.
 EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
@@ -166,7 +173,7 @@ class ManualUser:
 
 def test_every_documented_section_with_commands_is_tested_or_explicitly_skipped() -> None:
     source = Path(__file__).read_text()
-    for page in ("install.md", "maintenance.md"):
+    for page in PAGES:
         for title in doc_commands.sections(page):
             assert (page, title) in SECTIONS_NOT_RUN or f'"{page}", "{title}"' in source, (page, title)
 
@@ -207,18 +214,18 @@ def user(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
 
 
 def test_documented_commands_build_and_install_a_release(user: ManualUser) -> None:
-    user.follow("install.md", "Build a release")
-    *_, output = user.follow("install.md", "Install a release")
+    user.follow("recipes/releases.md", "Build a release")
+    *_, output = user.follow("recipes/releases.md", "Install a release")
     assert json.loads(output)["active"] == BUILT_VERSION
 
 
 def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -> None:
-    user.follow("install.md", "1. Install the release")
-    user.follow("install.md", "Install the controller's software")
-    user.follow("install.md", "2. Describe each node")
-    *_, output = user.follow("install.md", "3. Start broker and controller")
+    user.follow("recipes/by-hand.md", "1. Install the release")
+    user.follow("recipes/releases.md", "Install the controller's software")
+    user.follow("recipes/by-hand.md", "2. Describe each node")
+    *_, output = user.follow("recipes/by-hand.md", "3. Start broker and controller")
     assert "operator" in output
-    user.follow("install.md", "4. Start the agents")
+    user.follow("recipes/by-hand.md", "4. Start the agents")
     user.until(user.all_proven)
     for host in user.hosts.values():
         user.until(lambda host=host: host.ssh("vagus-agent doctor", check=False).returncode == 0)
@@ -231,7 +238,7 @@ def test_documented_manual_install_brings_up_a_healthy_fleet(user: ManualUser) -
 def test_documented_failover_rehearsal_moves_traffic_to_the_backup_and_back(user: ManualUser) -> None:
     """After each documented step, check which interface the traffic actually uses."""
     devices = []
-    for step in doc_commands.steps("install.md", "5. Rehearse a failover", tuple(LOCATIONS)):
+    for step in doc_commands.steps("recipes/by-hand.md", "5. Rehearse a failover", tuple(LOCATIONS)):
         user.run_step(step)
         device = "tailscale0" if "failback" in step.commands else "wg-vagus"
         user.until(
@@ -257,15 +264,15 @@ def test_documented_backup_and_restore_preserve_history(user: ManualUser) -> Non
 
 def test_all_paths_work_after_the_documented_steps_to_change_keys_and_add_a_node(user: ManualUser) -> None:
     key = user.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout
-    user.follow("maintenance.md", "Change keys without Ansible")
+    user.follow("recipes/change-keys.md", "Change keys without Ansible")
     assert user.hosts["tokyo"].ssh("cat /etc/vagus/agent/keys.toml").stdout != key
     user.until(user.all_proven)
-    user.follow("maintenance.md", "Add or remove a node by hand")
+    user.follow("recipes/by-hand.md", "Add or remove a node by hand")
     user.until(user.all_proven)
 
 
 def test_all_paths_work_after_the_documented_upgrade_without_ansible(user: ManualUser) -> None:
-    user.follow("maintenance.md", "Upgrade from a release")
+    user.follow("recipes/releases.md", "Upgrade from a release")
     user.until(user.all_proven)
 
 
@@ -283,14 +290,14 @@ def test_fleet_recovers_by_itself_after_controller_host_reboots(user: ManualUser
 
 def test_documented_steps_remove_every_trace_of_vagus_from_a_node(user: ManualUser) -> None:
     tokyo, austin = user.hosts["tokyo"], user.hosts["austin"]
-    user.follow("maintenance.md", "2. Remove vagus from the machine")
+    user.follow("maintenance.md", "Uninstall")
     # Ignore the release directory in /root, which the user copied there.
     changes = differences(user.before, tokyo.snapshot())
     assert [line for line in changes if "vagus" in line and "/root/vagus-" not in line] == []
     assert [line for line in changes if line.startswith(("users", "groups", "rules", "routes", "links"))] == []
     settings = austin.ssh("cat /etc/vagus/controller.toml").stdout
     austin.ssh("cat > /etc/vagus/controller.toml", input=settings.replace('"tokyo", ', ""))
-    user.follow("maintenance.md", "Add or remove a node by hand")
-    user.follow("maintenance.md", "3. Remove it from the fleet")
+    user.follow("recipes/by-hand.md", "Add or remove a node by hand")
+    user.follow("recipes/by-hand.md", "Clean up after a removed node")
     user.until(lambda: austin.ssh("vagusctl nodes --json", check=False).returncode == 0)
     assert {node["name"] for node in json.loads(austin.ssh("vagusctl nodes --json").stdout)} == {"austin", "berlin"}

@@ -99,7 +99,7 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
     add_user(fleet, "ines")
     before = stored_data(fleet)
 
-    [step] = doc_commands.steps("maintenance.md", "Upgrade from a release", ("on the controller",))
+    [step] = doc_commands.steps("recipes/releases.md", "Upgrade from a release", ("on the controller",))
     fleet.run_on("austin", step.commands)
     assert_running(fleet, austin=NEW, tokyo=OLD)
     fleet.run_on("tokyo", "vagus-agent upgrade")

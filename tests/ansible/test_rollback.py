@@ -18,7 +18,7 @@ SETTINGS = "/etc/vagus/agent.toml"
 
 
 def activate(host: BootedHost, release: Path) -> None:
-    """Install and activate a release with only the agent, as docs/install.md describes."""
+    """Install and activate a release with only the agent, as docs/recipes/releases.md describes."""
     packed = release.with_suffix(".tar")
     with tarfile.open(packed, "w") as tar:
         tar.add(release, release.name)

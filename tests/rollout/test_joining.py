@@ -185,8 +185,8 @@ def create_k3s_files(host: BootedHost) -> None:
 
 
 def test_controller_is_set_up_by_one_command_that_is_safe_to_run_again(user: JoiningUser) -> None:
-    user.follow("install.md", "Install the controller's software")
-    first = user.follow("install.md", "Set up the controller from a release")
+    user.follow("recipes/releases.md", "Install the controller's software")
+    first = user.follow("recipes/releases.md", "Set up the controller from a release")
     instructions = first.partition("\n\n")[2]
     assert "operator with the password" in instructions
     assert "ssh -L 8118:127.0.0.1:8118 root@austin.example.org" in instructions
@@ -380,13 +380,13 @@ def test_join_command_can_be_rerun_after_controller_crash(user: JoiningUser) -> 
 
 def test_controller_gets_another_address_on_the_same_machine(user: JoiningUser) -> None:
     address = user.hosts["austin"].address
-    user.follow("maintenance.md", "Change the controller's address", **{"203.0.113.7": address})
+    user.follow("recipes/move-controller.md", "Change the controller's address", **{"203.0.113.7": address})
     user.until(lambda: list(user.pairs().values()) == [True] * 3)
     assert f"https://{address}:" in user.add_node("tokyo", "--again")
 
 
 def test_removed_node_loses_its_routes_and_its_access_to_the_broker(user: JoiningUser) -> None:
-    user.follow("maintenance.md", "Remove a node that joined by a line")
+    user.follow("maintenance.md", "Remove a node")
     user.until(lambda: user.pairs() == {"austin--berlin": True})
     for name in ("austin", "berlin"):
         output = user.hosts[name].ssh("ip route show table 5180; wg show wg-vagus allowed-ips").stdout

@@ -21,7 +21,7 @@ class Finding:
     subject: str
     text: str
     remedy: str = ""
-    # The obstacle's code, as listed in docs/interfaces.md.
+    # The obstacle's code, as listed in docs/reference/codes.md.
     code: str = ""
     # Complete sentences that support `text`.
     evidence: tuple[str, ...] = ()

@@ -64,7 +64,7 @@ _LAG_HALF_LIFE_S: Final = 2.0
 _LAG_CAP_S: Final = 0.5
 # On a machine that is starved of CPU, wait at least this many seconds longer for replies. The delay of the agent's own
 # event loop is too low an estimate, because tunnel daemons wait for the CPU too. In a test on two overloaded cores, a
-# daemon was silent for 0.46 s while the agent was only 0.03 s late (docs/decisions/0003).
+# daemon was silent for 0.46 s while the agent was only 0.03 s late (docs/contributing/decisions/0003).
 _STARVED_LAG_S: Final = 0.4
 _STARVED_PSI: Final = 0.7
 # Thresholds for deciding that the machine is starved of CPU. It is starved if its CPU pressure (PSI) reaches

@@ -1,4 +1,4 @@
-"""Builds Prometheus metrics from a snapshot of the fleet at each scrape. docs/interfaces.md lists the metrics.
+"""Builds Prometheus metrics from a snapshot of the fleet at each scrape. docs/reference/metrics.md lists them.
 
 Normally each pair has its own time series. A fleet with more than `MAX_PAIRS` pairs would have too many series, so it
 gets only totals for each state.

@@ -17,7 +17,7 @@ class Band(View, frozen=True, kw_only=True):
 
 
 class Column(Band, frozen=True, kw_only=True):
-    """The values of one metric over time. docs/interfaces.md lists the metric names.
+    """The values of one metric over time. docs/reference/metrics.md lists the metric names.
 
     `of` names the disk, device or program that was measured, or is "" for the whole machine.
     """

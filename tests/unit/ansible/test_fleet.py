@@ -26,7 +26,7 @@ from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.models.views import AddedView
 from vagus_install import mosquitto
 from vagus_install.plans import TAILSCALE_UNITS
-from vagus_inventory import hosts, joined, plan, secrets, table
+from vagus_inventory import hosts, joined, plan, secrets
 from vagus_inventory import settings as inventory_settings
 from vagus_protocol.signing import broker_password
 from vagus_protocol.topics import is_name
@@ -565,14 +565,6 @@ def test_node_added_by_a_join_line_keeps_its_password_when_exported_to_the_inven
 
 
 # --- Documentation ---------------------------------------------------------------------------------------------------
-
-
-def test_documented_variables_match_the_role_declarations() -> None:
-    text = (REPOSITORY / "docs/ansible.md").read_text()
-    documented = text[text.index(table.BEGIN) : text.index(table.END) + len(table.END)]
-    assert documented == table.render_table(list(DECLARED_VARIABLES.values())), (
-        "regenerate the table: python3 -m vagus_inventory.table in ansible/plugins"
-    )
 
 
 def test_example_inventory_uses_only_declared_variables() -> None:

@@ -48,7 +48,7 @@ def test_security_score_of_each_unit_is_good_and_matches_the_docs(unit: str) -> 
     assert level * 10 <= MAX_EXPOSURE[unit]
     result = analyze("security", "--offline=true", f"--threshold={MAX_EXPOSURE[unit]}", str(file))
     assert result.returncode == 0, result.stdout
-    assert f"| `{unit}` | {level} |" in (REPOSITORY / "docs/maintenance.md").read_text()
+    assert f"| `{unit}` | {level} |" in (REPOSITORY / "docs/reference/node.md").read_text()
 
 
 def test_systemd_analyze_rejects_an_unhardened_or_misspelled_unit(unit: str, tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ def test_tailscale_units_are_valid_and_their_security_scores_match_the_docs(name
     copy = tmp_path / f"{name}.service"
     result = analyze("verify", "--man=no", str(copy), str(tmp_path / "vagus-netmap.socket"))
     assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
-    assert f"| `{name}` | {exposure(copy)} |" in (REPOSITORY / "docs/maintenance.md").read_text()
+    assert f"| `{name}` | {exposure(copy)} |" in (REPOSITORY / "docs/reference/node.md").read_text()
 
 
 def settings(unit: str) -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""Enforces the rules of docs/architecture.md. Give a reason for each import that you ban or exempt from a ban."""
+"""Enforces the rules of docs/contributing/architecture.md. Give a reason for each ban and each exemption."""
 
 from __future__ import annotations
 

@@ -4,76 +4,42 @@ from __future__ import annotations
 
 import re
 import shlex
-import types
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-import msgspec
 import pytest
 import typer.main
 import yaml
 
 import build_release
+from reference_tables.pages import REFERENCE, outdated_pages
+from reference_tables.table import MismatchError
 from sources import REPOSITORY
 from vagus_agent import __main__ as agent_commands
-from vagus_agent.config import Config as AgentConfig
 from vagus_controller import __main__ as controller_commands
-from vagus_controller.config import Config as ControllerConfig
 from vagus_controller.ctl.main import app as vagusctl
-from vagus_protocol.metrics import SENSORS
-from vagus_runtime.settings import format_value
-
-_ROW = re.compile(r"^\| `([^`]+)` \| (?:`(.*?)`|(\w+)) \|", re.MULTILINE)
 
 
-def documented_defaults(section: str) -> dict[str, str]:
-    """Map each key under `section` of docs/configuration.md to its documented default."""
-    text = (REPOSITORY / "docs/configuration.md").read_text().split(f"\n## {section}\n")[1].split("\n## ")[0]
-    return {key: default or bare_default for key, default, bare_default in _ROW.findall(text)}
+def test_generated_reference_is_current() -> None:
+    assert not list(outdated_pages()), "run scripts/update-reference"
 
 
-def actual_defaults(kind: type[msgspec.Struct], prefix: str = "") -> dict[str, str]:
-    defaults: dict[str, str] = {}
-    for field in msgspec.structs.fields(kind):
-        key = prefix + field.name
-        struct, many = _struct(field.type)
-        default = "required" if field.required else _format_default(field.default, key)
-        if struct is None or many or field.required or field.default is None:
-            defaults[key] = default
-        if struct is not None:
-            defaults |= actual_defaults(struct, f"{key}[]." if many else f"{key}.")
-    return defaults
+def test_generator_repairs_an_edited_table_at_any_terminal_width(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "20")
+    page = shutil.copytree(REFERENCE, tmp_path / "reference") / "agent-settings.md"
+    text = page.read_text()
+    page.write_text(text.replace("| `5180` |", "| `1` |"))
+    assert outdated_pages(page.parent) == {page: text}
 
 
-def _struct(kind: Any) -> tuple[type[msgspec.Struct] | None, bool]:
-    """Return the struct type that a field holds (or None), and whether the field holds several of them."""
-    parts = getattr(kind, "__args__", ())
-    for part in (kind, *parts):
-        if isinstance(part, type) and not isinstance(part, types.GenericAlias) and issubclass(part, msgspec.Struct):
-            return part, isinstance(kind, types.GenericAlias)
-    return None, False
-
-
-def _format_default(default: Any, key: str) -> str:
-    if default is None:
-        return "none"
-    if key in ("steering.mark", "steering.mask"):
-        return f"{default:#x}"
-    if isinstance(default, tuple):
-        return "[" + ", ".join(map(format_value, default)) + "]"
-    return "{}" if default == {} or default is msgspec.NODEFAULT else format_value(default)
-
-
-@pytest.mark.parametrize(
-    ("section", "kind"), [("The agent", AgentConfig), ("The controller", ControllerConfig)], ids=["agent", "controller"]
-)
-def test_every_setting_is_documented_with_its_default(section: str, kind: type[msgspec.Struct]) -> None:
-    # The sensor thresholds have their own table, which test_metrics.py checks.
-    sensors = {f"thresholds[].{sensor.key}" for sensor in SENSORS}
-    assert documented_defaults(section) == {
-        key: default for key, default in actual_defaults(kind).items() if key not in sensors
-    }
+def test_generator_names_settings_that_lack_an_explanation_or_do_not_exist(tmp_path: Path) -> None:
+    meanings = (REFERENCE / "meanings.toml").read_text()
+    (tmp_path / "meanings.toml").write_text(meanings.replace('"state_dir"', '"data_dir"'))
+    with pytest.raises(MismatchError, match="add state_dir, remove data_dir"):
+        outdated_pages(tmp_path)
 
 
 every_document = pytest.mark.parametrize(
@@ -92,7 +58,7 @@ TEXT_SUFFIXES = ("", ".py", ".toml", ".yml", ".service", ".conf", ".cfg")
 
 
 def anchors(document: Path) -> set[str]:
-    """Return the anchors that GitHub generates for the headings of a page."""
+    """Return the anchors that GitHub generates for the headings of a page, and the explicit ones."""
     slugs: set[str] = set()
     prose = re.sub(r"^```.*?^```", "", document.read_text(), flags=re.MULTILINE | re.DOTALL)
     for heading in re.findall(r"^#+ +(.+)$", prose, re.MULTILINE):
@@ -100,7 +66,7 @@ def anchors(document: Path) -> set[str]:
         slug = re.sub(r"[^\w\- ]", "", title).replace(" ", "-")
         duplicates = sum(1 for existing in slugs if re.fullmatch(re.escape(slug) + r"(-\d+)?", existing))
         slugs.add(f"{slug}-{duplicates}" if duplicates else slug)
-    return slugs
+    return slugs | set(re.findall(r'<a id="([\w-]+)">', prose))
 
 
 @every_document
@@ -116,10 +82,42 @@ def test_links_in_docs_point_to_existing_files_and_anchors(document: Path) -> No
     assert not missing
 
 
-def test_readme_links_to_every_docs_page() -> None:
-    table = re.findall(r"\]\((?:https://[^)#\s]+/)?((?:docs/)?[\w.-]+)\)", (REPOSITORY / "README.md").read_text())
-    pages = {path.relative_to(REPOSITORY).as_posix() for path in REPOSITORY.glob("docs/*.md")}
-    assert not pages - set(table)
+def linked_files(text: str, folder: Path) -> set[Path]:
+    return {folder / link for link in re.findall(r"\]\(([^)#\s]+)", text)}
+
+
+def guide_and_recipes() -> set[Path]:
+    """Return the pages in the README's tables of contents."""
+    section = (REPOSITORY / "README.md").read_text().split("\n## Documentation\n")[1]
+    return linked_files("".join(re.findall(r"^\|.*", section, re.MULTILINE)), REPOSITORY)
+
+
+def test_every_page_is_in_a_table_of_contents() -> None:
+    index = REPOSITORY / "docs/README.md"
+    pages = {*REPOSITORY.glob("docs/*.md"), *REPOSITORY.glob("docs/*/*.md")} - {index}
+    assert not pages - guide_and_recipes() - linked_files(index.read_text(), index.parent)
+
+
+def test_pages_of_the_guide_and_recipes_are_short() -> None:
+    assert not [page for page in guide_and_recipes() if len(page.read_text().split()) > 1500]
+
+
+# The pages and anchors that released programs name in their messages and example files.
+RELEASED_LINKS = {
+    "alerts.md": (),
+    "ansible.md": (),
+    "configuration.md": (),
+    "install.md": ("install-a-release", "install-by-hand"),
+    "interfaces.md": (),
+    "k3s.md": (),
+    "maintenance.md": ("add-a-standby-controller", "change-keys-without-ansible", "history-in-postgresql", "upgrade"),
+    "networks.md": (),
+}
+
+
+@pytest.mark.parametrize("page", RELEASED_LINKS)
+def test_links_that_released_programs_print_still_work(page: str) -> None:
+    assert set(RELEASED_LINKS[page]) <= anchors(REPOSITORY / "docs" / page)
 
 
 def modules() -> list[Path]:
@@ -130,7 +128,7 @@ def modules() -> list[Path]:
 
 def test_architecture_doc_names_only_existing_modules() -> None:
     existing = "\0".join(f"/{path}" for path in modules()) + "\0"
-    named = re.findall(r"`([\w./]+(?:\.py|/))`", (REPOSITORY / "docs/architecture.md").read_text())
+    named = re.findall(r"`([\w./]+(?:\.py|/))`", (REPOSITORY / "docs/contributing/architecture.md").read_text())
     assert len(named) > 50
     assert not [name for name in named if f"/{name}" + ("" if name.endswith("/") else "\0") not in existing]
 
@@ -165,7 +163,12 @@ def test_docs_pages_referenced_from_code_exist() -> None:
 
 
 COMMAND = re.compile(r"(?:vagus-agent|vagus-controller|vagusctl|ansible-playbook|(?:scripts|bench)/[a-z-]+)(?: .*)?")
-DOCUMENTS = [REPOSITORY / "README.md", REPOSITORY / "CONTRIBUTING.md", *sorted((REPOSITORY / "docs").glob("*.md"))]
+DOCUMENTS = [
+    REPOSITORY / "README.md",
+    REPOSITORY / "CONTRIBUTING.md",
+    *sorted(REPOSITORY.glob("docs/*.md")),
+    *sorted(REPOSITORY.glob("docs/*/*.md")),
+]
 
 
 VAGUSCTL = typer.main.get_command(vagusctl)

@@ -4,7 +4,7 @@ To add a check:
 
 - Write a function that yields obstacles.
 - Add a row to `CHECKS`.
-- List the obstacle's code in docs/interfaces.md.
+- Explain the obstacle's code in docs/reference/meanings.toml, and run scripts/update-reference.
 
 If the row has the topic "traffic", the doctor reports its obstacles as problems, and doctor.py needs no change.
 """

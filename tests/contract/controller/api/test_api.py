@@ -24,7 +24,6 @@ from browser import samples
 from browser.samples import OSAKA
 from contract.api_harness import PAIR, TOKEN, ApiServer, MemoryOperator
 from contract.clients import assert_problem, read_events
-from sources import REPOSITORY
 from static_snapshot import StaticSnapshot
 from vagus_controller.api import auth, stream
 from vagus_controller.api.app import create_app, serve
@@ -516,13 +515,6 @@ def test_prometheus_metrics_of_a_large_fleet_leave_out_the_series_for_each_pair(
     assert "vagus_pair_series_omitted 1.0" in text
     assert "vagus_link_rtt_seconds" not in text
     assert sum(1 for line in text.splitlines() if not line.startswith("#")) < 30 * len(large.nodes)
-
-
-def test_every_metric_is_documented() -> None:
-    documented = "".join(page.read_text() for page in (REPOSITORY / "docs").glob("*.md"))
-    for family in text_string_to_metric_families(render_metrics(samples.troubled(), 0, 0).decode()):
-        name = f"{family.name}_total" if family.type == "counter" else family.name
-        assert f"`{name}`" in documented, name
 
 
 # --- Event stream ----------------------------------------------------------------------------------------------------

@@ -104,7 +104,7 @@ def test_home_assistant_entities_are_published_updated_and_removed(
 
 def bridge_settings(**replaced: str) -> tuple[str, ...]:
     """Return the Mosquitto bridge settings from the documentation, with their placeholders replaced."""
-    page = (REPOSITORY / "docs/interfaces.md").read_text()
+    page = (REPOSITORY / "docs/recipes/home-assistant.md").read_text()
     [text] = re.findall(r"^```text\n(connection vagus\n.*?)^```", page, re.MULTILINE | re.DOTALL)
     for old, new in replaced.items():
         text, count = re.subn(rf"(?<![a-z]){re.escape(old)}(?![a-z])", new, text)

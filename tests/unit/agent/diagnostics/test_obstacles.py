@@ -4,9 +4,6 @@ agent checks for them.
 
 from __future__ import annotations
 
-import ast
-import pathlib
-import re
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from typing import Any
@@ -16,9 +13,7 @@ from msgspec import structs
 
 import wording
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, TailscaleConfig
-from vagus_agent.diagnostics import checks
 from vagus_agent.diagnostics.checks.table import find_for_link
-from vagus_agent.diagnostics.checks.tailscale import _STOPPED_STATES
 from vagus_agent.diagnostics.checks.wireguard import check_allowed_ips
 from vagus_agent.diagnostics.facts import to_tunnel_state
 from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
@@ -628,23 +623,6 @@ def test_at_most_50_links_are_diagnosed_at_a_time() -> None:
     rounds, links = CheckSchedule(), make_links(*[LinkState.UP] * 120)
     sizes = [len(rounds.pop_due(links, (), now)) for now in (0.0, 2.0, 4.0, 6.0)]
     assert sizes == [50, 50, 20, 0]
-
-
-def test_docs_list_the_code_of_every_host_problem() -> None:
-    code = ast.parse("".join(file.read_text() for file in pathlib.Path(checks.__file__).parent.glob("*.py")))
-    calls = [node for node in ast.walk(code) if isinstance(node, ast.Call) and ast.unparse(node.func) == "Obstacle"]
-    codes = {node.args[0].value for node in calls if isinstance(node.args[0], ast.Constant)}
-    codes |= {code for code, *_ in _STOPPED_STATES.values()} | {"tailscale-key-expired"}
-    codes |= {"ports-blocked", "ports-unreachable", "ports-untested"}
-    lines = (
-        pathlib.Path(__file__)
-        .parents[4]
-        .joinpath("docs/interfaces.md")
-        .read_text()
-        .split("| code | meaning |")[1]
-        .split("\n\n")[0]
-    )
-    assert set(re.findall(r"`([a-z-]+)`", lines)) == codes
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Tests that /metrics, its documentation, the dashboard and the alert rules use the same metrics, labels and states."""
+"""Tests that /metrics, the dashboard and the alert rules use the same metrics, labels and states."""
 
 from __future__ import annotations
 
@@ -10,34 +10,15 @@ from typing import Any
 import pytest
 import yaml
 
-from browser import samples
+from reference_tables.metrics import exported_metrics
 from sources import REPOSITORY
-from vagus_controller.api.metrics import _FleetCollector
 from vagus_controller.core.detect.link import status as judgement
 from vagus_controller.core.detect.liveness import detector as liveness
 from vagus_controller.core.detect.quorum import detector as quorum
-from vagus_protocol.metrics import METRICS, SENSORS
 
 DOCS = REPOSITORY / "docs"
 DASHBOARD = DOCS / "grafana-dashboard.json"
 RULES = DOCS / "alert-rules.yaml"
-
-
-def exported_metrics() -> dict[str, tuple[tuple[str, ...], str]]:
-    """Map each metric name to its labels and help text, for a sample fleet that produces every metric."""
-    view = samples.troubled()
-    assert view.quorum.margin is not None
-    return {
-        family.name + "_total" * (family.type == "counter"): (tuple(family._labelnames), family.documentation)  # type: ignore[attr-defined]
-        for family in _FleetCollector(view, 0, 0).collect()
-    }
-
-
-def test_docs_list_every_metric_with_its_labels_and_help_text() -> None:
-    rows = re.findall(r"^\| `(vagus_\w+)` \| (.*?) ?\| (.*?) \|$", (DOCS / "interfaces.md").read_text(), re.MULTILINE)
-    documented = {name: (tuple(re.findall(r"`(\w+)`", labels)), help_text) for name, labels, help_text in rows}
-    sensors = {METRICS[sensor.name].gauge for sensor in SENSORS}
-    assert documented == {name: family for name, family in exported_metrics().items() if name not in sensors}
 
 
 # --- Grafana dashboard and alert rules -------------------------------------------------------------------------------
@@ -169,22 +150,3 @@ def test_alert_rule_names_are_unique() -> None:
 )
 def test_promql_checker_rejects_invalid_expressions(expression: str) -> None:
     assert promql_errors(expression)
-
-
-def test_docs_list_every_chart_metric_with_unit_and_title() -> None:
-    text = (DOCS / "interfaces.md").read_text().split("\n### Charts\n")[1].split("\n#")[0]
-    rows = re.findall(r"^\| `(\w+)` \| (.*?) ?\| (.*?) \|$", text, re.MULTILINE)
-    sensors = {sensor.name for sensor in SENSORS}
-    assert {name: (unit, title) for name, unit, title in rows} == {
-        name: (metric.unit.symbol, metric.title) for name, metric in METRICS.items() if name not in sensors
-    }
-
-
-def test_docs_list_every_sensor_with_its_default_threshold() -> None:
-    manual = "".join(page.read_text() for page in DOCS.glob("*.md"))
-    for sensor in SENSORS:
-        default = "none" if sensor.threshold is None else sensor.show(sensor.threshold)
-        assert (
-            f"| {sensor.title} | `{sensor.name}` | `{METRICS[sensor.name].gauge}` | `{sensor.key}` | {default} |"
-            in manual
-        )

@@ -25,7 +25,7 @@ States = tuple[LinkState | None, LinkState | None]
 
 
 class Condition(StrEnum):
-    """A link's state in the API, ordered from good to bad. docs/alerts.md explains each state."""
+    """A link's state in the API, ordered from good to bad. docs/reference/codes.md explains each state."""
 
     UNKNOWN = "unknown"
     UP = "up"

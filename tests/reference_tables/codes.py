@@ -1,0 +1,51 @@
+"""The tables of link states, and of the codes that agents report."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from reference_tables.table import Meanings, code_list, require_same, table
+from sources import REPOSITORY
+from vagus_agent.diagnostics.checks.tailscale import _STOPPED_STATES
+from vagus_controller.core.detect.link.status import Condition
+from vagus_protocol.messages import UnprotectedCode
+
+_DIAGNOSTICS: Final = REPOSITORY / "agent/vagus_agent/diagnostics"
+# The obstacles whose codes are not literal arguments of `Obstacle` in diagnostics/checks.
+_OTHER_OBSTACLES: Final = (
+    "k3s-data-missing",
+    "tailscale-key-expired",
+    "ports-blocked",
+    "ports-unreachable",
+    "ports-untested",
+)
+
+
+def tables(meanings: Meanings) -> dict[str, str]:
+    """Return the tables. Codes that share an explanation have one key in `meanings`, separated by commas."""
+    actual = {
+        "link-states": Condition,
+        "obstacle-codes": _obstacle_codes(),
+        "access-rules": re.findall(r'"(access-[a-z-]+)"', (_DIAGNOSTICS / "access_checks.py").read_text("utf-8")),
+        "unprotected-traffic": UnprotectedCode,
+    }
+    result = {}
+    for name, codes in actual.items():
+        rows = [(key.split(", "), meaning) for key, meaning in meanings[name].items()]
+        documented = [code for group, _ in rows for code in group]
+        require_same(f"[codes.{name}] in docs/reference/meanings.toml", documented, codes)
+        result[f"codes.{name}"] = table(("code", "meaning"), [(code_list(group), meaning) for group, meaning in rows])
+    return result
+
+
+def _obstacle_codes() -> Iterator[str]:
+    yield from _OTHER_OBSTACLES
+    yield from (code for code, *_ in _STOPPED_STATES.values())
+    for file in _DIAGNOSTICS.glob("checks/*.py"):
+        for node in ast.walk(ast.parse(file.read_bytes())):
+            match node:
+                case ast.Call(func=ast.Name("Obstacle"), args=[ast.Constant(str(code)), *_]):
+                    yield code
