@@ -13,15 +13,9 @@ from vagus_agent.diagnostics.checks.tailscale import _STOPPED_STATES
 from vagus_controller.core.detect.link.status import Condition
 from vagus_protocol.messages import UnprotectedCode
 
-_DIAGNOSTICS: Final = REPOSITORY / "agent/vagus_agent/diagnostics"
-# The obstacles whose codes are not literal arguments of `Obstacle` in diagnostics/checks.
-_OTHER_OBSTACLES: Final = (
-    "k3s-data-missing",
-    "tailscale-key-expired",
-    "ports-blocked",
-    "ports-unreachable",
-    "ports-untested",
-)
+_AGENT: Final = REPOSITORY / "agent/vagus_agent"
+# The obstacles whose codes are not literal arguments of `Obstacle`.
+_OTHER_OBSTACLES: Final = ("k3s-data-missing", "tailscale-key-expired")
 
 
 def tables(meanings: Meanings) -> dict[str, str]:
@@ -29,7 +23,9 @@ def tables(meanings: Meanings) -> dict[str, str]:
     actual = {
         "link-states": Condition,
         "obstacle-codes": _obstacle_codes(),
-        "access-rules": re.findall(r'"(access-[a-z-]+)"', (_DIAGNOSTICS / "access_checks.py").read_text("utf-8")),
+        "access-rules": _matches(r'"(access-[a-z-]+)"', "diagnostics/access_checks.py"),
+        "pods": [*_matches(r'yield "([a-z-]+)"', "cluster/plan.py"), *_obstacles_in("cluster/findings.py")],
+        "copies": _matches(r'"(copies-[a-z-]+)"', "diagnostics/copy_checks.py"),
         "unprotected-traffic": UnprotectedCode,
     }
     result = {}
@@ -44,7 +40,16 @@ def tables(meanings: Meanings) -> dict[str, str]:
 def _obstacle_codes() -> Iterator[str]:
     yield from _OTHER_OBSTACLES
     yield from (code for code, *_ in _STOPPED_STATES.values())
-    for file in _DIAGNOSTICS.glob("checks/*.py"):
+    yield from _obstacles_in("diagnostics/checks/*.py")
+    yield from _obstacles_in("ports/findings.py")
+
+
+def _matches(pattern: str, file: str) -> list[str]:
+    return re.findall(pattern, (_AGENT / file).read_text(encoding="utf-8"))
+
+
+def _obstacles_in(files: str) -> Iterator[str]:
+    for file in _AGENT.glob(files):
         for node in ast.walk(ast.parse(file.read_bytes())):
             match node:
                 case ast.Call(func=ast.Name("Obstacle"), args=[ast.Constant(str(code)), *_]):
