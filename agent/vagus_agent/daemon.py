@@ -60,7 +60,8 @@ from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.ports.service import PortService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.restorer import Restorer
-from vagus_agent.routing.steering import Steering
+from vagus_agent.routing.steering import Steering, SteeringOutcome
+from vagus_agent.schedule import periods
 from vagus_agent.settings.loader import AgentKeys, load
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.unprotected.service import UnprotectedTraffic
@@ -230,14 +231,14 @@ class Agent:
             self._failover.run(),
             self._saver.run(),
             self._steering.watch(self._failover.on_outcome, self._sockets.interfaces_changed, self._on_network_event),
-            self._failover.run_route_checks(),
+            self._failover.run_route_checks(self._obstacles.timer.hurry),
             self._restorer.run(self._on_restored),
             systemd.run_watchdog(self._notifier),
             self._settings.run_reloads(),
             self._checks.run(),
             self._kubernetes.run(),
             self._certificates.run(),
-            self._obstacles.run(),
+            self._obstacles.run(self._failover.route_check_timer.wake),
             self._ports.run(self._etcd_state),
             self._copies.run(),
             status.serve(
@@ -338,7 +339,11 @@ class Agent:
 
     def _create_tunnels(self, config: Config) -> None:
         self._wireguard = WireGuardService(
-            config, self._keys.probe, self._health.on_restored, lambda peer: self._tailscale.public_address(peer)
+            config,
+            self._keys.probe,
+            self._health.on_restored,
+            lambda peer: self._tailscale.public_address(peer),
+            self._restorer.wake,
         )
         self._access = AccessService(
             config,
@@ -408,6 +413,8 @@ class Agent:
             is_allowed=self._controllers.allows_pacing,
             protected=lambda: self._copies.protected,
             on_tailscale_surge=self._tailscale.check_soon,
+            on_traffic=self._on_traffic,
+            on_tick=self._copies.check_conditions,
         )
         self._failover = FailoverDriver(
             config,
@@ -422,7 +429,7 @@ class Agent:
             conntrack_flush=self._conntrack_flush,
             publish_event=self._events.publish,
             publish_observed=lambda observed: self._uplink.publish_retained("observed", encode(observed)),
-            on_routes=lambda outcome: self._obstacles.schedule_check(urgent=bool(outcome.failed)),
+            on_routes=self._on_routes,
             on_update=self._copies.wake,
         )
 
@@ -509,8 +516,29 @@ class Agent:
         peers = () if self._access.has_failed else config.peers
         self._wireguard.reconfigure(replace(config, peers=peers), self._settings.file_peer_names)
 
+    def _hurry_jobs(self) -> None:
+        """End the calm for the jobs that depend on links, routes or settings."""
+        self._on_traffic(periods.CALM_AFTER_S)
+        for timer in (self._pacer.timer, self._obstacles.timer, self._cluster.ping_timer, *self._wireguard.timers):
+            timer.hurry()
+
+    def _on_traffic(self, seconds: float = periods.TRAFFIC_POLL.active_s) -> None:
+        for timer in (
+            self._tailscale.timer,
+            self._copies.timer,
+            self._ports.scan_timer,
+            self._unprotected.timer,
+            self._failover.route_check_timer,
+        ):
+            timer.hurry(seconds)
+
+    def _on_routes(self, outcome: SteeringOutcome) -> None:
+        self._obstacles.schedule_check(urgent=bool(outcome.failed))
+        self._hurry_jobs()
+
     def _on_link_changes(self, now: float) -> None:
         self._failover.on_links(now)
+        self._hurry_jobs()
         self._pings.wake()
 
     def _on_tailscale_change(self) -> None:
@@ -522,6 +550,8 @@ class Agent:
         self._restorer.wake()
         self._cluster.wake()
         self._copies.on_network_event()
+        for timer in (self._unprotected.timer, *self._wireguard.timers):
+            timer.hurry()
         self._obstacles.schedule_check()
 
     def _on_restored(self, restored: list[str]) -> None:

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from vagus_protocol.json_text import from_json
-from vagus_runtime import text
+from vagus_runtime import text, threads
 
 T = TypeVar("T")
 
@@ -34,6 +34,11 @@ class JsonFile(Generic[T]):
         if content != self._stored:
             write_atomically(self._path, msgspec.json.encode(content))
             self._stored = content
+
+    async def save_in_thread(self, content: dict[str, T]) -> None:
+        """Like `save`, but without blocking. Unchanged content wakes no thread."""
+        if content != self._stored:
+            await threads.run("save", lambda: self.save(content))
 
 
 def write_atomically(path: Path, data: bytes) -> None:

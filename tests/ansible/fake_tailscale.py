@@ -58,7 +58,7 @@ def get(resource):
     with socket.socket(socket.AF_UNIX) as api:
         api.connect("/run/tailscale/tailscaled.sock")
         api.sendall(f"GET /localapi/v0/{resource} HTTP/1.0\\r\\nHost: local-tailscaled.sock\\r\\n\\r\\n".encode())
-        return json.loads(api.makefile().read().partition("\\n\\n")[2])
+        return json.loads(next(line for line in api.makefile() if line.startswith("{")))
 
 def status():
     found = get("status")

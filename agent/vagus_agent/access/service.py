@@ -21,14 +21,13 @@ from vagus_agent.config import Config
 from vagus_agent.netfilter import notices
 from vagus_agent.overlay.netmap import read_policy
 from vagus_agent.overlay.policy import TailnetPolicy
+from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import Access, AccessState
 from vagus_protocol.phrases import count
 from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# Seconds between requests for the rules. A changed rule must apply within 30 s, and tailscaled announces no change.
-_POLL_S: Final = 15.0
 # Rules that were read less than this many seconds ago count as current.
 _CURRENT_S: Final = 2.0
 # Seconds to wait for the saved rules, so that a hung disk cannot keep the agent from starting.
@@ -61,7 +60,8 @@ class AccessService:
         # The plan that is in the kernel, and the table's fingerprint after it was installed.
         self._installed: tuple[AccessPlan | None, tuple[bytes, ...]] = None, ()
         self._read_lock, self._table_lock = asyncio.Lock(), asyncio.Lock()
-        self._read_due, self._check_due, self._save_due, self._has_plan = (asyncio.Event() for _ in range(4))
+        self._read_due = ticks.Wakeup()
+        self._check_due, self._save_due, self._has_plan = (asyncio.Event() for _ in range(3))
 
     @property
     def has_failed(self) -> bool:
@@ -137,10 +137,8 @@ class AccessService:
                 await self.refresh()
                 if self._kernel_error:
                     self._check_due.set()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_S):
-                        await self._read_due.wait()
-                    await asyncio.sleep(self._read_at + _CURRENT_S - monotonic())
+                await self._read_due.wait(periods.ACCESS_RULES_S)
+                await asyncio.sleep(self._read_at + _CURRENT_S - monotonic())
 
     def _announce(self, policy: TailnetPolicy) -> None:
         if policy.unknown_rules > (self.policy.unknown_rules if self.policy is not None else 0):
@@ -183,7 +181,7 @@ class AccessService:
             with suppress(OSError):
                 await notices.listen({table.TABLE: self._check_due.set})
             self._check_due.set()
-            await asyncio.sleep(_POLL_S)
+            await ticks.sleep(periods.RESUBSCRIBE_S)
 
     async def _repair_table(self) -> None:
         while True:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -22,6 +23,8 @@ from vagus_agent.config import Address, ClusterConfig, Config, Network
 from vagus_agent.kernel.ping import Pinger
 from vagus_agent.netfilter import notices
 from vagus_agent.overlay.ranges import in_tailscale_range
+from vagus_agent.schedule import periods, ticks
+from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol import messages
 from vagus_runtime import threads
@@ -29,16 +32,12 @@ from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 
-# Seconds between periodic checks. Polling is needed, because the agent gets no notification when flannel changes its
-# subnet file or its neighbour entries.
-_SURVEY_INTERVAL_S: Final = 10.0
 # A check of the pod networks starts `_SETTLE_S` seconds after a kernel notification, and at least `_PAUSE_S` seconds
 # after the previous check. Without the pause, every pod that starts or stops would cause a check.
 _SETTLE_S, _PAUSE_S = 0.2, 1.0
 # The minimum time between checks of Tailscale's chains, in seconds. When tailscaled starts, it adds a drop rule that
 # blocks the backup until the next check. The pause must therefore be short.
 _FIREWALL_PAUSE_S: Final = 0.01
-_PING_TICK_S: Final = 1.0
 # How long the agent waits for the saved pod subnets at startup, in seconds. A hung disk must not block the start.
 _LOAD_TIMEOUT_S: Final = 10.0
 
@@ -84,7 +83,8 @@ class ClusterService:
         self._risks: dict[Network, tuple[str, ...]] = {}
         self._pings: dict[Network, PingState] = {}
         self._pingers: dict[Address, Pinger] = {}
-        self._survey_due, self._firewall_due, self._save_due = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._survey_due, self._save_due = ticks.Wakeup(), asyncio.Event()
+        self._firewall_timer, self.ping_timer = JobTimer(), JobTimer()
 
     async def start(self) -> None:
         """Load the pod networks, and the saved list of which peer owns each subnet.
@@ -105,7 +105,7 @@ class ClusterService:
         """Apply a new `config`, which must include all peers and their prefixes."""
         self._config = config
         self._survey_due.set()
-        self._firewall_due.set()
+        self._firewall_timer.wake()
 
     def pod_networks(self) -> list[Network]:
         return [network.network for network in self._networks]
@@ -154,7 +154,10 @@ class ClusterService:
             try:
                 while True:
                     self._ping(carriers() if self._networks else {}, monotonic())
-                    await asyncio.sleep(_PING_TICK_S if self._networks else _SURVEY_INTERVAL_S)
+                    if any(ping.unanswered for ping in self._pings.values()):
+                        await asyncio.sleep(periods.POD_PINGS.active_s)
+                    else:
+                        await self.ping_timer.wait(periods.POD_PINGS)
             finally:
                 for pinger in self._pingers.values():
                     pinger.close()
@@ -167,7 +170,7 @@ class ClusterService:
 
     async def _firewall_loop(self) -> None:
         while True:
-            self._firewall_due.clear()
+            self._firewall_timer.clear()
             enabled = plan.effective_settings(self._config)
             try:
                 await threads.run(
@@ -175,22 +178,24 @@ class ClusterService:
                 )
             except OSError as error:
                 self._report_failures(enabled, {"admit_backup": error.strerror or str(error)})
+                self._firewall_timer.hurry()
             await asyncio.sleep(_FIREWALL_PAUSE_S)
-            await _wait_for_event(self._firewall_due, _SURVEY_INTERVAL_S if enabled.admit_backup else None)
+            await self._firewall_timer.wait(periods.TAILSCALE_FIREWALL if enabled.admit_backup else periods.NEVER)
 
     async def _listen(self) -> None:
         """Listen for nftables changes, and trigger a check when a relevant rule changes.
 
         Listening starts only when `admit_backup` or `snat_pods` is enabled.
         """
-        firewall_due = self._firewall_due.set
+        firewall_due = self._firewall_timer.wake
         callbacks = {plan.INPUT: firewall_due, plan.FORWARD: firewall_due, snat.TABLE: self._survey_due.set}
         while True:
             enabled = plan.effective_settings(self._config)
             if enabled.admit_backup or enabled.snat_pods:
                 with suppress(OSError):
                     await notices.listen(callbacks)
-            await asyncio.sleep(_SURVEY_INTERVAL_S)
+                self._firewall_timer.hurry()
+            await ticks.sleep(periods.RESUBSCRIBE_S)
 
     # --- pod networks ----------------------------------------------------------------------------------------------
 
@@ -206,23 +211,28 @@ class ClusterService:
                 # A missing device is normal, because flannel replaces its device at every start.
                 if error.errno not in (errno.ENODEV, errno.ENXIO):
                     self._warn(f"cannot read flannel's pod network: {error}")
-            await asyncio.sleep(_PAUSE_S)
-            await _wait_for_event(self._survey_due, _SURVEY_INTERVAL_S)
-            await asyncio.sleep(_SETTLE_S)
+            not_before = monotonic() + _PAUSE_S
+            if await self._survey_due.wait(periods.POD_SURVEY_S):
+                await asyncio.sleep(max(not_before - monotonic(), 0.0) + _SETTLE_S)
 
     async def _survey(self, unfinished: bool) -> bool:
         """Read the pod networks and apply the `[cluster]` settings. Return whether anything must be retried."""
         directory = self._config.cluster.flannel_dir
+        # The directory is under /run, so looking for it needs no thread.
+        if not (unfinished or self._networks or self._owners or os.access(directory, os.F_OK)):
+            return False
         networks = await threads.run("cluster", partial(flannel.read_networks, directory))
         config, before, routed = self._config, self._networks, self._routed
         owners = pods.update_owners(self._owners, networks, config.peers, self._advertised)
         if owners != self._owners:
             self._save_due.set()
+        if (networks, owners) != (before, self._owners):
+            self.ping_timer.hurry()
         self._networks, self._owners = networks, owners
         if self._routed != routed:
             self._on_routes()
         if bool(networks) != bool(before):
-            self._firewall_due.set()
+            self._firewall_timer.wake()
         if not (networks or before or unfinished):
             return False
         enabled = plan.effective_settings(config)
@@ -299,9 +309,3 @@ def _find_risks(
 ) -> dict[Network, tuple[str, ...]]:
     installed = changes.read_installed(config)
     return {network.network: tuple(plan.find_risks(config, network, owners, installed)) for network in networks}
-
-
-async def _wait_for_event(event: asyncio.Event, seconds: float | None) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()

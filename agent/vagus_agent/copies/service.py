@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from math import inf
 from time import monotonic
@@ -20,10 +21,13 @@ from vagus_agent.kernel import interfaces
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.netfilter import notices
+from vagus_agent.schedule import periods, ticks
+from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import Copies, CopyState, CopySupport, Etcd, PeerCopies
 from vagus_runtime import threads
 
-_POLL_S: Final = 2.0
+# The minimum seconds between two readings of the counters. By then, the original of a counted copy has arrived.
+_COUNT_PAUSE_S: Final = 1.5
 # Seconds to wait after an event before changing the rules. When a whole overlay fails, the routes are written first,
 # and the changes for all peers then fit into one transaction.
 _SETTLE_S: Final = 0.1
@@ -74,7 +78,8 @@ class CopyService:
         self._retry_at = self._counted_at = -inf
         # True if the table or the paths' interfaces may have changed since they were last read.
         self._check_table = self._check_devices = True
-        self._due = asyncio.Event()
+        self._conditions: object = None
+        self.timer = JobTimer()
 
     @property
     def protected(self) -> frozenset[str]:
@@ -106,7 +111,19 @@ class CopyService:
 
     def wake(self) -> None:
         """Update the rules soon. Call this when a link, a route or the controller's decision has changed."""
-        self._due.set()
+        self.timer.wake()
+
+    def check_conditions(self) -> None:
+        """Update the rules if a condition for copies has changed without an event. This is cheap, so call it often."""
+        conditions = (
+            set(self._may_copy()),
+            [link.usability for link in self._links.all],
+            [self._prober.peer_accepts_copies(peer) for peer in self._links.by_peer],
+            self._wanted_ports(self._config),
+        )
+        if conditions != self._conditions:
+            self._conditions = conditions
+            self.wake()
 
     async def start(self) -> None:
         """Install the table. Call this before probing starts, because the probes announce whether it exists."""
@@ -116,11 +133,9 @@ class CopyService:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_table())
             while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_S):
-                        await self._due.wait()
+                if await self.timer.wait(periods.COPIES):
                     await asyncio.sleep(_SETTLE_S)
-                self._due.clear()
+                self.timer.clear()
                 await self._update()
 
     async def stop(self) -> None:
@@ -141,7 +156,7 @@ class CopyService:
                 with suppress(OSError):
                     await notices.listen({table.TABLE: on_change})
                 on_change()
-            await asyncio.sleep(_POLL_S)
+            await ticks.sleep(periods.COPIES.active_s)
 
     # --- updating the kernel -----------------------------------------------------------------------------------------
 
@@ -165,10 +180,13 @@ class CopyService:
                 await self._remove()
 
     async def _ensure_table(self, config: Config) -> None:
-        if self._layout is not None and monotonic() - self._counted_at >= _POLL_S:
+        if self._layout is not None and monotonic() - self._counted_at >= _COUNT_PAUSE_S:
             self._counted_at = monotonic()
             for peer, counts in (await threads.run("copies", partial(table.read_counts, self._layout))).items():
+                before = copy(self._totals[peer])
                 self._totals[peer].update(counts)
+                if self._totals[peer] != before:
+                    self.timer.hurry()
         layout = table_layout(config)
         check, self._check_table = self._check_table, False
         if layout == self._layout and (not check or await threads.run("copies", partial(self._is_intact, config))):

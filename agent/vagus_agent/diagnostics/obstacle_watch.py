@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -21,12 +20,13 @@ from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.links.route_check import RouteChecks
+from vagus_agent.schedule import periods
+from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
 
 log = logging.getLogger("vagus")
 
-_POLL_INTERVAL_S: Final = 2.0
 # After this node's network changes, the checks wait until no further change has occurred for `_SETTLED_S` seconds. By
 # then, vagus has finished its own repairs. The checks wait at most `_MAX_SETTLE_WAIT_S` seconds.
 _SETTLED_S, _MAX_SETTLE_WAIT_S = 1.0, 10.0
@@ -67,6 +67,7 @@ class ObstacleWatch:
         self._peer_paths = _peer_paths(config)
         self._diagnoses: dict[tuple[str, str], _Diagnosis] = {}
         self._silence = SilenceDetector()
+        self.timer = JobTimer()
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -78,6 +79,7 @@ class ObstacleWatch:
         """Schedule a check of all links, because something on this node has changed."""
         now = monotonic()
         self._changed = self._changed[0] if self._changed else now, now
+        self.timer.hurry()
         if urgent:
             self._full_check_at = -inf
 
@@ -104,7 +106,8 @@ class ObstacleWatch:
         self.schedule_check()
         return self.status()
 
-    async def run(self) -> None:
+    async def run(self, on_examined: Callable[[], None]) -> None:
+        """Examine the links until cancelled. `on_examined` is called after route checks were requested."""
         last_failing: object = None
         while True:
             failing = {(path, part) for path, parts in self._faults().items() for part in parts}, self._routes.lost
@@ -114,11 +117,13 @@ class ObstacleWatch:
             if due := self._due_links(monotonic()):
                 try:
                     await self._examine(due)
+                    on_examined()
                 except (SteeringError, OSError, ValueError) as error:
                     # These checks are only diagnostic, so a failure to read the host must not stop the agent.
                     log.warning("cannot check for obstacles to traffic: %s", error)
                     self._record(due, HostFacts(agent=self.status()), (), monotonic())
-            await asyncio.sleep(_POLL_INTERVAL_S)
+            troubled = bool(due or self._diagnoses) or any(failing) or any(link.state in _DEAD for link in self._links)
+            await self.timer.wait(periods.OBSTACLES, active=troubled)
 
     def _due_links(self, now: float) -> list[tuple[str, str]]:
         if self._changed is not None:

@@ -27,13 +27,12 @@ from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports.service import PortService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.steering import Steering, SteeringOutcome
+from vagus_agent.schedule import periods
+from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import ControllerPresence, Desired, EventKind, LinkState, Observed
 
 log = logging.getLogger("vagus")
 
-# The agent regularly checks that packets reach each peer when they follow the kernel's routes. This is the maximum time
-# between two rounds of checks, in seconds.
-_ROUTE_CHECK_S: Final = 2.0
 _LOG_LEVELS: Final = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
 
@@ -80,6 +79,7 @@ class FailoverDriver:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._steer_due = asyncio.Event()
+        self.route_check_timer = JobTimer()
 
     # --- starting, reconfiguring and stopping ------------------------------------------------------------------------
 
@@ -148,11 +148,11 @@ class FailoverDriver:
             if outcome is not None:
                 self.on_outcome(replace(outcome, drift=drift))
 
-    async def run_route_checks(self) -> None:
+    async def run_route_checks(self, on_lost: Callable[[], None]) -> None:
         """Check regularly that application traffic can reach each peer.
 
         The test packets follow the kernel's routes, just as application traffic does. A peer is checked only while its
-        current path is alive.
+        current path is alive. `on_lost` is called regularly while a route is broken.
         """
         while True:
             # For each peer, check the path that the kernel uses. If the kernel uses none of vagus's paths, check the
@@ -160,7 +160,9 @@ class FailoverDriver:
             paths = self._selector.overrides | {peer: path for peer, path in self._selector.paths.items() if path}
             alive = (link for link in self._prober.links if link.state not in (LinkState.UNKNOWN, LinkState.DOWN))
             self._sockets.check_routes({link.peer: link for link in alive if link.path == paths.get(link.peer)})
-            await asyncio.sleep(min(self._prober.routes.deadline - monotonic(), _ROUTE_CHECK_S))
+            if self._prober.routes.lost:
+                on_lost()
+            await self.route_check_timer.wait(periods.ROUTE_CHECKS, deadline=self._prober.routes.deadline)
 
     # --- the selector's inputs ---------------------------------------------------------------------------------------
 

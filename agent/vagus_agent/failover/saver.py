@@ -18,12 +18,12 @@ from typing import Final
 
 from vagus_agent.failover.selector import SelectorState
 from vagus_agent.failover.state_file import StateFile
+from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import Unwritten
 from vagus_runtime import threads
 
-# The disk is checked in two ways: every 15 s without writing, and every ten minutes with a test write. Only a real
+# The disk is checked in two ways: often without writing, and every ten minutes with a test write. Only a real
 # write proves that the disk is writable. A test write costs about 20 KB, which is too little to wear out an SD card.
-_CHECK_INTERVAL_S: Final = 15.0
 _TEST_WRITE_INTERVAL_S: Final = 600.0
 # A write that takes more seconds than this counts as hung.
 _HUNG_AFTER_S: Final = 20.0
@@ -38,7 +38,7 @@ class StateSaver:
     def __init__(self, file: StateFile, state: Callable[[], SelectorState]) -> None:
         self._file = file
         self._state = state
-        self._unsaved = asyncio.Event()
+        self._unsaved = ticks.Wakeup()
         self._written_at = -inf
         # When the current write or disk check began, or None if none is running.
         self._started_at: float | None = None
@@ -64,8 +64,9 @@ class StateSaver:
         return Unwritten(what=str(self._file), cause=cause, since_s=now - since) if cause else None
 
     async def run(self) -> None:
+        unsaved = True
         while True:
-            due = self._unsaved.is_set() or monotonic() - self._written_at >= _TEST_WRITE_INTERVAL_S
+            due = unsaved or monotonic() - self._written_at >= _TEST_WRITE_INTERVAL_S
             self._unsaved.clear()
             self._started_at = monotonic()
             try:
@@ -76,8 +77,7 @@ class StateSaver:
                 since = self._failure[1] if self._failure is not None else self._started_at
                 self._failure = (errno.errorcode.get(error.errno or 0, "EIO"), since)
             self._started_at = None
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._unsaved.wait(), _CHECK_INTERVAL_S)
+            unsaved = await self._unsaved.wait(periods.DISK_CHECK_S)
 
     async def finish(self) -> None:
         """Save the state one last time before exit, and give up if the disk hangs."""

@@ -9,7 +9,7 @@ import errno
 import socket
 import struct
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from vagus_agent.kernel import netlink, proc_sockets
 
@@ -42,11 +42,31 @@ def interface_totals() -> dict[str, int]:
 
     Raises OSError, ValueError or IndexError if /proc/net/dev is unreadable or malformed.
     """
-    with open("/proc/net/dev", encoding="ascii", errors="replace") as file:
-        lines = [line.partition(":") for line in file][2:]
+    lines = [line.replace(b":", b" ").split() for line in _read_lines("/proc/net/dev")[2:]]
     # Each line has eight receive counters and then the transmit counters. The first counter of each group is the number
     # of bytes.
-    return {name.strip(): int(counts.split()[0]) + int(counts.split()[8]) for name, _, counts in lines}
+    return {name.decode(errors="replace"): int(counts[0]) + int(counts[8]) for name, *counts in lines}
+
+
+class TcpTotals(NamedTuple):
+    """Counts over all TCP connections. They are much cheaper to read than the list of connections."""
+
+    opened: int
+    established: int
+    retransmitted: int
+
+
+def tcp_totals() -> TcpTotals:
+    """Raises OSError, ValueError or LookupError if /proc/net/snmp is unreadable or malformed."""
+    names, values = (line.split() for line in _read_lines("/proc/net/snmp") if line.startswith(b"Tcp:"))
+    counts = dict(zip(names, values, strict=True))
+    opened = int(counts[b"ActiveOpens"]) + int(counts[b"PassiveOpens"])
+    return TcpTotals(opened, int(counts[b"CurrEstab"]), int(counts[b"RetransSegs"]))
+
+
+def _read_lines(path: str) -> list[bytes]:
+    with open(path, "rb", buffering=0) as file:
+        return file.read().splitlines()
 
 
 def remote_addresses() -> dict[bytes, bool]:

@@ -1,11 +1,10 @@
-"""Polls the traffic to each peer, and adapts the probe intervals to it. `pace.py` has the rules."""
+"""Watches the traffic to each peer, and adapts the probe intervals to it. `pace.py` has the rules."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from time import monotonic
-from typing import Final, Protocol
+from typing import Protocol
 
 from vagus_agent.config import Config
 from vagus_agent.links.link import LinkMonitor
@@ -14,8 +13,8 @@ from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.links.udp import ProbeSockets
-
-_POLL_INTERVAL_S: Final = 1.0
+from vagus_agent.schedule import periods
+from vagus_agent.schedule.timer import JobTimer
 
 
 class ManagedTunnels(Protocol):
@@ -32,7 +31,8 @@ class ProbePacer:
     `transport(link)` returns how the link's tunnel reaches the peer, and through which relay. `is_allowed()` returns
     whether probe intervals may vary, and `protected()` the peers whose current path is covered by packet copies.
     `on_tailscale_surge` is called when the traffic on Tailscale's interface rises sharply. The callback should query
-    tailscaled, because only tailscaled knows which peer the traffic belongs to.
+    tailscaled, because only tailscaled knows which peer the traffic belongs to. `on_traffic` is called regularly while
+    any peer has traffic, and whenever there are signs of new traffic. `on_tick` is called every second or two.
     """
 
     def __init__(
@@ -48,6 +48,8 @@ class ProbePacer:
         is_allowed: Callable[[], bool],
         protected: Callable[[], Collection[str]],
         on_tailscale_surge: Callable[[], None],
+        on_traffic: Callable[[], None],
+        on_tick: Callable[[], None],
     ) -> None:
         self._config = config
         self._prober = prober
@@ -60,22 +62,46 @@ class ProbePacer:
         self._protected = protected
         self._on_tailscale_surge = on_tailscale_surge
         self._ranking = PeerRanking()
+        self._on_traffic = on_traffic
+        self._on_tick = on_tick
+        self._polled_at = monotonic()
+        self.timer = JobTimer()
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
 
     async def run(self) -> None:
+        active = True
         while True:
-            await asyncio.sleep(_POLL_INTERVAL_S)
-            await self.poll()
+            await self.timer.wait(periods.TRAFFIC_GLANCE, active=active)
+            has_news = self._traffic.glance(self._links.carriers(), monotonic()) or self._has_exposed_peers()
+            active = has_news or any(link.in_use for link in self._links.all)
+            poll_s = periods.TRAFFIC_POLL.active_s if active else periods.TRAFFIC_POLL.calm_s
+            if has_news or self.timer.is_hurried or monotonic() - self._polled_at > poll_s:
+                await self.poll()
+            else:
+                self._follow_tunnels()
+                self.apply()
+            if active:
+                self._on_traffic()
+            self._on_tick()
+
+    def _has_exposed_peers(self) -> bool:
+        """Return whether a peer has no packet copies, so that only fast probes would protect its new traffic."""
+        exposed = self._links.by_peer.keys() - self._protected() if self._config.steering.enabled else set()
+        return bool(exposed and exposed & self._links.reachable_peers())
+
+    def _follow_tunnels(self) -> None:
+        self._prober.set_transports(self._transport, monotonic())
+        self._prober.stale |= self._tunnels.fit_packets(self._prober.links, monotonic())
 
     async def poll(self) -> None:
         """Read the traffic counters, rank the peers again, and apply the resulting probe intervals."""
+        self._polled_at = monotonic()
         in_use = await self._traffic.poll(self._links.carriers(), monotonic())
         carried = in_use.keys() | self._traffic.connected
         self._tunnels.set_traffic({peer: path for peer, path in self._links.carriers().items() if peer in carried})
-        self._prober.set_transports(self._transport, monotonic())
-        self._prober.stale |= self._tunnels.fit_packets(self._prober.links, monotonic())
+        self._follow_tunnels()
         self._ranking.update(in_use, self._traffic.members, self._links.by_peer, monotonic())
         self.apply()
         tailscale = self._config.tailscale

@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.connections import interface_totals, remote_addresses
+from vagus_agent.kernel.connections import TcpTotals, interface_totals, remote_addresses, tcp_totals
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import Etcd, LinkState
@@ -102,6 +102,7 @@ class TrafficWatch:
         self._retransmitting: set[str] = set()
         # The latest tunnel counters for each (peer, path).
         self._peer_samples: dict[tuple[str, str], _PeerSample] = {}
+        self._tcp: TcpTotals | None = None
         # The total traffic of each interface.
         self._interface_samples: dict[str, _InterfaceSample] = {}
         # Maps each interface that has no WireGuard counters to the time of the next attempt to read them.
@@ -109,6 +110,23 @@ class TrafficWatch:
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
+
+    def glance(self, carriers: Mapping[str, str], now: float) -> bool:
+        """Read only the kernel's totals, which is cheap, and return whether `poll` may find something new."""
+        before = self._tcp
+        try:
+            totals = interface_totals()
+            for path in self._config.paths:
+                if path.interface in totals:
+                    other_bytes = totals[path.interface] - self._probe_bytes(self._links, path.name, _INNER_PROBE_BYTES)
+                    last_sample = self._interface_samples.get(path.interface) or _InterfaceSample(now, other_bytes)
+                    self._interface_samples[path.interface] = last_sample.advance(other_bytes, now)
+            self._tcp = tcp_totals()
+        except (OSError, ValueError, LookupError) as error:
+            log.debug("cannot read the kernel's traffic counters: %s", error)
+            return True
+        surged = any(self.has_surged(path, now) for path in set(carriers.values()))
+        return surged or self._tcp != before or bool(self._retransmitting)
 
     async def poll(self, carriers: Mapping[str, str], now: float) -> dict[str, float]:
         """Return the peers that have traffic, with their recent byte counts.
@@ -119,13 +137,9 @@ class TrafficWatch:
         peers = self._config.peers
         used = {path.interface for path in self._config.paths if path.name in carriers.values()}
         to_query = [item for item in sorted(used) if now >= self._counter_retry_at.get(item, -inf)]
-        remotes, counters, totals = await threads.run("traffic", partial(_read_counters, to_query))
+        remotes, counters = await threads.run("traffic", partial(_read_counters, to_query))
         self._counter_retry_at.update({item: now + _COUNTER_RETRY_S for item in to_query if item not in counters})
         for path in self._config.paths:
-            if path.interface in totals:
-                other_bytes = totals[path.interface] - self._probe_bytes(self._links, path.name, _INNER_PROBE_BYTES)
-                last_sample = self._interface_samples.get(path.interface) or _InterfaceSample(now, other_bytes)
-                self._interface_samples[path.interface] = last_sample.advance(other_bytes, now)
             if path.interface in counters:
                 self.record_counters(path.name, _bytes_by_peer(peers, counters[path.interface]), now)
             elif path.interface not in used:
@@ -180,7 +194,9 @@ class TrafficWatch:
             sample, before = _PeerSample(now, total, probes), self._peer_samples.get((peer, path))
             if before is not None and now > before.at:
                 other_bytes = total - before.carried - (probes - before.probes)
-                sample = sample._replace(other_bytes=max(before.recent_bytes(now) + other_bytes, 0.0))
+                # After a long pause between samples, only a part of these bytes is recent.
+                recent_share = min(_WINDOW_S / (now - before.at), 1.0)
+                sample = sample._replace(other_bytes=max(before.recent_bytes(now) + recent_share * other_bytes, 0.0))
             self._peer_samples[peer, path] = sample
 
     def _probe_bytes(self, peers: Iterable[str], path: str, size: int) -> int:
@@ -212,18 +228,12 @@ def _hosts(addresses: tuple[Address, ...]) -> frozenset[Network]:
     return frozenset(map(ip_network, addresses))
 
 
-def _read_counters(
-    interfaces: Sequence[str],
-) -> tuple[dict[bytes, bool] | None, dict[str, list[PeerState]], dict[str, int]]:
-    """Read the remote addresses of connections, each interface's WireGuard counters, and all interface totals.
+def _read_counters(interfaces: Sequence[str]) -> tuple[dict[bytes, bool] | None, dict[str, list[PeerState]]]:
+    """Read the remote addresses of connections, and each interface's WireGuard counters.
 
     The addresses are None if the kernel cannot list connections.
     """
-    counters, totals = {}, {}
-    try:
-        totals = interface_totals()
-    except (OSError, ValueError, IndexError) as error:
-        log.debug("cannot read interface traffic counters: %s", error)
+    counters = {}
     for interface in interfaces:
         try:
             if (state := wireguard.read(interface, _TIMEOUT_S)) is not None:
@@ -231,7 +241,7 @@ def _read_counters(
         except OSError as error:
             log.debug("%s does not report its traffic: %s", interface, error)
     try:
-        return remote_addresses(), counters, totals
+        return remote_addresses(), counters
     except OSError as error:
         log.debug("cannot list connections to peers: %s", error)
-        return None, counters, totals
+        return None, counters

@@ -12,6 +12,8 @@ from vagus_agent.kernel import netlink
 
 # The multicast group NFNLGRP_NFTABLES from linux/netfilter/nfnetlink.h.
 _NFTABLES_GROUP: Final = 1 << 6
+# The name that matches every table and chain.
+ANY: Final = ""
 
 
 async def listen(callbacks: Mapping[str, Callable[[], None]]) -> None:

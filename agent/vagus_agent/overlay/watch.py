@@ -1,19 +1,25 @@
-"""Polls tailscaled while the agent runs, and keeps the latest status that tailscaled has reported."""
+"""Keeps the latest status that tailscaled has reported.
+
+The status is read every `tailscale.interval_s` while anything happens. A calm node waits for tailscaled's events
+instead, unless the user has changed that interval.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from math import inf
 from time import monotonic
 from typing import Final
 
-from vagus_agent.config import Address, Config, Network
+from vagus_agent.config import Address, Config, Network, TailscaleConfig
+from vagus_agent.overlay import events
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
 from vagus_agent.overlay.peer_list import Listing, PeerList
+from vagus_agent.schedule import periods, ticks
+from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import Tailscale
 
 # Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
@@ -51,7 +57,8 @@ class TailscaleWatch:
         self._failure_polled_at = -inf
         self._warn = warn
         self._on_change = on_change
-        self._due = asyncio.Event()
+        self.timer = JobTimer()
+        self._has_events = False
         self.status: Tailscale | None = None
         # How Tailscale reaches each peer, keyed by (peer, path).
         self.connections: dict[tuple[str, str], TailscaleConnection] = {}
@@ -65,7 +72,7 @@ class TailscaleWatch:
 
     def check_soon(self) -> None:
         """Poll tailscaled ahead of schedule."""
-        self._due.set()
+        self.timer.wake()
 
     def on_link_failing(self, path: str, now: float) -> None:
         """Poll tailscaled before the link counts as down, because the access rules may have hidden its peer."""
@@ -78,21 +85,41 @@ class TailscaleWatch:
         """Poll until cancelled. The configuration must have a `[tailscale]` table."""
         settings = self._config.tailscale
         assert settings is not None
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._listen(settings))
+            await self._poll_loop(settings)
+
+    async def _listen(self, settings: TailscaleConfig) -> None:
+        def on_event() -> None:
+            self._has_events = True
+            # Poll twice, because an event can arrive before the status shows the change.
+            self.timer.hurry(settings.interval_s)
+
+        while True:
+            await events.listen(settings, on_event)
+            self._has_events = False
+            self.timer.hurry()
+            await ticks.sleep(periods.RESUBSCRIBE_S)
+
+    async def _poll_loop(self, settings: TailscaleConfig) -> None:
+        is_default = settings.interval_s == TailscaleConfig(path=settings.path).interval_s
+        period = periods.Period(settings.interval_s, periods.CALM_TAILSCALE_S if is_default else settings.interval_s)
         other_networks = {path.name: path.networks for path in self._config.paths if path.name != settings.path}
         probe = TailscaleProbe(settings, other_networks, self._set_devices)
         while True:
             before, config = self.status, self._config
             peers = {peer.name: peer.addresses for peer in config.peers}
             self.status, connections, carried = await probe.read(peers, self._blocked())
-            self._on_listings(settings.path, self._peer_list.update(config, self.status, connections, monotonic()))
+            listings = self._peer_list.update(config, self.status, connections, monotonic())
+            self._on_listings(settings.path, listings)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
             await self._on_peers(settings.path, carried, subnets)
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
             if before is not None:
                 self._report_changes(before, self.status)
-            self._due.clear()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._due.wait(), settings.interval_s)
+            self.timer.clear()
+            settled = self.status.backend_state == "Running" and Listing.JUST_MISSING not in listings.values()
+            await self.timer.wait(period, active=not (settled and self._has_events))
 
     def _set_devices(self, devices: tuple[ListedDevice, ...]) -> None:
         self._peer_list.set_devices(devices)

@@ -28,7 +28,18 @@ from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.overlay.policy import TCP
 from vagus_agent.ports import findings, firewall, syn, usage
 from vagus_agent.ports.findings import PortBlock
-from vagus_agent.ports.proof import PathHealth, PeerPathHealth, PortTarget, PortVerifier, SavedPort, Syn, SynOutcome
+from vagus_agent.ports.proof import (
+    SPACING_S,
+    PathHealth,
+    PeerPathHealth,
+    PortTarget,
+    PortVerifier,
+    SavedPort,
+    Syn,
+    SynOutcome,
+)
+from vagus_agent.schedule import periods, ticks
+from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_protocol.ports import NO_ACCESS_RULES, Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
@@ -36,9 +47,6 @@ from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger("vagus")
 
-_TICK_S: Final = 1.0
-_SCAN_S: Final = 5.0
-_SAVE_S: Final = 10.0
 # Seconds to wait for a reply, in addition to two round trips.
 _TIMEOUT_S: Final = 0.8
 # Seconds to wait for the reply to a report of blocked ports. The peer may have to run nft first.
@@ -90,6 +98,7 @@ class PortService:
         self._queries: dict[tuple[str, int], asyncio.Future[Answer]] = {}
         self._firewalls = _FirewallCache()
         self._scan_lock = asyncio.Lock()
+        self.scan_timer, self._test_timer = JobTimer(), JobTimer()
         self.open_connections: set[PortTarget] = set()
         # Not all messages from a peer's agent are about a port. This callback receives the other queries and answers.
         self.on_traffic_message: Callable[[str, TrafficQuery | TrafficAnswer], None] = lambda _peer, _message: None
@@ -111,6 +120,7 @@ class PortService:
     def retest(self, peer: str, path: str) -> None:
         if peer in self._peers:
             self._peers[peer].verifier.retest(path)
+            self._test_timer.hurry()
 
     def refused(self, peer: str) -> tuple[int, ...]:
         """Return the peer's ports that this node uses, and that the tailnet's access rules close."""
@@ -162,7 +172,7 @@ class PortService:
                     for name, peer in self._peers.items():
                         if peer.verifier.in_use or peer.reported:
                             self._start_job(name, "prove", partial(self._test_ports, peer))
-                    await asyncio.sleep(_TICK_S)
+                    await self._test_timer.wait(periods.PORT_TESTS)
             finally:
                 self._sockets.on_enclosed = None
 
@@ -188,7 +198,8 @@ class PortService:
                 attempts = sorted(tried) if current != self._links[name][0].path else []
                 peer = self._peers[name]
                 peer.verifier.set_targets(self._steered_targets(peer, wanted + attempts), current, monotonic())
-            await asyncio.sleep(_SCAN_S)
+            self._test_timer.hurry(0.0)
+            await self.scan_timer.wait(periods.PORT_SCAN)
 
     def _steered_targets(self, peer: _PeerPorts, targets: Iterable[PortTarget]) -> list[PortTarget]:
         """Return the `targets` that connect this node's service addresses to the peer's service addresses.
@@ -204,11 +215,11 @@ class PortService:
 
     async def _save_loop(self) -> None:
         while True:
-            await asyncio.sleep(_SAVE_S)
+            await ticks.sleep(periods.PORT_SAVE_S)
             content = {name: peer.verifier.to_saved() for name, peer in self._peers.items() if peer.verifier.in_use}
             # Ignore write errors here. The code that saves state.json already reports an unwritable disk.
             with suppress(OSError):
-                await threads.run("ports", partial(self._file.save, content))
+                await self._file.save_in_thread(content)
 
     # --- probing -----------------------------------------------------------------------------------------------------
 
@@ -217,7 +228,10 @@ class PortService:
         paths = self._paths(name)
         for path in peer.verifier.awaited_paths(paths):
             self._sockets.probe_soon(name, path)
+            self._test_timer.hurry()
         if (probe := peer.verifier.next_syn(paths, monotonic())) is not None:
+            # The next SYN may be due as soon as the pause between two SYNs is over.
+            self._test_timer.hurry(SPACING_S + periods.PORT_TESTS.calm_s)
             timeout_s = _TIMEOUT_S + 2 * max(link.rtt or 0.0 for link in self._links[name])
             outcome = answer = None
             with suppress(OSError):

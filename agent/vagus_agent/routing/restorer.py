@@ -4,7 +4,7 @@ This module does not undo what an operator did on purpose. It restores nothing t
 stopping the systemd unit that adds a service address. It also skips an address or a tunnel whose settings were edited
 after the agent started.
 
-Other modules restore the rest. `routing/steering.py` restores the routing rules and the routes. `wireguard/service.py`
+Other modules restore the rest. `routing/steering.py` restores the routing rules and the routes. `wireguard/`
 restores the WireGuard peers and the relay.
 """
 
@@ -24,6 +24,8 @@ from vagus_agent.config import Address, Config, PathConfig, TunnelConfig
 from vagus_agent.kernel import interfaces, wireguard
 from vagus_agent.kernel.host import is_address_unit_running
 from vagus_agent.kernel.interfaces import Repair
+from vagus_agent.schedule import periods
+from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.wireguard import interface
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError
@@ -33,13 +35,10 @@ log = logging.getLogger("vagus")
 # Seconds between the kernel's first notification of a change and the repair. The wait doubles while another program
 # keeps undoing the repairs.
 _SETTLE_S: Final = 0.2
-# Seconds between periodic checks. Each check retries the repairs that failed. The checks also find changes to
-# WireGuard's settings, because the kernel sends no notification for such changes.
-_INTERVAL_S: Final = 10.0
 # A systemd unit adds each service address, and removes the address when the unit stops. A stopping unit still counts as
 # running, so the agent may put the address back by mistake. If the agent finds the unit stopped within this many
 # seconds after such a repair, the agent removes the address again.
-_UNDO_S: Final = 2 * _INTERVAL_S
+_UNDO_S: Final = 2 * periods.RESTORE.active_s
 _DEVICE_TIMEOUT_S: Final = 1.0
 
 
@@ -47,7 +46,7 @@ class Restorer:
     def __init__(self, config: Config, load_config: Callable[[], Config]) -> None:
         """`load_config` loads the current settings from the file, and raises ConfigError if they are invalid."""
         self._config, self._load_config = config, load_config
-        self._wakeup = asyncio.Event()
+        self._timer = JobTimer()
         # `_seen` holds each service address as it was last seen on `lo`, so that it can be restored in the same form.
         # `_by_unit` holds the addresses that a running systemd unit was seen to manage.
         self._seen: dict[Address, interfaces.InterfaceAddress] = {}
@@ -58,20 +57,20 @@ class Restorer:
         self._failed: set[str] = set()
 
     def wake(self) -> None:
-        self._wakeup.set()
+        """Check soon. Call this when the network, or the key, port or mark of a tunnel has changed."""
+        self._timer.hurry()
+        self._timer.wake()
 
     async def run(self, on_restored: Callable[[list[str]], None]) -> None:
         settle_s = _SETTLE_S
         self.wake()
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_INTERVAL_S):
-                    await self._wakeup.wait()
-            await asyncio.sleep(settle_s)
-            self._wakeup.clear()
+            if await self._timer.wait(periods.RESTORE, active=bool(self._failed)):
+                await asyncio.sleep(settle_s)
+            self._timer.clear()
             if restored := await threads.run("restorer", self.restore):
                 on_restored(restored)
-            settle_s = min(2 * settle_s, _INTERVAL_S) if restored else _SETTLE_S
+            settle_s = min(2 * settle_s, periods.RESTORE.active_s) if restored else _SETTLE_S
 
     def restore(self) -> list[str]:
         """Apply all needed repairs and return descriptions of what was restored. This call blocks."""
@@ -141,7 +140,7 @@ class Restorer:
         if interface.was_deleted(path, tunnel):
             yield Repair(f"interface {name}", configure)
         yield from interface.repairs(path, tunnel)
-        # Ignore a device that cannot be read, because wireguard/service.py reports it.
+        # Ignore a device that cannot be read, because wireguard/reconciler.py reports it.
         with suppress(OSError):
             if (state := wireguard.read(name, _DEVICE_TIMEOUT_S)) is not None:
                 if state.key:

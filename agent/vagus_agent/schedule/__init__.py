@@ -1,1 +1,1 @@
-"""The agent's periodic work. `periods.py` lists it, and `ticks.py` makes all of it share the same wake-ups."""
+"""The agent's periodic work. `periods.py` lists it, `ticks.py` aligns it, and `timer.py` slows it down while calm."""

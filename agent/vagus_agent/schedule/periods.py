@@ -1,7 +1,7 @@
 """Lists how often the agent does each periodic job, in seconds.
 
 The agent mostly waits for events. A job is periodic only if no event announces the change that it looks for, or as a
-safety net for lost events. A `CALM_` period applies while the job has nothing to worry about.
+safety net for lost events.
 
 Keep the periods of a calm agent multiples of 2 s. They then add no wake-up to the sampling of the machine's load.
 
@@ -9,7 +9,20 @@ The settings hold the other periods: `steering.recheck_s`, and `interval_s` in `
 `kubernetes` and `checks`. Probes and discovery pings keep their own time, because they must be spread out.
 """
 
-from typing import Final
+from math import inf
+from typing import Final, NamedTuple
+
+
+class Period(NamedTuple):
+    """A job's period after an event that concerns it, and its period at other times."""
+
+    active_s: float
+    calm_s: float
+
+
+NEVER: Final = Period(inf, inf)
+# A job returns to its calm period this long after the last event.
+CALM_AFTER_S: Final = 30.0
 
 # --- reports ---------------------------------------------------------------------------------------------------------
 
@@ -17,3 +30,50 @@ from typing import Final
 DISK_CHECK_S: Final = 14.0
 
 # --- traffic and tunnels ---------------------------------------------------------------------------------------------
+
+# Look at the kernel's totals for signs of new traffic, and adapt the probe intervals.
+TRAFFIC_GLANCE: Final = Period(1.0, 2.0)
+# Find the peers with traffic although there was no such sign. The active period applies while any peer has traffic.
+TRAFFIC_POLL: Final = Period(5.0, 30.0)
+# Read the counters of packet copies, and update the delays in their rules.
+COPIES: Final = Period(2.0, 60.0)
+# Read a WireGuard device. WireGuard announces no changes. A relay also checks its table each time.
+TUNNEL_READ: Final = Period(1.0, 10.0)
+RELAY_READ: Final = Period(1.0, 4.0)
+UNMANAGED_TUNNEL_READ: Final = Period(30.0, 30.0)
+# Check this machine's addresses and the peers' configured endpoints.
+TUNNEL_SURVEY: Final = Period(15.0, 60.0)
+FAILING_TUNNEL_SURVEY_S: Final = 5.0
+# Save the endpoints if they have changed. The period is long to limit SD card wear.
+TUNNEL_SAVE_S: Final = 30.0
+
+# --- Tailscale -------------------------------------------------------------------------------------------------------
+
+# Read the status while tailscaled sends events and no peer has traffic. No event announces a change to or from DERP.
+CALM_TAILSCALE_S: Final = 30.0
+# Read the access rules. A changed rule must apply within 30 s, and tailscaled announces no change.
+ACCESS_RULES_S: Final = 15.0
+
+# --- routes, firewalls and ports -------------------------------------------------------------------------------------
+
+# Subscribe again to events that are unavailable.
+RESUBSCRIBE_S: Final = 10.0
+# Check the service addresses and the tunnels' interfaces, and retry the repairs that failed.
+RESTORE: Final = Period(10.0, 120.0)
+# See whether a route check, or a search for a link's obstacles, is due.
+ROUTE_CHECKS: Final = Period(2.0, 30.0)
+OBSTACLES: Final = Period(2.0, 30.0)
+# List the ports in use. The kernel shows a closed connection for a minute.
+PORT_SCAN: Final = Period(5.0, 50.0)
+# See whether a port test is due, and save the results if they have changed.
+PORT_TESTS: Final = Period(1.0, 4.0)
+PORT_SAVE_S: Final = 10.0
+# Look for traffic that a move would cut: in the firewall's rules, and among the services and open connections.
+UNPROTECTED_FIREWALL: Final = Period(5.0, 30.0)
+UNPROTECTED_SERVICES_S: Final = 30.0
+# Check vagus's rule in Tailscale's firewall.
+TAILSCALE_FIREWALL: Final = Period(10.0, 120.0)
+# Read flannel's subnet file and neighbour entries, whose changes nothing announces.
+POD_SURVEY_S: Final = 10.0
+# See whether a ping to a peer's pods is due.
+POD_PINGS: Final = Period(1.0, 10.0)

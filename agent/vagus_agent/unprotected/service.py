@@ -15,9 +15,12 @@ from typing import Final
 import msgspec
 
 from vagus_agent.config import Config, Network, Peer
+from vagus_agent.netfilter import notices
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.ports.proof import PortTarget
+from vagus_agent.schedule import periods, ticks
+from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.unprotected import bound_services, tailscale_ports
 from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
 from vagus_agent.unprotected.peers import PeerExchange
@@ -27,10 +30,6 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-_CHECK_INTERVAL_S: Final = 5.0
-# Seconds between the expensive checks, which query tailscaled and list the open connections. The results of these
-# checks rarely change.
-_SLOW_CHECK_INTERVAL_S: Final = 30.0
 # Seconds that the doctor waits for a new check, before it gets the result of the previous one.
 _CHECK_WAIT_S: Final = 3.0
 
@@ -61,7 +60,7 @@ class UnprotectedTraffic:
         self._from_firewall: list[Unprotected] | None = None
         self._from_slow_check: list[Unprotected] = []
         self._slow_check_at = -inf
-        self._due = asyncio.Event()
+        self.timer = JobTimer()
         self._next_check_done = asyncio.Event()
 
     def reconfigure(self, config: Config) -> None:
@@ -72,7 +71,7 @@ class UnprotectedTraffic:
 
     def check_soon(self) -> None:
         self._slow_check_at = -inf
-        self._due.set()
+        self.timer.wake()
 
     async def check_now(self) -> None:
         self.check_soon()
@@ -99,13 +98,23 @@ class UnprotectedTraffic:
             before = exchange.own_prefixes(now)
             exchange.on_query(message, now)
             if exchange.own_prefixes(now) != before:
-                self._due.set()
+                self.timer.wake()
             ports = sorted(tailscale_ports.intercepted(self._services))[:MAX_PORTS]
             self._send(peer, msgspec.json.encode(TrafficAnswer(tailscale_ports=tuple(ports))))
 
     async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch_firewall())
+            await self._check_loop()
+
+    async def _watch_firewall(self) -> None:
+        # A kernel that refuses this has no nftables rules to watch.
+        with suppress(OSError):
+            await notices.listen({notices.ANY: partial(self.timer.hurry, 0.0)})
+
+    async def _check_loop(self) -> None:
         while True:
-            self._due.clear()
+            self.timer.clear()
             done, self._next_check_done = self._next_check_done, asyncio.Event()
             try:
                 await self._check()
@@ -115,13 +124,14 @@ class UnprotectedTraffic:
                     self._on_error(f"cannot check the firewall for traffic that a move would cut: {error}")
             done.set()
             self._query_peers(monotonic())
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_CHECK_INTERVAL_S):
-                    await self._due.wait()
+            # The firewall's events do not cover a subnet router's routes and its setting for IP forwarding.
+            is_router = any(exchange.own_prefixes(monotonic()) for exchange in self._exchanges.values())
+            failed = self._from_firewall is None or bool(self._firewall.error)
+            await self.timer.wait(periods.UNPROTECTED_FIREWALL, active=is_router or failed)
 
     async def _check(self) -> None:
         config, now = self._config, monotonic()
-        slow = now - self._slow_check_at >= _SLOW_CHECK_INTERVAL_S
+        slow = ticks.is_due(periods.UNPROTECTED_SERVICES_S, self._slow_check_at, now)
         if slow:
             self._slow_check_at = now
             if config.tailscale is not None:
@@ -149,6 +159,7 @@ class UnprotectedTraffic:
             in_use = ports.get(peer.name, frozenset())
             if query := self._exchanges[peer.name].next_query(self._prefixes(peer), in_use, now):
                 self._send(peer.name, msgspec.json.encode(query))
+                self.timer.hurry(0.0)
 
     def _prefixes(self, peer: Peer) -> list[Network]:
         """Return the networks behind the peer, except pod subnets, which `cluster/service.py` checks with pings."""

@@ -1,6 +1,6 @@
 """A stand-in for Tailscale's LocalAPI, because the lab's overlay is wireguard-go, which has no such API.
 
-It serves GET /localapi/v0/status, /localapi/v0/prefs and the first message of /localapi/v0/watch-ipn-bus on the Unix
+It serves GET /localapi/v0/status, /localapi/v0/prefs and the event stream /localapi/v0/watch-ipn-bus on the Unix
 socket ARGV[1]. The lab writes the overlay's state to the JSON file ARGV[2]:
 
     {"backend": "Running", "self": {...}, "prefs": {...}, "rules": [...],
@@ -118,6 +118,24 @@ def may_read_map(writer: asyncio.StreamWriter) -> bool:
     return not read_state().get("map_needs_root") or struct.unpack("iII", credentials)[1] == 0
 
 
+def announced_state() -> Any:
+    """Return the state whose changes cause an event. Tailscale announces neither paths nor access rules."""
+    state = read_state()
+    peers = [(peer["name"], peer["ips"], peer["routes"]) for peer in state["peers"]]
+    return state["backend"], state["self"], state.get("prefs"), peers
+
+
+async def stream_events(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n")
+    last = None
+    with contextlib.closing(writer):
+        while not reader.at_eof() and not writer.is_closing():
+            if (state := announced_state()) != last:
+                last = state
+                writer.write(json.dumps({"NetMap": network_map() if may_read_map(writer) else None}).encode() + b"\n")
+            await asyncio.sleep(0.5)
+
+
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
@@ -130,10 +148,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         elif (method, target) == ("GET", "/localapi/v0/prefs") and (prefs := read_state().get("prefs")):
             code, body = "200 OK", json.dumps(prefs).encode()
         elif (method, target.partition("?")[0]) == ("GET", "/localapi/v0/watch-ipn-bus"):
-            code, body = (
-                "200 OK",
-                json.dumps({"NetMap": network_map() if may_read_map(writer) else None}).encode() + b"\n",
-            )
+            await stream_events(reader, writer)
+            return
         elif (method, target.partition("?")[0]) == ("POST", "/localapi/v0/ping") and read_state().get("answers_pings"):
             code, body = "200 OK", b'{"Err": ""}'
         else:

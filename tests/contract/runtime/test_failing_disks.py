@@ -50,7 +50,7 @@ def sd_card(folder: Path, tmp_path: Path) -> Iterator[SdCard]:
 
 @pytest.fixture(autouse=True)
 def fast_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(saver, "_CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(saver.periods, "DISK_CHECK_S", 0.05)
 
 
 def run_saver(path: Path, scenario: Callable[[StateSaver, Callable[[str], None]], None]) -> None:

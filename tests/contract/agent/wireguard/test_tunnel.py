@@ -22,7 +22,7 @@ from vagus_agent.kernel import wireguard
 from vagus_agent.kernel.entries import PeerChange
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.settings.loader import load
-from vagus_agent.wireguard import service
+from vagus_agent.wireguard import relay_upkeep
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_lab.polling import eventually
 
@@ -114,7 +114,7 @@ def test_new_peer_is_added_even_if_disk_is_unwritable(
     netns: Netns, tunnel: TunnelHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The list of peers is saved later, once the disk accepts writes."""
-    monkeypatch.setattr("vagus_agent.wireguard.service._SAVE_INTERVAL_S", 0.1)
+    monkeypatch.setattr("vagus_agent.schedule.periods.TUNNEL_SAVE_S", 0.1)
     tunnel.command("up")
     disk = tmp_path / "disk"
     disk.touch()
@@ -235,13 +235,13 @@ def test_failed_installation_of_the_relay_rules_is_retried_at_growing_intervals(
     attempts = []
 
     def refuse(*_: object) -> None:
-        attempts.append(service.monotonic())
+        attempts.append(relay_upkeep.monotonic())
         raise OSError(2, "no module")
 
-    monkeypatch.setattr(service.relay, "install", refuse)
-    relay = service._RelayTable(config.PathConfig(name="backup", interface="lo"))
+    monkeypatch.setattr(relay_upkeep.relay, "install", refuse)
+    relay = relay_upkeep.RelayTable(config.PathConfig(name="backup", interface="lo"))
     for now in range(0, 200, 5):
-        monkeypatch.setattr(service, "monotonic", partial(float, now))
+        monkeypatch.setattr(relay_upkeep, "monotonic", partial(float, now))
         with pytest.raises(OSError, match="no module"):
             relay.reconcile(ip_address("10.88.0.1"), {"a": ip_address("10.88.0.2"), "b": ip_address("10.88.0.3")})
     assert attempts == [0, 5, 15, 35, 75, 135, 195]

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from vagus_agent.config import CheckConfig, Config, Peer, ProbeConfig
+from vagus_agent.kernel.connections import TcpTotals
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.kernel.wireguard import WireGuardDevice
 from vagus_agent.links import traffic_watch
@@ -173,8 +174,33 @@ def test_tailscale_is_polled_immediately_when_its_traffic_jumps(monkeypatch: pyt
     for second in range(60):
         rate = 300 if second < 10 else 8_000 if second < 30 else 11_000 if second < 50 else 40_000
         harness.flows["l"] += rate
-        harness.poll(float(second))
+        harness.watch.glance({}, float(second))
         if harness.watch.has_surged("lte", float(second)):
             poll_times.append(second)
     assert poll_times == [10, 11, 12, 13, 50, 51, 52, 53]
     assert not harness.watch.has_surged("overlay", 10.0)
+
+
+def test_kernel_totals_reveal_new_connections_retransmissions_and_new_streams(monkeypatch) -> None:
+    harness = TrafficHarness(monkeypatch)
+
+    def glance(now: float, *tcp: int) -> bool:
+        monkeypatch.setattr(traffic_watch, "tcp_totals", lambda: TcpTotals(*tcp))
+        return harness.watch.glance({"b": "lte"}, now)
+
+    glance(0, 5, 1, 0)
+    assert not glance(2, 5, 1, 0)
+    assert glance(4, 6, 1, 0)
+    assert glance(6, 6, 1, 1)
+    harness.flows["w"] += 50_000
+    assert not glance(8, 6, 1, 1), "this interface carries no peer's traffic"
+    harness.flows["l"] += 50_000
+    assert glance(10, 6, 1, 1)
+
+
+@pytest.mark.parametrize(("bytes_per_s", "expected"), [(800, {"c"}), (300, set())])
+def test_rare_polls_have_the_same_threshold_for_traffic(monkeypatch, bytes_per_s, expected) -> None:
+    harness = TrafficHarness(monkeypatch)
+    harness.poll(0.0)
+    harness.sent_bytes[C] += 30 * bytes_per_s
+    assert harness.poll(30.0) == expected
