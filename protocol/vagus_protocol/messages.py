@@ -129,6 +129,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     broker_peer: Text = ""
     # The addresses and networks of other nodes that this node refuses to use.
     refused: Annotated[tuple[RefusedClaim, ...], Meta(max_length=MAX_REFUSED_CLAIMS)] = ()
+    # Whether the agent leaves the routes alone (`steering.enabled = false`). It then offers one path to each peer.
+    monitor_only: bool = False
 
     @property
     def is_last_will(self) -> bool:
@@ -991,6 +993,8 @@ class Roster(Payload, frozen=True, kw_only=True):
     former_brokers: tuple[Text, ...] = ()
     # The members whose service addresses are those that the controller recorded when they joined.
     joined: tuple[Name, ...] = ()
+    # Whether join lines set up failover. Nodes that joined while the fleet only monitored then turn it on.
+    failover: bool = False
 
 
 class Redirect(Payload, frozen=True, kw_only=True):

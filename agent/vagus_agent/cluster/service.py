@@ -240,7 +240,7 @@ class ClusterService:
             "cluster", partial(changes.protect_pods, config, enabled, networks, adopt=unfinished)
         )
         self._report_failures(enabled, failed)
-        if networks:
+        if networks and config.steering.enabled:
             self._risks = await threads.run("cluster", partial(_find_risks, config, networks, owners))
         return any(getattr(enabled, setting) for setting in failed)
 

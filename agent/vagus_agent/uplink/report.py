@@ -51,6 +51,8 @@ _EXTRA_BYTES, _EXTRA_BYTES_PER_S = 100_000.0, 500.0
 def online_presence(
     config: Config, session: str, boot_id: str, version: str, machine: str = "", card: str = ""
 ) -> Presence:
+    # Without routes, a standby path can carry neither traffic nor probes. The controller must not expect it to work.
+    max_paths = None if config.steering.enabled else 1
     return Presence(
         v=1,
         node=config.node,
@@ -73,7 +75,7 @@ def online_presence(
             PeerOffer(
                 name=peer.name,
                 addresses=tuple(str(address) for address in peer.addresses),
-                paths=tuple(path.name for path in config.paths_to(peer)),
+                paths=tuple(path.name for path in config.paths_to(peer)[:max_paths]),
                 prefixes=tuple(str(prefix) for prefix in peer.prefixes),
             )
             for peer in config.peers
@@ -84,6 +86,7 @@ def online_presence(
         machine=machine,
         card=card,
         broker_peer=next((broker.peer for broker in config.mqtt.brokers if broker.peer), ""),
+        monitor_only=not config.steering.enabled,
     )
 
 
