@@ -17,14 +17,13 @@ import os
 import signal
 import statistics
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import table
-from vagus_lab.copies import copies_match, copy_reports
-from vagus_lab.fleet import CONTROLLER, REPORT_S, VPS, HistorySince, fleet, until, until_healthy
+from vagus_lab.copies import copied_bytes, copies_match, copy_reports
+from vagus_lab.fleet import CONTROLLER, VPS, HistorySince, fleet, until, until_healthy
 from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.routers import RouterSpec
@@ -39,8 +38,6 @@ _RULES: Final[list[object]] = [
     {"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": port, "Last": port}}]}
     for port in range(_PORT - 98, _PORT + 1, 2)
 ]
-# An agent reads the kernel's counters every 2 s, and sends them with its next report.
-_COUNTER_DELAY_S: Final = 2.0 + REPORT_S + 0.5
 
 
 class Transfer(NamedTuple):
@@ -88,22 +85,15 @@ def measure_transfer(lab: Lab, sender: str, seconds: float, feature: str, *, ena
     )
     # Otherwise TCP would start from what it learned in the previous transfer.
     lab[sender].run(["ip", "tcp_metrics", "flush", "all"])
-    history, copied_before = HistorySince(lab), copied_bytes(lab, sender)
+    history, copied_before = HistorySince(lab), copied_bytes(lab, sender, VPS.name)
     argv = [sys.executable, "-I", "-S", _BULK, "receive", lab[sender].service, _PORT, seconds]
     bytes_per_s = float(lab[VPS.name].run([*map(str, argv)], timeout_s=seconds + DEFAULT_TIMEOUT_S).stdout)
-    time.sleep(_COUNTER_DELAY_S)
     return Transfer(
         mbit_per_s=8 * bytes_per_s / 1e6,
         transferred_bytes=round(bytes_per_s * seconds),
-        copied_bytes=copied_bytes(lab, sender) - copied_before,
+        copied_bytes=copied_bytes(lab, sender, VPS.name) - copied_before,
         moved=bool(history.moves((sender, VPS.name))),
     )
-
-
-def copied_bytes(lab: Lab, sender: str) -> int:
-    reports = copy_reports(lab)
-    ends = ((sender, VPS.name), (VPS.name, sender))
-    return sum(entry.sent_bytes for node, peer in ends for entry in reports[node].peers if entry.peer == peer)
 
 
 def show(feature: str, measured: Mapping[str, Transfers]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from vagus_agent.copies.sending import sent_counter
 from vagus_lab.fleet import fleet, until
 from vagus_lab.harness import Lab, UdpStream
 from vagus_lab.harness.measure import DatagramArrival
@@ -54,6 +56,16 @@ def copies_match(reports: Mapping[str, Copies], a: str, b: str, settings: Settin
         return states == [CopyState.READY] and set(report.always_ports) == ports
 
     return matches(a, b) and matches(b, a)
+
+
+def copied_bytes(lab: Lab, a: str, b: str) -> int:
+    """Return the size of the copies that two nodes have sent each other, from their kernels' counters."""
+    total = 0
+    for node, peer in ((a, b), (b, a)):
+        listing = json.loads(lab[node].run(["nft", "--json", "list", "counters"]).stdout)["nftables"]
+        counters = (entry["counter"] for entry in listing if "counter" in entry)
+        total += sum(counter["bytes"] for counter in counters if counter["name"] == sent_counter(peer))
+    return total
 
 
 def count_datagrams(stream: UdpStream, since: float, end: float) -> DatagramCounts:
