@@ -26,6 +26,8 @@ from vagus_agent.kernel.nft_sets import TimedSet
 from vagus_agent.kernel.nftables import ChainRules
 
 ANSWER_CHAIN: Final = "note-answer"
+# The receiving rules jump to this chain when a copy shows that the path really loses packets.
+CONFIRM_CHAIN: Final = "confirm-alarm"
 
 # All times are in milliseconds. If this node sends nothing for this long, the peer's answers are expected to pause one
 # round trip later. The time must be shorter than `packets.SILENT_MS`, or such a pause would look like a cut.
@@ -34,8 +36,10 @@ _PAUSE_MS: Final = 45
 _STREAM_AFTER_MS: Final = 250
 # After the last answer of a stream, this node must send within this time for the stream to count as interrupted.
 _STREAM_KEPT_MS: Final = 200
-# A stream of answers may also have stopped because it was complete. The peer then stays silent on every path. After
-# such a false alarm, a stopped stream from that address causes no copies for this long.
+# TCP data counts as steady if it never pauses for this long. The peer's kernel must then answer without silence.
+_DATA_PAUSE_MS: Final = 60
+# Without steady TCP data, the answers may have stopped because the peer's program paused or finished. After such a
+# false alarm, that kind of stream causes no copies for this long, which keeps needless copies under 1 % of the time.
 _FALSE_ALARM_MS: Final = 60_000
 # An answer is overdue this long after the round trip. That allows for a delayed ACK, and still ends before TCP's first
 # retransmission, which waits at least 200 ms.
@@ -70,10 +74,11 @@ class EvidenceRules:
         self._began_hearing = timed("began-hearing", _STREAM_AFTER_MS)
         # Those from which a stream of answers is arriving.
         self._streaming = timed("streaming", _STREAM_KEPT_MS)
-        # When a stream stops, its address enters both sets. Any packet that arrives while the address is still in
-        # `_alarm` removes it from `_false_alarm`.
+        # Those to which this node has just sent TCP data, and those to which it resumed doing so only recently.
+        self._sending_data = timed("sending-data", _DATA_PAUSE_MS)
+        self._began_data = timed("began-data", _OVERDUE_MS)
+        # The addresses whose stream has stopped, until `CONFIRM_CHAIN` removes them.
         self._false_alarm = TimedSet("false-alarm", (fields.destination,), _FALSE_ALARM_MS)
-        self._alarm = TimedSet("alarm", (fields.destination,), _OVERDUE_MS)
         # The destinations from which a TCP packet has just arrived.
         self._heard_tcp = timed("heard-tcp", packets.SILENT_MS)
         # Those that have not acknowledged TCP data, and those of them whose acknowledgement is not due yet.
@@ -86,7 +91,7 @@ class EvidenceRules:
         self._muted = timed("muted", _NOTIFY_EVERY_MS)
         self.sets = (
             *(self.doubted, self._sending, self._began_sending, self._began_hearing, self._streaming),
-            *(self._false_alarm, self._alarm, self._heard_tcp, self._waiting, self._not_due),
+            *(self._sending_data, self._began_data, self._false_alarm, self._heard_tcp, self._waiting, self._not_due),
             *(self._unanswered, self._repeated, self._muted),
         )
 
@@ -98,11 +103,11 @@ class EvidenceRules:
             [
                 heard.lacks(key) + nft.verdict(nft.JUMP, "end-silence"),
                 heard.renew(key) + self._began_hearing.lacks(key) + self._streaming.renew(key),
-                self._alarm.has(peer) + self._false_alarm.has(peer) + self._false_alarm.remove(peer),
                 matches.is_protocol(socket.IPPROTO_TCP) + nft.verdict(nft.GOTO, "note-tcp"),
                 *(matches.is_udp_to(port) + nft.verdict(nft.GOTO, "note-tcp") for port in matches.VXLAN_PORTS),
             ],
         )
+        yield CONFIRM_CHAIN, [self._false_alarm.has(peer) + self._false_alarm.remove(peer)]
         yield "note-tcp", [self._waiting.has(key) + self._waiting.remove(key), self._heard_tcp.renew(key)]
         ended = (self.doubted, self._streaming, self._unanswered, self._repeated)
         yield (
@@ -116,15 +121,16 @@ class EvidenceRules:
     def route_rules(self, peer: str, route: CopyRoute) -> Iterator[bytes]:
         """Yield the rules that every packet on `route` passes. Afterwards, `doubted` is up to date."""
         key = self._fields.outgoing
+        yield nft.verdict(nft.JUMP, f"find-data/{peer}")
         yield self._sending.lacks(key) + self._began_sending.renew(key, _overdue_ms(route))
         yield self._sending.renew(key) + self._fields.heard.lacks(key) + nft.verdict(nft.JUMP, f"silent/{peer}")
-        yield self._heard_tcp.lacks(key) + nft.verdict(nft.JUMP, f"no-tcp/{peer}")
 
     def peer_chains(self, peer: str, routes: Sequence[CopyRoute]) -> Iterator[ChainRules]:
-        """Yield the chains for packets to a destination that is silent, or sends no TCP."""
+        """Yield the chains for packets to a destination that is silent, and for packets with TCP data."""
         silent = [matches.leaves_on(route.interface) + rule for route in routes for rule in self._silent(peer, route)]
         yield f"silent/{peer}", silent
-        yield f"no-tcp/{peer}", [data + nft.verdict(nft.GOTO, f"data/{peer}") for data in _carries_tcp_data() if routes]
+        on_data = nft.verdict(nft.GOTO, f"data/{peer}")
+        yield f"find-data/{peer}", [data + on_data for data in _carries_tcp_data() if routes]
         yield f"data/{peer}", [matches.leaves_on(r.interface) + rule for r in routes for rule in self._data(r)]
 
     def _silent(self, peer: str, route: CopyRoute) -> Iterator[bytes]:
@@ -134,14 +140,17 @@ class EvidenceRules:
         yield unanswered.add(key)
         notify = packets.notify(self._layout.log_group, Notification(DOUBT, peer, route.path))
         yield repeated.has(key) + muted.lacks(key) + muted.add(key) + notify
-        stopped = self._streaming.has(key) + self._began_sending.lacks(key) + self._false_alarm.lacks(address)
-        alarm = self._false_alarm.add(address) + self._alarm.renew(address, 2 * overdue_ms)
-        yield stopped + alarm + self.doubted.renew(key, overdue_ms)
+        stopped = self._streaming.has(key) + self._began_sending.lacks(key) + self.doubted.lacks(key)
+        doubt = self.doubted.renew(key, overdue_ms)
+        yield stopped + self._sending_data.has(key) + self._began_data.lacks(key) + doubt
+        yield stopped + self._false_alarm.lacks(address) + self._false_alarm.add(address) + doubt
         if route.probe_lost:
             yield self.doubted.renew(key)
 
     def _data(self, route: CopyRoute) -> Iterator[bytes]:
         key, overdue_ms = self._fields.outgoing, _overdue_ms(route)
+        yield self._sending_data.lacks(key) + self._began_data.renew(key, overdue_ms)
+        yield self._sending_data.renew(key) + self._heard_tcp.has(key) + nft.verdict(nft.RETURN)
         yield self._waiting.has(key) + self._not_due.lacks(key) + self.doubted.renew(key, overdue_ms)
         yield self._waiting.lacks(key) + self._waiting.add(key) + self._not_due.renew(key, overdue_ms)
 

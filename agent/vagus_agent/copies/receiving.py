@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_agent.copies import packets
-from vagus_agent.copies.evidence import ANSWER_CHAIN
+from vagus_agent.copies.evidence import ANSWER_CHAIN, CONFIRM_CHAIN
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.copies.sampling import SamplingRules
@@ -48,6 +48,7 @@ _TWIN_MS: Final = 3_000
 # How much later than its copy an original may arrive, beyond the usual difference between the two paths.
 _JITTER_MS: Final = 20
 _HOLD_CHAIN: Final = "hold-copy"
+_CONFIRM_ALARM: Final = nft.verdict(nft.JUMP, CONFIRM_CHAIN)
 
 
 def first_counter(peer: str) -> str:
@@ -125,6 +126,7 @@ class ReceivingRules:
         return _HOLD_CHAIN, [
             *(matches.has_port(port, source=side) + deliver for port in always_ports for side in (False, True)),
             self._flowing.lacks(source) + missing.renew(source),
+            missing.has(source) + self._expected.lacks(source) + _CONFIRM_ALARM,
             matches.is_protocol(socket.IPPROTO_TCP) + deliver,
             missing.lacks(source) + drop,
             self._expected.has(source) + drop,
@@ -169,7 +171,7 @@ class ReceivingRules:
         """Yield the rules that drop a copy, or return to the peer's chain if the copy's flow is admitted."""
         fields = self._fields
         yield nft.verdict(nft.JUMP, ANSWER_CHAIN)
-        yield fields.has_dscp(packets.ASKING_COPY) + fields.asked.renew((fields.source,))
+        yield fields.has_dscp(packets.ASKING_COPY) + fields.asked.renew((fields.source,)) + _CONFIRM_ALARM
         yield from self._for_twins(lambda twin: self._originals.has(twin) + nft.verdict(nft.DROP))
         for interface, admitted in self._admitted.items():
             elsewhere, admit = (

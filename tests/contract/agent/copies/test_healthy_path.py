@@ -21,10 +21,15 @@ from vagus_lab.polling import until
 AN_HOUR_MS = 3_600_000
 
 
-def stream(sender, receiver, seconds, *, answered):
+def vxlan_tcp(flags):
+    ethernet, ip = bytes(12) + b"\x08\x00", b"\x45" + bytes(8) + b"\x06" + bytes(10)
+    return bytes(8) + ethernet + ip + bytes(13) + bytes([flags]) + bytes(6)
+
+
+def stream(sender, receiver, seconds, *, answered, request=b"request"):
     end = time.monotonic() + seconds
     while time.monotonic() < end:
-        sender.send(b"request")
+        sender.send(request)
         for _ in received(receiver) if answered else ():
             receiver.send(b"answer")
         time.sleep(0.005)
@@ -76,6 +81,47 @@ def test_stream_whose_answers_end_is_copied_once_and_not_again(nodes, version):
     stream(sender, receiver, 0.3, answered=False)
     assert a.counts().sent == copies
     assert b.counts().first == 0
+
+
+def test_answers_that_keep_pausing_cause_copies_only_once(nodes):
+    a, b = nodes
+    sender, receiver = open_flow(a, b)
+    # If this process stalled, b would raise an alarm of its own.
+    b.copy(enabled=False)
+
+    def copies_after_a_pause():
+        stream(sender, receiver, 0.12, answered=False)
+        stream(sender, receiver, 0.4, answered=True)
+        return a.counts().sent
+
+    copies = until(copies_after_a_pause, every_s=0.001)
+    assert [copies_after_a_pause() for _ in range(3)] == [copies] * 3
+
+
+def test_alarm_is_not_false_if_the_peer_answers_with_copies_only(nodes):
+    a, b = nodes
+    at_a, at_b = open_flow(a, b)
+    a.netns.run("nft", f"add element ip vagus-copies false-alarm {{ {b.addresses[4]} timeout 1h }}")
+    a.lose_incoming()
+    send_until_copied(b, at_b, 1)
+    until(lambda: gets_through(at_b, at_a))
+    assert b.addresses[4] not in a.netns.run("nft", "list set ip vagus-copies false-alarm")
+
+
+def test_steady_tcp_data_is_copied_at_once_even_after_a_false_alarm(nodes):
+    a, b = nodes
+    sender, receiver = open_flow(a, b, 8472)
+    a.netns.run("nft", f"add element ip vagus-copies false-alarm {{ {b.addresses[4]} timeout 1h }}")
+    # Disable the other evidence, which is that a single packet's acknowledgement is overdue.
+    a.netns.run("nft", "insert rule ip vagus-copies data/b update @heard-tcp { ip daddr . oifname }")
+    b.copy(enabled=False)
+
+    def is_copied():
+        stream(sender, receiver, 0.4, answered=True, request=vxlan_tcp(0x18))
+        stream(sender, receiver, 0.15, answered=False, request=vxlan_tcp(0x18))
+        return a.counts().sent
+
+    assert until(is_copied)
 
 
 def test_stream_of_datagrams_and_answers_keeps_flowing_after_a_cut(nodes):
@@ -142,9 +188,8 @@ def test_slow_flow_is_copied_while_only_copies_arrive_from_its_destination(nodes
 def test_tcp_data_inside_vxlan_needs_an_answer(nodes, flags, copied):
     a, b = nodes
     sender, _ = a.udp(8472), b.udp(8472)
-    ethernet, ip = bytes(12) + b"\x08\x00", b"\x45" + bytes(8) + b"\x06" + bytes(10)
     for _ in range(2):
-        sender.send(bytes(8) + ethernet + ip + bytes(13) + bytes([flags]) + bytes(6))
+        sender.send(vxlan_tcp(flags))
         time.sleep(0.2)
     assert a.counts().sent == copied
 
