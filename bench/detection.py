@@ -29,6 +29,7 @@ import load_rivals
 import load_traces
 import table
 from load_traces import MACHINES, REPORT_S, NodeTrace, Spike
+from vagus_agent.uplink.batching import ReportBatcher
 from vagus_controller.core.detect.load import steal, surge
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.load.text import describe
@@ -67,7 +68,7 @@ class DetectionResult(NamedTuple):
 
 
 def generate_reports(node: NodeTrace, *, counts: bool) -> Iterable[tuple[float, Report]]:
-    """Yield (time, report) as the node's agent would send them.
+    """Yield (time, report) for every report interval.
 
     If `counts` is false, the reports omit the numbers of runnable and blocked tasks.
     """
@@ -96,6 +97,18 @@ def generate_reports(node: NodeTrace, *, counts: bool) -> Iterable[tuple[float, 
                 v=1, node="pi", session="s", seq=seq, boot_id="b", interval_s=REPORT_S, system=system, links=parts.links
             ),
         )
+
+
+def batched(reports: Iterable[tuple[float, Report]], calm_load: float) -> Iterable[tuple[float, Report]]:
+    """Yield only the reports that the agent would send, each with the samples that it has held back."""
+    batcher = ReportBatcher()
+    for at, report in reports:
+        system = report.system
+        assert system is not None
+        batcher.observe(calm_load, (), None, report.links, at)
+        is_held = batcher.is_holding(at) and batcher.hold(system, at)
+        if not is_held and (timing := batcher.plan(REPORT_S, system, None, at, fixed=system.active_mean is None)):
+            yield at, replace(report, **timing._asdict())
 
 
 class _ReportParts(NamedTuple):
@@ -160,7 +173,7 @@ def run_detector(
     alerts: list[tuple[float, str, float]] = []
     started_at, text = None, ""
     at = 0.0
-    for at, report in generate_reports(node, counts=counts):
+    for at, report in batched(generate_reports(node, counts=counts), detector.calm_load):
         verdict = detector.on_report("pi", report, at)
         spike = verdict.state == "spike"
         if channel is not None:

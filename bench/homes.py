@@ -297,7 +297,7 @@ def measure_relay(lab: ReferenceLab, results: Results) -> None:
     # Keep a connection open between b1 and the relay, because the relay probes b1 at full rate only while they exchange
     # traffic. We measure those probes, which share the tunnel with the relayed load.
     with TcpStream(lab, "b1", "vps"), LabMqttClient(lab, "controller", topics.node(FLEET, "vps", "report")) as wire:
-        time.sleep(6)
+        time.sleep(22)
         captured = {"idle": wire.received[-2:], "loaded": []}
         since = HistorySince(lab)
         for _ in range(3):

@@ -552,6 +552,7 @@ class Agent:
         self._copies.on_network_event()
         for timer in (self._unprotected.timer, *self._wireguard.timers):
             timer.hurry()
+        self._membership.on_network_event()
         self._obstacles.schedule_check()
 
     def _on_restored(self, restored: list[str]) -> None:

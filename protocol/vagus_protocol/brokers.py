@@ -14,6 +14,9 @@ broker in the list is silent too. The worst case has five steps:
 
 If the client already knows that the path to the broker is down, it skips the first three steps.
 
+A calm agent pings only together with its reports. It returns to the steps above as soon as it has anything else to
+send, so an event or a change waits no longer for a working broker.
+
 The limit of 5 s assumes that brokers are given as IP addresses. If DNS is down, a host name adds 0.3 s. A name that has
 never been resolved adds `CONNECT_S` instead. A TLS broker that accepts the connection and then freezes adds up to
 `CONNECT_S`.
@@ -24,6 +27,8 @@ from __future__ import annotations
 from typing import Final, Literal
 
 PING_AFTER_S: Final = 1.5
+# The same for a calm agent. It is just longer than the time between calm reports, which each come with a ping.
+CALM_PING_AFTER_S: Final = 11.0
 # Seconds to wait for a ping reply. This is long enough for three TCP retransmissions (0.2 + 0.4 + 0.8 s). With a
 # shorter wait, clients on lossy links would abandon healthy brokers.
 PING_WAIT_S: Final = 1.7
@@ -33,6 +38,8 @@ CONNECT_S: Final = 1.2
 # client gives up on a silent broker much sooner. The broker's timeout is longer so that a node stays online when it
 # stalls for a few seconds. This value does not affect how fast a client switches brokers.
 KEEPALIVE_S: Final = 5
+# The same for agents, which the broker declares offline after 18 s. It must exceed `CALM_PING_AFTER_S`.
+AGENT_KEEPALIVE_S: Final = 12
 # After all brokers have failed, wait 0.5, 1, 2, 4, 5, 5 … seconds before trying them again. Each wait is shortened by a
 # random amount of up to half.
 BACKOFF_FIRST_S: Final = 0.5
@@ -189,6 +196,15 @@ class BrokerWatchdog:
     def __init__(self, now: float) -> None:
         self._received_at = now
         self._pinged_at: float | None = None
+        self._ping_after_s = PING_AFTER_S
+
+    def on_published(self, now: float, *, calm: bool) -> bool:
+        """Record an outgoing message, and return whether to send a ping with it. `calm` marks a calm agent's report."""
+        self._ping_after_s = CALM_PING_AFTER_S if calm else PING_AFTER_S
+        is_due = self._pinged_at is None and now - self._received_at >= PING_AFTER_S
+        if is_due:
+            self._pinged_at = now
+        return is_due
 
     def on_received(self, now: float) -> None:
         self._received_at = now
@@ -201,11 +217,11 @@ class BrokerWatchdog:
         """
         if self._pinged_at is not None:
             return "silent" if now - self._pinged_at >= PING_WAIT_S else None
-        if now - self._received_at >= PING_AFTER_S:
+        if now - self._received_at >= self._ping_after_s:
             self._pinged_at = now
             return "ping"
         return None
 
     def deadline(self) -> float:
         """Return the time at which `check` must be called next."""
-        return self._received_at + PING_AFTER_S if self._pinged_at is None else self._pinged_at + PING_WAIT_S
+        return self._received_at + self._ping_after_s if self._pinged_at is None else self._pinged_at + PING_WAIT_S

@@ -344,7 +344,7 @@ class Process(Message, frozen=True, kw_only=True):
 class System(Message, frozen=True, kw_only=True):
     """The machine's system metrics. Each `cpu_*` field is a share of all cores together.
 
-    `active_mean` is the mean number of running or blocked tasks since the last report. `busiest` lists the processes
+    `active_mean` is the mean number of running or blocked tasks since the last sample. `busiest` lists the processes
     that use the most CPU, and is filled in only while the machine is under load.
     """
 
@@ -706,6 +706,17 @@ class Access(Message, frozen=True, kw_only=True):
     shields_up: bool = False
 
 
+class LoadSample(Struct, frozen=True, array_like=True, gc=False):
+    """The values of `System.active_mean` and `System.load1`, `age_s` seconds before a report. Encoded as an array."""
+
+    age_s: Seconds
+    active_mean: Seconds
+    load1: Seconds
+
+
+MAX_LOAD_SAMPLES: Final = 32
+
+
 class Report(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -744,6 +755,10 @@ class Report(Payload, frozen=True, kw_only=True):
     copies: Copies | None = None
     # None on a node without Tailscale, and if the agent's release is older than 0.5.
     access: Access | None = None
+    # The part of `interval_s` that applies only while the node stays calm. After a change, the node reports at once.
+    hold_s: Seconds = 0.0
+    # The load samples that the node has held back since its previous report, oldest first.
+    samples: Annotated[tuple[LoadSample, ...], Meta(max_length=MAX_LOAD_SAMPLES)] = ()
 
 
 class Compressed(Payload, frozen=True, kw_only=True):
@@ -913,6 +928,9 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     paced: bool = False
     # True if the controller accepts `Compressed` reports.
     expands: bool = False
+    # Up to this load in tasks per core, nodes may hold their reports back (`Report.hold_s`). None if the controller
+    # needs every report, as in releases before 0.5.
+    calm_load: Number | None = None
 
 
 # --- roster --------------------------------------------------------------------------------------------------------

@@ -45,7 +45,7 @@ class BrokerUnreachable(Exception):
 class MqttConnection(mqtt.Client, ABC):
     """A paho client for a single connection. It is never reused, so no paho state leaks into the next session."""
 
-    def __init__(self, protocol: str, client_id: str) -> None:
+    def __init__(self, protocol: str, client_id: str, keepalive_s: int = KEEPALIVE_S) -> None:
         is_v5 = protocol == "5"
         super().__init__(
             CallbackAPIVersion.VERSION2,
@@ -59,6 +59,7 @@ class MqttConnection(mqtt.Client, ABC):
         self.watchdog = BrokerWatchdog(monotonic())
         self._connack: ReasonCode | None = None
         self._certified_host = ""
+        self._keepalive_s = keepalive_s
         self.on_connect = self._record_connack
         self.on_socket_open = self._set_socket_options
 
@@ -80,7 +81,7 @@ class MqttConnection(mqtt.Client, ABC):
             self._certified_host = broker.certified_host
             self.tls_set_context(_tls_context(settings))
         try:
-            self.connect(broker.host, broker.port, keepalive=KEEPALIVE_S)
+            self.connect(broker.host, broker.port, keepalive=self._keepalive_s)
             deadline = monotonic() + self.connect_timeout
             while self._connack is None and self.socket() is not None and monotonic() < deadline:
                 self.poll(max(deadline - monotonic(), 0.0))

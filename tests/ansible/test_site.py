@@ -106,7 +106,7 @@ def test_second_run_of_site_playbook_changes_nothing(fleet: PlaybookFleet) -> No
 
 def test_node_is_back_online_with_working_paths_after_a_reboot(fleet: PlaybookFleet) -> None:
     fleet.hosts["tokyo"].reboot()
-    fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 5 for node in nodes))
+    fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 13 for node in nodes))
     fleet.until("/links", all_proven)
 
 
@@ -209,7 +209,9 @@ class ReportPoller:
             self.polled_at = time.monotonic()
             for node in response or ():
                 if node["report_age_s"] is not None:
-                    self.received_at.setdefault(node["name"], []).append(self.polled_at - node["report_age_s"])
+                    # The time for which a calm node holds its next report back is no gap.
+                    age_s = max(node["report_age_s"] - node["report"].get("hold_s", 0.0), 0.0)
+                    self.received_at.setdefault(node["name"], []).append(self.polled_at - age_s)
 
     def longest_gap(self, name: str) -> float:
         """Return the longest time between a node's reports, including a gap that was still open at the last poll."""

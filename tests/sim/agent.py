@@ -22,15 +22,19 @@ from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.routing.steering import Steering, SteeringOutcome
 from vagus_agent.uplink import report
 from vagus_agent.uplink.backlog import Backlog
+from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
+from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_protocol import messages, topics
+from vagus_protocol.brokers import AGENT_KEEPALIVE_S
 from vagus_protocol.codec import Rejected, decode, encode
-from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Report
+from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Report, System
 from vagus_protocol.signing import open_sealed
 from vagus_protocol.usability import Usability
 
 Trace = Callable[[str, str], None]
 
 _REPORT_S = 2.0
+_IDLE_MACHINE = System(cores=4, load1=0.0, load5=0.0, load15=0.0, uptime_s=0.0)
 _UNHEARD_RETRY_S = 2.0
 _DEBOUNCE_S = 0.05
 _log = logging.getLogger("vagus.sim")
@@ -116,6 +120,7 @@ class SimAgent:
         self._unheard_until: float | None = None
         self._announced_at = -10.0
         self._announcer = report.LinkEventFilter()
+        self._batcher, self._tracker = ReportBatcher(), ControllerTracker()
         self._retained: dict[topics.NodeLeaf, bytes] = {}
         self._steer_due = self._recheck_due = False
         self._timer_at = float("inf")
@@ -135,6 +140,7 @@ class SimAgent:
             self._wants,
             (self._topics["presence"], will),
             self._rng,
+            AGENT_KEEPALIVE_S,
         )
         self._retained["presence"] = encode(report.online_presence(self.config, self.session, "boot", "sim"))
         outcome = self._run_steering(self._steering.reconcile(selector.overrides, "start"))
@@ -222,6 +228,7 @@ class SimAgent:
     def session_lost(self, reason: str) -> None:
         assert self.selector is not None
         self._backlog.requeue()
+        self._tracker.on_session(None)
         self.selector.on_session(False, self.process.now)
         self._run_actions()
 
@@ -252,6 +259,7 @@ class SimAgent:
                 return
             self._unheard_until = None
             self._link_model.refresh(self.name)
+            self._tracker.on_presence(parsed.controller, presence, retained=retained)
             self.selector.on_controller(parsed.controller, presence, now, retained=retained)
             self._flush()
         self._run_actions()
@@ -292,9 +300,21 @@ class SimAgent:
 
     def _report(self) -> None:
         assert self.selector is not None
-        assert self._client is not None
-        now = self.process.now
+        now, batcher, etcd = self.process.now, self._batcher, self._etcd(self.name)
         self._link_model.refresh(self.name)
+        links = [link for links in self._links.values() for link in links]
+        other = self._event_seq, self._tracker.changes, self.selector.term, dict(self.selector.paths), dict(self.relays)
+        batcher.observe(self._tracker.calm_load(), links, etcd, other, now)
+        is_held = batcher.is_holding(now) and batcher.hold(_IDLE_MACHINE, now)
+        if not is_held and (timing := batcher.plan(_REPORT_S, _IDLE_MACHINE, etcd, now)):
+            self._send_report(timing, etcd)
+        self.selector.tick(now)
+        self._run_actions()
+        self.process.after(_REPORT_S, self._report)
+
+    def _send_report(self, timing: ReportTiming, etcd: Etcd | None) -> None:
+        assert self.selector is not None
+        assert self._client is not None
         self._report_seq += 1
         epoch, generation = self.selector.term
         message = Report(
@@ -303,18 +323,16 @@ class SimAgent:
             session=self.session,
             seq=self._report_seq,
             boot_id="boot",
-            interval_s=_REPORT_S,
+            interval_s=timing.interval_s,
+            hold_s=timing.hold_s,
             links=tuple(self._describe(link) for links in self._links.values() for link in links),
-            etcd=self._etcd(self.name),
+            etcd=etcd,
             epoch=epoch,
             generation=generation,
             event_seq=self._event_seq,
         )
         self._client.publish(self._topics["report"], encode(message))
         self._announcer.mark_published(link for links in self._links.values() for link in links)
-        self.selector.tick(now)
-        self._run_actions()
-        self.process.after(_REPORT_S, self._report)
 
     # --- actions that path selection requests ------------------------------------------------------------------------
 

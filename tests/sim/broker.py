@@ -14,8 +14,6 @@ from typing import Protocol
 from sim.scheduler import Scheduler, SimProcess
 from vagus_protocol.brokers import BACKOFF_CAP_S, BACKOFF_FIRST_S, KEEPALIVE_S, PING_AFTER_S, PING_WAIT_S
 
-# Seconds until the broker disconnects a silent client.
-_KEEPALIVE_TIMEOUT_S = 1.5 * KEEPALIVE_S
 _CONNECT_S = 1.2
 
 
@@ -60,7 +58,10 @@ class SimClient:
         wants: Callable[[str], bool],
         will: tuple[str, bytes],
         rng: random.Random,
+        keepalive_s: float = KEEPALIVE_S,
     ) -> None:
+        # The broker ends a session after this many seconds of silence.
+        self.timeout_s = 1.5 * keepalive_s
         self.broker, self.process, self.callbacks, self.id = broker, process, callbacks, client_id
         self.wants, self.will = wants, will
         self._rng = rng
@@ -194,12 +195,12 @@ class SimBroker:
         session = self._sessions.get(client.id)
         client.leave()
         if session is not None and session.client is client:
-            self._scheduler.after(_KEEPALIVE_TIMEOUT_S if silent else 0.02, self._expire, session)
+            self._scheduler.after(client.timeout_s if silent else 0.02, self._expire, session)
 
     def frozen(self, client: SimClient) -> None:
         session = self._sessions.get(client.id)
         if session is not None and session.client is client:
-            self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._expire_if_frozen, session)
+            self._scheduler.after(client.timeout_s, self._expire_if_frozen, session)
 
     def disconnect(self, client: SimClient, topic: str, payload: bytes) -> None:
         """Disconnect a client cleanly. The broker publishes `payload` on `topic`, and not the client's last will."""
@@ -210,7 +211,7 @@ class SimBroker:
             session.at_broker = False
             self._publish(client.process.name, topic, payload, True)
         elif session is not None:
-            self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._expire, session)
+            self._scheduler.after(client.timeout_s, self._expire, session)
 
     # --- sessions --------------------------------------------------------------------------------------------------
 
@@ -226,7 +227,7 @@ class SimBroker:
         client = session.client
         wait = PING_AFTER_S * self._rng.random() + PING_WAIT_S
         client.process.after(wait, self._client_gives_up, session)
-        self._scheduler.after(_KEEPALIVE_TIMEOUT_S, self._broker_gives_up, session)
+        self._scheduler.after(client.timeout_s, self._broker_gives_up, session)
 
     def _client_gives_up(self, session: _SimSession) -> None:
         if session.client.session is session and not self.reachable(session.client.process.name):

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from vagus_agent import config
 from vagus_agent.collectors import http, kubeconfig
+from vagus_agent.schedule import ticks
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_KUBERNETES_NODES, Kubernetes, KubernetesNode
 from vagus_runtime import threads, tls
 from vagus_runtime.text import UnusableFile
@@ -83,8 +84,12 @@ class KubernetesProbe:
     async def run(self) -> None:
         while self._file is not None:
             self._latest = await self.read(self._file)
-            await asyncio.sleep(self._interval_s)
+            await ticks.sleep(self._interval_s)
         await asyncio.Event().wait()
+
+    @property
+    def latest(self) -> Kubernetes | None:
+        return self._latest
 
     def pop_update(self, now: float) -> Kubernetes | None:
         """Return the Node list for the next report, or None if it is unchanged and was sent recently."""

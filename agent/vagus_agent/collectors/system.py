@@ -24,6 +24,7 @@ from time import monotonic
 from typing import Any, Final, NamedTuple, TypeVar
 
 import psutil
+from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.collectors.container import ContainerLoad
@@ -33,7 +34,7 @@ from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
 from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
 
 # Searching all processes by name is expensive. The PIDs are therefore split into this number of groups, and each read
-# searches one group. A new process is found after at most one full round (16 s at the default interval).
+# searches one group, plus all new PIDs. A process that changes its name is found after at most one full round.
 PID_SLICES: Final = 8
 # Seconds between searches for new devices and sensors.
 RESCAN_S: Final = 60.0
@@ -118,6 +119,7 @@ class SystemProbe:
         self._read_at: float | None = None
         self._scanned_at: float | None = None
         self._scan_count = 0
+        self._listed: set[int] = set()
         self._cores = os.cpu_count() or 1
         self._cpu: _CpuTimes | None = None
         self._pids: dict[int, str] = {}
@@ -150,14 +152,37 @@ class SystemProbe:
             self._sample_times.pop()
             self.sample(now)
 
-    def sample(self, now: float) -> None:
-        """Count the tasks that are running or blocked right now. Never raises."""
+    def sample(self, now: float) -> int | None:
+        """Count the tasks that are running or blocked right now, and return how many are running. Never raises."""
         if not self._has_own_task_counts:
-            return
+            return None
         stat = _read(f"{self._proc}/stat") or ""
         tail = stat[stat.rfind("procs_running") :].split(maxsplit=4) if "procs_running" in stat else []
-        if len(tail) >= 4 and tail[2] == "procs_blocked":
-            self._record_tasks(parse_int(tail[1]), parse_int(tail[3]), max(1, self._cores), now)
+        if len(tail) < 4 or tail[2] != "procs_blocked":
+            return None
+        running = parse_int(tail[1])
+        self._record_tasks(running, parse_int(tail[3]), max(1, self._cores), now)
+        return running
+
+    @property
+    def counts_tasks(self) -> bool:
+        """Return False in a container whose load only `read` can determine."""
+        return self._has_own_task_counts
+
+    def read_load(self, last: System, now: float) -> System | None:
+        """Return `last` with new figures for the load only, or None if the tasks cannot be counted.
+
+        This is far cheaper than `read`. It needs no thread, because the kernel's own files never hang.
+        """
+        if (running := self.sample(now)) is None:
+            return None
+        return replace(
+            last,
+            load1=self._load()[0],
+            runnable=max(0, running - 1),
+            active_mean=self._pop_mean(),
+            psi_cpu=last.psi_cpu and _parse_pressure(_read(f"{self._proc}/pressure/cpu")),
+        )
 
     def _record_tasks(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
         if running is None:
@@ -181,7 +206,7 @@ class SystemProbe:
         self._report = report
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
         # Make the next read scan all processes again.
-        self._pids, self._scan_count = {}, 0
+        self._pids, self._listed = {}, set()
 
     async def collect(self, now: float) -> System:
         """Run `read` in a worker thread and return its result."""
@@ -332,8 +357,8 @@ class SystemProbe:
                 DiskIo(
                     device=name,
                     busy=min(1.0, (device.busy_ms - before.busy_ms) / 1000 / elapsed),
-                    read_bps=(device.read_bytes - before.read_bytes) / elapsed,
-                    write_bps=(device.written_bytes - before.written_bytes) / elapsed,
+                    read_bps=round((device.read_bytes - before.read_bytes) / elapsed, 1),
+                    write_bps=round((device.written_bytes - before.written_bytes) / elapsed, 1),
                     await_s=(device.wait_ms - before.wait_ms) / 1000 / ops if ops else None,
                 )
             )
@@ -355,8 +380,8 @@ class SystemProbe:
             rates.append(
                 NetIo(
                     interface=name,
-                    received_bps=(received - before[0]) / elapsed,
-                    sent_bps=(sent - before[1]) / elapsed,
+                    received_bps=round((received - before[0]) / elapsed, 1),
+                    sent_bps=round((sent - before[1]) / elapsed, 1),
                 )
             )
         return tuple(rates)
@@ -404,15 +429,12 @@ class SystemProbe:
             entries = os.listdir(self._proc)
         except OSError:
             return
-        first = self._scan_count == 0
         share = self._scan_count % PID_SLICES
         self._scan_count += 1
-        for entry in entries:
-            if not entry.isdecimal():
-                continue
-            pid = int(entry)
-            if (first or pid % PID_SLICES == share) and pid not in self._pids:
-                comm = (_read(f"{self._proc}/{entry}/comm") or "").rstrip("\n")
+        known, self._listed = self._listed, {int(entry) for entry in entries if entry.isdecimal()}
+        for pid in self._listed:
+            if (pid not in known or pid % PID_SLICES == share) and pid not in self._pids:
+                comm = (_read(f"{self._proc}/{pid}/comm") or "").rstrip("\n")
                 # k3s renames its process to k3s-server or k3s-agent.
                 name = self._names.get(comm) or self._names.get(comm.removesuffix("-server").removesuffix("-agent"))
                 if name is not None:
@@ -482,7 +504,7 @@ def _cpu_shares(before: _CpuTimes | None, after: _CpuTimes | None) -> tuple[floa
         return (None,) * len(_CpuTimes._fields)
     deltas = [new - old for new, old in zip(after, before, strict=True)]
     total = sum(delta for delta in deltas if delta > 0)
-    return tuple(delta / total if total > 0 and delta >= 0 else None for delta in deltas)
+    return tuple(round(delta / total, 4) if total > 0 and delta >= 0 else None for delta in deltas)
 
 
 def _parse_pressure(text: str | None) -> Pressure | None:

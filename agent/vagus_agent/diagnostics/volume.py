@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from vagus_agent.config import Config, Peer
+from vagus_agent.config import Config, Peer, ReportConfig
 from vagus_agent.links import pace
+from vagus_agent.schedule import periods
 from vagus_agent.uplink import report
 
 _DAY_S = 86400.0
 _MB = 1e6
 # The size in bytes of a probe or echo, including WireGuard's overhead.
 _PROBE_BYTES = 176
-# A report's size in bytes: a fixed part for the machine, plus an amount per link. The total is multiplied by
-# `_OVERHEAD_FACTOR` to account for TLS and TCP.
-_REPORT_BYTES, _LINK_BYTES = 900, 230
-_OVERHEAD_FACTOR = 1.15
-# The size of a compressed report as a share of its uncompressed size. The share includes the MQTT pings that are sent
-# between reports.
-_COMPRESSION_RATIO = 0.4
+# A report's size in bytes: a fixed part for the machine, plus an amount per link.
+_REPORT_BYTES, _LINK_BYTES = 1300, 260
+# The same for a compressed report.
+_COMPRESSED_BYTES, _COMPRESSED_LINK_BYTES = 1000, 40
+# The bytes that headers, acknowledgements and the MQTT ping add to each report.
+_OVERHEAD_BYTES = 600
 # The bytes that one heartbeat of etcd puts on the wire: the request, the response, and a TCP acknowledgement for each.
 ETCD_HEARTBEAT_BYTES = 800
 # The daily MB of health checks and reads between two idle etcd members.
@@ -31,8 +31,10 @@ def etcd_mb(heartbeat_s: float) -> float:
 def reports_mb(config: Config) -> float:
     links = sum(len(config.paths_to(peer)) for peer in config.peers)
     size = _REPORT_BYTES + _LINK_BYTES * links
-    share = _COMPRESSION_RATIO if links > report.FEW_LINKS and config.mqtt.protocol == "5" else 1.0
-    return size * share * _OVERHEAD_FACTOR / report.report_interval(config.report.interval_s, size) * _DAY_S / _MB
+    sent = _COMPRESSED_BYTES + _COMPRESSED_LINK_BYTES * links if config.mqtt.protocol == "5" else size
+    is_default = config.report.interval_s == ReportConfig().interval_s
+    interval_s = report.report_interval(periods.CALM_REPORT_S if is_default else config.report.interval_s, size)
+    return (sent + _OVERHEAD_BYTES) / interval_s * _DAY_S / _MB
 
 
 def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False, protected: bool = False) -> float:

@@ -75,6 +75,12 @@ class ConfigManager:
         """Return the report settings in effect, which combine the settings file with the fleet-wide settings."""
         return fleet.merge_report(self.config.report, self._report_keys, self._fleet_report)
 
+    @property
+    def has_report_interval(self) -> bool:
+        """Return whether a user has set the report interval, in the settings file or for the whole fleet."""
+        for_fleet = self._fleet_report is not None and self._fleet_report.interval_s is not None
+        return for_fleet or "interval_s" in self._report_keys
+
     def set_fleet_report(self, settings: ReportSettings | None) -> None:
         before, self._fleet_report = self.report_settings, settings
         if self.report_settings != before:

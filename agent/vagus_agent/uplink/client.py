@@ -27,7 +27,8 @@ import socket
 import ssl
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from ipaddress import ip_address
 from time import monotonic
@@ -40,7 +41,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 from vagus_agent import config
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import compression, topics
-from vagus_protocol.brokers import CONNECT_S, RETURN_SOON_S, Rotation
+from vagus_protocol.brokers import AGENT_KEEPALIVE_S, CONNECT_S, RETURN_SOON_S, Rotation
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
@@ -83,7 +84,7 @@ class _UplinkConnection(MqttConnection):
     """A connection to one broker. It does I/O only when the agent's MQTT thread calls `poll`."""
 
     def __init__(self, protocol: str, client_id: str) -> None:
-        super().__init__(protocol, client_id)
+        super().__init__(protocol, client_id, AGENT_KEEPALIVE_S)
         # `compresses` is whether the broker accepts compressed reports, or None while unknown. To find out, the agent
         # publishes a test message, whose id is `test_mid`.
         self.compresses: bool | None = None if protocol == "5" else False
@@ -104,6 +105,24 @@ class _UplinkConnection(MqttConnection):
             sock.close()
             raise
         return sock
+
+    def expect_reply(self, *, calm: bool = False) -> None:
+        """Follow a published message with a ping, unless the broker has been heard recently."""
+        if self.watchdog.on_published(monotonic(), calm=calm):
+            self._send_pingreq()
+
+    @contextmanager
+    def corked(self) -> Iterator[None]:
+        """Combine the messages that are sent within this block into as few packets as possible."""
+        self._set_cork(True)
+        try:
+            yield
+        finally:
+            self._set_cork(False)
+
+    def _set_cork(self, enabled: bool) -> None:
+        if isinstance(sock := self.socket(), socket.socket):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, enabled)
 
     def poll(self, timeout_s: float, wake: int | None = None) -> None:
         """Wait until the socket or the eventfd `wake` is ready, then do all pending I/O.
@@ -174,7 +193,7 @@ class Uplink:
         self._backlog = Backlog(settings.backlog)
         self._retained: dict[topics.NodeLeaf, bytes] = {}
         self._unsent: set[topics.NodeLeaf] = set()
-        self._reports: deque[tuple[bytes, bool]] = deque(maxlen=4)
+        self._reports: deque[tuple[bytes, bool, bool]] = deque(maxlen=4)
         self._down_paths: list[tuple[str, str]] = []
         self._brokers = settings.brokers
         self._return_soon = False
@@ -226,14 +245,15 @@ class Uplink:
         except TimeoutError:
             log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
 
-    def publish_report(self, payload: bytes, *, compress: bool = False) -> None:
+    def publish_report(self, payload: bytes, *, compress: bool = False, calm: bool = False) -> None:
         """Publish a report with QoS 0. Without a session, the report is dropped, because the next report replaces it.
 
-        `compress` takes effect only if the broker allows compressed reports.
+        `compress` takes effect only if the broker allows compressed reports. After a `calm` report, the broker is
+        pinged rarely until another message is published.
         """
         with self._lock:
             if self._rotation.current is not None:
-                self._reports.append((payload, compress))
+                self._reports.append((payload, compress, calm))
         self._wake_thread()
 
     def publish_event(self, event: Event) -> None:
@@ -451,9 +471,13 @@ class Uplink:
             for leaf in RETAINED:
                 if leaf in self._unsent and leaf in self._retained:
                     client.publish(self._topics[leaf], self._retained[leaf], qos=1, retain=True)
+                    client.expect_reply()
             self._unsent.clear()
             while self._reports:
-                self._send_report(client, *self._reports.popleft())
+                payload, compress, calm = self._reports.popleft()
+                with client.corked():
+                    self._send_report(client, payload, compress)
+                    client.expect_reply(calm=calm)
             if self._unheard_until is not None and now >= self._unheard_until:
                 self._unheard_until = None
             while (
@@ -462,6 +486,7 @@ class Uplink:
                 and (event := self._backlog.peek(now)) is not None
             ):
                 self._backlog.mark_sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
+                client.expect_reply()
 
     def _send_report(self, client: _UplinkConnection, payload: bytes, compress: bool) -> None:
         """Publish a report, compressed if `compress` is True and the broker allows compressed reports.

@@ -11,13 +11,16 @@ class ControllerTracker:
 
     def __init__(self) -> None:
         self.session: BrokerSession | None = None
-        # Maps each leading controller seen in this MQTT session to whether the controller accepts compressed reports.
-        self._leaders: dict[str, bool] = {}
+        # Counts new sessions and the controllers' announcements. After each, a controller may lack this node's report.
+        self.changes = 0
+        # The leading controllers seen in this MQTT session, by name.
+        self._leaders: dict[str, ControllerPresence] = {}
         # The leading controllers that do not support variable probe intervals (release 0.1).
         self._unpaced: set[str] = set()
 
     def on_session(self, session: BrokerSession | None) -> None:
         self.session = session
+        self.changes += 1
         self._leaders.clear()
 
     def on_presence(self, name: str, presence: ControllerPresence | None, *, retained: bool) -> None:
@@ -26,13 +29,14 @@ class ControllerTracker:
         A `retained` message was stored by the broker and may be stale. It does not prove that the controller still
         leads.
         """
+        self.changes += 1
         leader = presence if presence is not None and presence.leader and presence.online else None
         if leader is not None and not leader.paced:
             self._unpaced.add(name)
         else:
             self._unpaced.discard(name)
         if leader is not None and not retained:
-            self._leaders[name] = leader.expands
+            self._leaders[name] = leader
         else:
             self._leaders.pop(name, None)
 
@@ -46,7 +50,11 @@ class ControllerTracker:
 
     def allows_compression(self) -> bool:
         """Return whether there is a leader, and every leader accepts compressed reports."""
-        return set(self._leaders.values()) == {True}
+        return {leader.expands for leader in self._leaders.values()} == {True}
+
+    def calm_load(self) -> float | None:
+        """Return the load per core up to which reports may be held back, or None if no leader or an old one leads."""
+        return min((leader.calm_load or 0.0 for leader in self._leaders.values()), default=0.0) or None
 
     def allows_pacing(self) -> bool:
         """Return whether the agent may probe idle links less often than busy links.

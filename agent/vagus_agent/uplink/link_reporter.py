@@ -68,6 +68,16 @@ class LinkReporter:
         """Record that a report has published the current state of all links."""
         self._filter.mark_published(self._links.all)
 
+    def context(self) -> object:
+        """Return a snapshot of the data that `describe` adds to the probe results, to compare with a later one."""
+        links = self._links.all
+        return (
+            dict(self._selector.paths),
+            dict(self._tailscale.connections),
+            [(link.peer, link.path, obstacle.code) for link in links for obstacle in self._obstacles(link)],
+            [self._wireguard.transport(link.peer, link.path) for link in links],
+        )
+
     def describe(self, link: LinkMonitor, now: float) -> Link:
         current = self._selector.paths.get(link.peer, "")
         described = report.describe_link(link, now, current, self._tailscale.connections, self._obstacles(link))

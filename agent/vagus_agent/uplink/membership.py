@@ -18,6 +18,7 @@ from vagus_agent.config import Config
 from vagus_agent.failover.state_file import RosterFile
 from vagus_agent.kernel import wireguard
 from vagus_agent.kernel.host import interface_addresses
+from vagus_agent.schedule import periods, ticks
 from vagus_agent.settings import fleet as fleet_settings
 from vagus_agent.settings.loader import load_keys
 from vagus_agent.uplink import roster
@@ -29,10 +30,10 @@ from vagus_runtime import threads
 
 log = logging.getLogger("vagus")
 
-# Seconds between checks for an interface that has appeared or changed its address.
-_POLL_INTERVAL_S: Final = 15.0
 # Seconds to wait for the saved roster, so that a hung disk cannot keep the agent from starting.
 _LOAD_TIMEOUT_S: Final = 10.0
+# Seconds to wait for more network events, which come in bursts, before reading the interfaces.
+_DEBOUNCE_S: Final = 0.5
 
 
 def with_roster(config: Config) -> Config:
@@ -55,7 +56,7 @@ class Membership:
         self._member: Member | None = None
         self._login: TailscaleLogin | None = None
         self._unsaved = b""
-        self._wakeup = asyncio.Event()
+        self._wakeup = ticks.Wakeup()
 
     async def start(self) -> None:
         """Load the saved list of the fleet's nodes.
@@ -103,6 +104,9 @@ class Membership:
             log.warning("%s is in the fleet's roster, but was not added as a peer: %s", name, reason)
         return replace(config, peers=merged.config.peers)
 
+    def on_network_event(self) -> None:
+        self._wakeup.set()
+
     def set_login(self, login: TailscaleLogin | None) -> None:
         """Set the Tailscale device that this node names in its card."""
         if login != self._login:
@@ -132,10 +136,8 @@ class Membership:
                     )
             if await self._refresh_member():
                 on_card()
-            try:
-                await asyncio.wait_for(self._wakeup.wait(), _POLL_INTERVAL_S)
-            except TimeoutError:
-                continue
+            if await self._wakeup.wait(periods.OWN_CARD_S) and not self._unsaved:
+                await asyncio.sleep(_DEBOUNCE_S)
 
     async def _refresh_member(self) -> bool:
         """Re-read this node's addresses and tunnels, and return whether they have changed."""

@@ -158,7 +158,9 @@ def _rounded(value: float | None, digits: int = 3) -> float | None:
 
 def encode_report(report: Report) -> bytes:
     """Encode `report`, dropping details as needed to fit the controller's size limit."""
-    if len(report.links) > FEW_LINKS:
+    if report.hold_s:
+        report = replace(report, links=tuple(map(_coarse, report.links)))
+    elif len(report.links) > FEW_LINKS:
         report = replace(report, links=tuple(map(_without_up_reason, report.links)))
     for candidate in _shortened(report):
         if len(encoded := encode(candidate)) <= MAX_PAYLOAD:
@@ -175,6 +177,16 @@ def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
 def _without_up_reason(link: messages.Link) -> messages.Link:
     """Drop the `reason` of a link that is up. For such a link, the text adds nothing to the measurements."""
     return replace(link, reason="") if link.state is LinkState.UP else link
+
+
+def _coarse(link: messages.Link) -> messages.Link:
+    """Drop the digits that a calm node need not send. They are noise, which compression cannot shrink."""
+    return replace(
+        _without_up_reason(link),
+        rtt_s=link.rtt_s and float(f"{link.rtt_s:.3g}"),
+        jitter_s=link.jitter_s and float(f"{link.jitter_s:.2g}"),
+        proven_s=_rounded(link.proven_s, 1),
+    )
 
 
 def _shortened(report: Report) -> Iterator[Report]:
@@ -237,8 +249,10 @@ class ReportSchedule:
         # The remaining byte budget for extra reports about load changes.
         self._budget_bytes = _EXTRA_BYTES
 
-    def poll(self, base_s: float, system: System, etcd: Etcd | None, now: float) -> float | None:
-        """If a report is due now, return the maximum time until the next report. Otherwise return None.
+    def poll(
+        self, base_s: float, system: System, etcd: Etcd | None, now: float, *, force: bool = False
+    ) -> float | None:
+        """If a report is due now or forced, return the maximum time until the next report. Otherwise return None.
 
         The caller must put the returned time into the report. Call this method every `base_s` seconds.
         """
@@ -246,7 +260,7 @@ class ReportSchedule:
         threshold = max(_SIGNIFICANT_TASKS, _SIGNIFICANT_PER_CORE * system.cores, _SIGNIFICANT_SHARE * self._active)
         if change >= threshold:
             self._load_full_rate_until = now + _FULL_RATE_S
-        if _quorum_fields(etcd) != _quorum_fields(self._etcd):
+        if quorum_fields(etcd) != quorum_fields(self._etcd):
             self._etcd_full_rate_until = now + _FULL_RATE_S
         # Report at the shortest interval after a change in etcd or in the load. For a load change, the byte budget must
         # cover two reports, because this report commits the agent to sending the next one after `base_s`.
@@ -255,7 +269,7 @@ class ReportSchedule:
         )
         until_next = base_s if full_rate else report_interval(base_s, self._bytes)
         # This method is called only every `base_s` seconds. Choose the call that is closest to the report's due time.
-        if now + base_s / 2 < self._sent_at + min(until_next, self._announced_s):
+        if not force and now + base_s / 2 < self._sent_at + min(until_next, self._announced_s):
             return None
         self._announced_s = until_next
         return until_next
@@ -266,11 +280,11 @@ class ReportSchedule:
         self._sent_at, self._bytes, self._active, self._etcd = now, size, system.active_mean or 0.0, etcd
 
 
-def _quorum_fields(etcd: Etcd | None) -> tuple[object, ...] | None:
+def quorum_fields(etcd: Etcd | None) -> tuple[object, ...] | None:
     """Return the etcd fields that the controller uses to judge quorum."""
     if etcd is None:
         return None
-    return etcd.answering, etcd.leader_id, etcd.term, etcd.read_error, etcd.alarms, len(etcd.members)
+    return etcd.answering, etcd.fault, etcd.leader_id, etcd.term, etcd.read_error, etcd.alarms, len(etcd.members)
 
 
 class LinkEventFilter:

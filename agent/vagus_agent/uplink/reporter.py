@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -27,9 +26,11 @@ from vagus_agent.links.prober import Prober, is_cpu_starved
 from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.overlay.watch import TailscaleWatch
+from vagus_agent.schedule import ticks
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
+from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
 from vagus_agent.uplink.channel import BrokerSession, UplinkChannel
 from vagus_agent.uplink.claim_guard import ClaimGuard
 from vagus_agent.uplink.controllers import ControllerTracker
@@ -72,7 +73,7 @@ class ReportSources:
 class Reporter:
     """Collects this node's state once per report interval, and publishes a report whenever one is due.
 
-    `show_status` and `tick` are called in every interval, even if no report is due.
+    `tick` is called in every interval, and `show_status` whenever all metrics are read.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class Reporter:
         self._tick = tick
         self._boot_id = boot_id()
         self._seq = 0
-        self._schedule = report.ReportSchedule()
+        self._batcher = ReportBatcher()
         self._clock_jumps = ClockJumpDetector()
 
     def reconfigure(self, config: Config) -> None:
@@ -112,32 +113,61 @@ class Reporter:
         self._uplink.publish_retained("presence", encode(replace(presence, refused=self._sources.claims.refused)))
 
     async def run(self) -> None:
-        sources = self._sources
-        due = monotonic()
+        sources, timer = self._sources, ticks.Wakeup()
+        system: System | None = None
         while True:
-            system = await sources.system.collect(monotonic())
             now = monotonic()
-            self._health.check_hanging_sources(system)
-            unwritten = sources.saver.write_problem(now)
-            self._health.check_write_errors(unwritten)
-            if jump := self._clock_jumps.check(*read_clocks()):
-                self._events.publish(EventKind.AGENT, jump, logging.WARNING)
             base_s = base_interval_s(
                 self._config, self._settings.report_settings.interval_s, sources.controllers.session
             )
-            sources.prober.set_starved(is_cpu_starved(system))
             etcd = self._update_etcd(now)
-            if (interval := self._schedule.poll(base_s, system, etcd, now)) is not None:
-                self._seq += 1
-                size = self._publish(self._build(interval, system, etcd, unwritten, now), now)
-                self._schedule.record_sent(size, system, etcd, now)
-            self._show_status()
-            self._health.check_rejected_datagrams(sources.prober.rejected)
-            self._look_for_leader()
+            self._batcher.observe(sources.controllers.calm_load(), sources.links.all, etcd, self._snapshot(), now)
+            load = sources.system.read_load(system, now) if system and self._batcher.is_holding(now) else None
+            if system is None or load is None:
+                system = await sources.system.collect(now)
+                self._report(base_s, system)
+            elif is_cpu_starved(load) != is_cpu_starved(system) or not self._batcher.hold(load, now):
+                system = replace(await sources.system.collect(now), active_mean=load.active_mean)
+                self._report(base_s, system)
             self._tick()
-            due = max(due + base_s, now)
+            # Rates over a very short time would be noise, so skip a tick that is about to come.
+            due = ticks.next_tick(base_s, now + base_s / 4)
             sources.system.schedule_samples(due, base_s)
-            await asyncio.sleep(due - monotonic())
+            await timer.wait_until(due)
+
+    def _snapshot(self) -> object:
+        """Return the state whose changes a calm node reports at once, other than its load, probes and etcd."""
+        sources = self._sources
+        tailscale = sources.tailscale.status
+        return (
+            self._events.seq,
+            self._settings.report_settings,
+            sources.controllers.changes,
+            sources.selector.term,
+            sources.link_reporter.context(),
+            sources.kubernetes.latest,
+            sources.access.report,
+            tailscale and replace(tailscale, key_expires_s=None),
+        )
+
+    def _report(self, base_s: float, system: System) -> None:
+        """Check the node's health, and publish a report if one is due."""
+        sources, now = self._sources, monotonic()
+        self._health.check_hanging_sources(system)
+        unwritten = sources.saver.write_problem(now)
+        self._health.check_write_errors(unwritten)
+        if jump := self._clock_jumps.check(*read_clocks()):
+            self._events.publish(EventKind.AGENT, jump, logging.WARNING)
+        sources.prober.set_starved(is_cpu_starved(system))
+        etcd = sources.etcd.latest(now) if sources.etcd is not None else None
+        fixed = self._settings.has_report_interval or not sources.system.counts_tasks
+        if timing := self._batcher.plan(base_s, system, etcd, now, fixed=fixed):
+            self._seq += 1
+            size = self._publish(self._build(timing, system, etcd, unwritten, now), now)
+            self._batcher.record_sent(size, system, etcd, now)
+        self._show_status()
+        self._health.check_rejected_datagrams(sources.prober.rejected)
+        self._look_for_leader()
 
     def _update_etcd(self, now: float) -> Etcd | None:
         """Return the latest state of the local etcd member.
@@ -153,7 +183,7 @@ class Reporter:
         return member
 
     def _build(
-        self, interval: float, system: System, etcd: Etcd | None, unwritten: Unwritten | None, now: float
+        self, timing: ReportTiming, system: System, etcd: Etcd | None, unwritten: Unwritten | None, now: float
     ) -> Report:
         sources = self._sources
         return Report(
@@ -162,7 +192,9 @@ class Reporter:
             session=self._session,
             seq=self._seq,
             boot_id=self._boot_id,
-            interval_s=interval,
+            interval_s=timing.interval_s,
+            hold_s=timing.hold_s,
+            samples=timing.samples,
             lag_s=sources.prober.pop_worst_lag(),
             system=system,
             links=tuple(sources.link_reporter.describe(link, now) for link in sources.links.all),
@@ -191,8 +223,11 @@ class Reporter:
         # The list of Kubernetes Nodes is added to a report only rarely. Leave it out of the returned size, so that it
         # does not delay the next report.
         nodes = sources.kubernetes.pop_update(now)
-        compress = len(sources.links.all) > report.FEW_LINKS and sources.controllers.allows_compression()
-        self._uplink.publish_report(payload if nodes is None else report.with_nodes(payload, nodes), compress=compress)
+        calm = self._batcher.is_calm(now)
+        compress = (calm or len(sources.links.all) > report.FEW_LINKS) and sources.controllers.allows_compression()
+        self._uplink.publish_report(
+            payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm
+        )
         sources.link_reporter.mark_reported()
         return len(payload)
 

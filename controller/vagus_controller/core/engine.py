@@ -541,6 +541,7 @@ class Engine:
             mode=self.config.failover.mode,
             paced=True,
             expands=True,
+            calm_load=self.load.calm_load,
         )
         return topics.controller(self.config.fleet, self.config.name), encode(presence)
 

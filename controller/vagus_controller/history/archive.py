@@ -241,7 +241,11 @@ class Archive:
         for at in range(first, second + 1):
             for name in self._groups[at % _SAMPLE_GROUPS]:
                 state = nodes.get(name)
-                if state is None or state.report_at is None or state.report_at == self._reported.get(name):
+                if state is None or state.report_at is None:
+                    continue
+                # A calm node reports once per sample. A report that is a moment late must not leave a gap in a chart.
+                is_held = state.hold_s > 0 and now - state.report_at < state.interval_s + state.base_interval_s
+                if state.report_at == self._reported.get(name) and not is_held:
                     continue
                 self._reported[name] = state.report_at
                 self._queue.append(_QueuedReport(name, at, state.payload, state.observed))

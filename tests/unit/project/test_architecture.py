@@ -328,7 +328,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
     *within(f"{AGENT}.unprotected", "peers findings"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
-    *within(f"{AGENT}.uplink", "backlog claims report roster"),
+    *within(f"{AGENT}.uplink", "backlog batching claims report roster"),
     *within(f"{AGENT}.diagnostics", "model checks schedule silence volume"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),

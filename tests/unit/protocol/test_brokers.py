@@ -232,3 +232,13 @@ def test_outage_is_long_only_if_no_stable_session_interrupts_it() -> None:
     rotation.on_connected(200.0, 0, 1.0)
     rotation.on_lost(200.0 + STABLE_S, 1.0)
     assert not rotation.is_outage_long(200.0 + STABLE_S)
+
+
+def test_calm_client_pings_only_with_its_reports_but_finds_a_silent_broker_at_its_next_event() -> None:
+    watchdog = BrokerWatchdog(0.0)
+    assert watchdog.on_published(10.0, calm=True)
+    watchdog.on_received(10.1)
+    assert watchdog.deadline() > 20.0
+    assert watchdog.check(15.0) is None
+    assert watchdog.on_published(15.0, calm=False)
+    assert watchdog.check(15.1 + PING_WAIT_S) == "silent"

@@ -44,6 +44,7 @@ from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSee
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import ClaimCode, Event, EventKind, Observed, Presence, Report
+from vagus_protocol.usability import ALIVE
 
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]
 Pair = tuple[str, str]
@@ -204,7 +205,7 @@ class Fleet:
         state.dropped_events = report.dropped_events
         self._store_report(state, report, payload, now)
         state.set_reference(report)
-        self._min_interval_s = min(self._min_interval_s, state.interval_s)
+        self._min_interval_s = min(self._min_interval_s, state.base_interval_s)
         self.max_interval_s = max(self.max_interval_s, state.interval_s)
         peers: dict[str, tuple[str, ...]] = {}
         for link in report.links:
@@ -243,6 +244,7 @@ class Fleet:
             # An offline message (an MQTT last will or a clean shutdown) may omit the node's paths and peers. Keep the
             # paths and peers from the online message.
             state.presence = replace(previous, session=presence.session, online=False, reason=presence.reason)
+            state.end_hold(now)
         state.presence_at = now
         self._update_clones(previous, state.presence)
         self._mark_dirty(state.name)
@@ -287,6 +289,11 @@ class Fleet:
             return tuple(notices)
         links = tuple(link for link in event.links if link.peer == event.peer)
         state._events[event.peer] = (event.seq, at, links)
+        peer = self._nodes.get(event.peer)
+        if peer is not None and peer.runs_etcd and state.runs_etcd and all(link.state not in ALIVE for link in links):
+            # etcd members probe each other often, so a live peer reports this outage too. A dead one must not keep
+            # its vote until its next calm report is due.
+            peer.end_hold(now)
         if state.offers(event.peer) is None:
             state.known_peers[event.peer] = tuple(link.path for link in links)
             self._update_topology(state)
@@ -340,10 +347,11 @@ class Fleet:
         return DEFAULT_INTERVAL_S if state is None else state.interval_s
 
     def late_after(self, state: NodeState) -> float:
-        return self.config.liveness.late_intervals * state.interval_s
+        return self.config.liveness.late_intervals * state.base_interval_s + state.hold_s
 
     def silent_after(self, state: NodeState) -> float:
-        return self.config.liveness.silent_intervals * state.interval_s
+        # Calm nodes that fail together become late up to one hold apart. The second hold waits for all of them.
+        return self.config.liveness.silent_intervals * state.base_interval_s + 2 * state.hold_s
 
     def is_fresh(self, state: NodeState, now: float) -> bool:
         """Return whether the node's latest report is recent and its agent has not shut down since."""

@@ -43,12 +43,14 @@ class NodeState:
         "_reference",
         "_report",
         "away_s",
+        "base_interval_s",
         "boot_id",
         "copies",
         "dropped_events",
         "duplicates",
         "event_seq",
         "first_seen",
+        "hold_s",
         "interval_s",
         "known_peers",
         "lost_reports",
@@ -113,8 +115,10 @@ class NodeState:
         # The last report that changed more than just measurements. Each new report is compared with this one to detect
         # changes.
         self._reference: Report | None = None
-        # Seconds between the node's reports.
-        self.interval_s = DEFAULT_INTERVAL_S
+        # Seconds between the node's reports, as announced, and while the node is not calm.
+        self.interval_s = self.base_interval_s = DEFAULT_INTERVAL_S
+        # The extra seconds that the next report may take, because the node is calm.
+        self.hold_s = 0.0
         # The links in the latest report, by (peer, path). This index is built on first use.
         self._index: dict[tuple[str, str], Link] | None = None
         # The link events that are newer than the latest report, by peer. Each value is (sequence number, time, links).
@@ -215,6 +219,9 @@ class NodeState:
         self.payload = payload
         self._report = None if payload else report
         self.report_at = now
+        self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
+        self.hold_s = min(report.hold_s, self.interval_s - _MIN_INTERVAL_S)
+        self.base_interval_s = self.interval_s - self.hold_s
         self.oom.observe(report, now)
         if self.duplicates is not None:
             self.duplicates.sent_last = False
@@ -227,7 +234,11 @@ class NodeState:
     def set_reference(self, report: Report) -> None:
         """Remember `report`, so that `only_metrics_changed` can compare later reports with it."""
         self._reference = report
-        self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
+
+    def end_hold(self, at: float) -> None:
+        """Expect a report from the time `at`, because something has happened that a calm node would report."""
+        if self.report_at is not None:
+            self.hold_s = min(self.hold_s, max(at - self.report_at - self.base_interval_s, 0.0))
 
     def only_metrics_changed(self, report: Report) -> bool:
         """Return whether `report` differs only in its measurements from the report last given to `set_reference`."""

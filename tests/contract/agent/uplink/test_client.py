@@ -230,6 +230,7 @@ def test_unacknowledged_events_are_sent_to_the_next_broker_when_the_first_freeze
         UplinkHarness(local_broker(first.port), local_broker(second.port)) as agent,
     ):
         assert agent.wait_for_session().index == 0
+        agent.call(lambda: agent.uplink.publish_report(b"a report", calm=True))
         time.sleep(0.3)
         first.freeze()
         frozen = time.monotonic()

@@ -74,7 +74,8 @@ def missing_proof(
     missing = []
     for index, seen in enumerate(ends):
         if seen is None:
-            if not _proves_both_ends(ends[1 - index], now, within_s):
+            other = fleet.nodes.get(pair[1 - index])
+            if other is None or not _proves_both_ends(ends[1 - index], now, within_s + other.hold_s):
                 missing.append(_explain_absence(fleet, pair, path, index, now))
         elif seen.link.state in (LinkState.DOWN, LinkState.SUSPECT):
             missing.append(MissingProof(index, ProofGap.NOT_UP))

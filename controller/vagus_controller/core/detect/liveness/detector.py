@@ -138,7 +138,7 @@ def reply_age(witness: NodeState, seen: LinkSeen, now: float) -> float | None:
     if seen.link.proven_s is None:
         return None
     age = seen.link.proven_s + (now - seen.at)
-    within = _REACHED_WITHIN_S + 2 * (witness.probe_interval_s(seen.link.path, seen.link) or 0.0)
+    within = _REACHED_WITHIN_S + witness.hold_s + 2 * (witness.probe_interval_s(seen.link.path, seen.link) or 0.0)
     return age if age <= within else None
 
 
@@ -146,9 +146,10 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
     """Return how many seconds to wait for a silent node before judging it by its peers' probes.
 
     The longest wait is the configured silence timeout. Each site that cannot reach the node on any path shortens the
-    wait. The shortest wait is the time after which a report counts as late.
+    wait. The shortest wait is the time after which a report counts as late, plus a second hold (see `silent_after`).
     """
-    min_s, max_s = fleet.late_after(state) * fleet.timeout_factor, fleet.silent_after(state) * fleet.timeout_factor
+    min_s = (fleet.late_after(state) + state.hold_s) * fleet.timeout_factor
+    max_s = fleet.silent_after(state) * fleet.timeout_factor
     if state.lost_connection:
         # The broker has announced that the node's connection broke, by publishing the node's MQTT last will. The node
         # may still be alive, but there is no point in a long wait for its report.

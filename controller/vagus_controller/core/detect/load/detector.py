@@ -9,6 +9,8 @@ A sample is the number of running or blocked tasks. It comes from the first of t
 - the number of tasks at the time of the report;
 - load1, the one-minute load average, from which `load1.py` derives the number of tasks.
 
+A calm node reports less often, and each report then also carries the samples since the previous one.
+
 Some blocked tasks wait for neither a core nor a disk, and appear only in load1. These tasks are included in the sample
 once three consecutive updates of load1 have shown them.
 
@@ -39,13 +41,11 @@ from vagus_controller.core.detect.verdict import LoadFacts, Verdict, next_verdic
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
+from vagus_protocol.load import MIN_CORES
 from vagus_protocol.messages import Report, System
 
 # Upper limit for a load sample, in tasks per core. The limit prevents overflows when a report contains absurd values.
 _MAX_LEVEL: Final = 1e6
-# Load per core is computed as if every machine had at least this many cores, because a few tasks at once are harmless
-# even on a single core. With the default threshold of 1.4 per core, every machine then tolerates about 4.5 extra tasks.
-_MIN_CORES: Final = 3.2
 # The number of cores in a Raspberry Pi. A machine with more cores gets a higher spike threshold while its load looks
 # like a parallel software build. On a Pi or a smaller machine, the higher threshold would hide small but real spikes.
 _PI_CORES: Final = 4
@@ -228,6 +228,12 @@ class LoadDetector:
         for series in self._series.values():
             series.surge.reconfigure(config.load)
 
+    @property
+    def calm_load(self) -> float:
+        """The load per core up to which no sample counts towards a spike, on any node."""
+        limits = (each.limits.get("load_per_core", math.inf) for each in self._config.thresholds)
+        return min((self._config.load.enter_per_core, *limits))
+
     def pop_updates(self) -> list[Verdict]:
         """Return the load verdicts that changed since the last call."""
         updates, self._updates = self._updates, []
@@ -264,12 +270,23 @@ class LoadDetector:
             series.surge = self._create_surge(node, system)
         previous_at, series.at = series.at, now
         step = 0.0 if previous_at is None else now - previous_at
+        held_s = report.samples[0].age_s if report.samples else 0.0
         rebooted, series.uptime = system.uptime_s < series.uptime, system.uptime_s
-        if previous_at is None or step < 0.0 or step > _GAP_INTERVALS * max(report.interval_s, 1.0) or rebooted:
+        if (
+            previous_at is None
+            or step < 0.0
+            or step - held_s > _GAP_INTERVALS * max(report.interval_s, 1.0)
+            or rebooted
+        ):
             step = 0.0
             series.surge.reset()
             series.load1.reset()
         series.retransmits.update(system, step)
+        for sample in report.samples:
+            if sample.age_s < step:
+                earlier = replace(system, active_mean=sample.active_mean, load1=sample.load1)
+                self._sample(series, node, report, earlier, step - sample.age_s, now - sample.age_s)
+                step = sample.age_s
         active = self._sample(series, node, report, system, step, now)
         if not causes.is_throttled(system):
             series.throttled_at = None
@@ -346,7 +363,7 @@ class LoadDetector:
             tasks = max(_active_tasks(system), min(load1.recent))
         boot_allowance = _BOOT_TASKS_PER_CORE * max(0.0, 1.0 - system.uptime_s / _BOOT_S)
         settings, level = self._settings(node), _level(tasks, system)
-        queued = series.steal.update(system, tasks, surge.average * max(system.cores, _MIN_CORES), step, now)
+        queued = series.steal.update(system, tasks, surge.average * max(system.cores, MIN_CORES), step, now)
         benign = (
             (queued > 0.0 or level > settings.enter_per_core)
             and not surge.active
@@ -409,15 +426,15 @@ def _active_tasks(system: System) -> float:
 
 
 def _level(tasks: float, system: System) -> float:
-    return min(tasks / max(system.cores, _MIN_CORES), _MAX_LEVEL)
+    return min(tasks / max(system.cores, MIN_CORES), _MAX_LEVEL)
 
 
 def _per_core(surge: Surge, system: System) -> tuple[float, float]:
     """Return the current load and the usual load, both in tasks per real core.
 
-    The values in `surge` assume at least `_MIN_CORES` cores, so they are scaled up for a machine with fewer cores.
+    The values in `surge` assume at least `MIN_CORES` cores, so they are scaled up for a machine with fewer cores.
     """
-    scale = max(system.cores, _MIN_CORES) / system.cores
+    scale = max(system.cores, MIN_CORES) / system.cores
     return surge.level * scale, surge.usual * scale
 
 

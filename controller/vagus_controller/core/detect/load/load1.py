@@ -16,8 +16,9 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from vagus_protocol.load import LOAD1_DECAY
+
 UPDATE_S: Final = 5.004
-_DECAY: Final = 1884 / 2048
 # If load1 has not changed for this many seconds, the kernel must have updated it to the same value.
 _UNCHANGED_S: Final = 7.1
 # If load1 changes twice within this many seconds, the system must be computing it continuously. Linux updates load1
@@ -77,7 +78,7 @@ class Load1:
                 # Count only the kernel's updates since the last sample. Any earlier updates left load1 unchanged, so
                 # the number of tasks had not changed yet. Including the earlier updates would distort the result.
                 updates = max(1, round(gap / UPDATE_S))
-                covered_s, decay = updates * UPDATE_S, _DECAY if updates == 1 else _DECAY**updates
+                covered_s, decay = updates * UPDATE_S, LOAD1_DECAY if updates == 1 else LOAD1_DECAY**updates
             tasks = max(0.0, (load1 - previous * decay) / (1.0 - decay))
             self._value, self._updated_at = load1, now
         self.tasks = tasks

@@ -16,7 +16,7 @@ from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import Severity
-from vagus_lab.offline.messages import FleetHarness, event, goodbye, last_will, link, links, presence, report
+from vagus_lab.offline.messages import FleetHarness, event, goodbye, last_will, link, links, member, presence, report
 from vagus_protocol.messages import PathOffer
 
 NODES = ("a", "b", "c", "d", "e")
@@ -601,3 +601,36 @@ def test_healthy_reports_clear_the_state_of_a_node_whatever_messages_came_before
             harness.deliver(report(name, number, session="last", links=links(*harness.peers(name))))
         verdicts = harness.liveness.evaluate(harness.fleet, harness.now)
     assert {verdict.state for verdict in verdicts.values()} == {"fresh"}
+
+
+CALM = {"interval_s": 10.0, "hold_s": 8.0}
+
+
+def test_calm_node_is_fresh_between_its_reports_and_down_within_30_s_of_losing_power() -> None:
+    harness = LivenessHarness("a", "b")
+    harness.report_all(**CALM)
+    harness.run(12.0, "a")
+    assert harness.state("b") == "fresh"
+    harness.run(14.0, "a", links=links("b", state="down"))
+    assert harness.state("b") == "node down"
+
+
+def test_calm_nodes_that_go_silent_together_are_never_blamed_one_by_one() -> None:
+    harness = LivenessHarness(*NODES)
+    for name in NODES:
+        harness.advance(2.0)
+        harness.report(name, **CALM)
+    for _ in range(60):
+        harness.advance(0.5)
+        assert {harness.state(name) for name in NODES} <= {"fresh", "late", "unknown"}
+    assert harness.observer() == "blind"
+
+
+def test_calm_etcd_member_is_missed_without_delay_once_another_member_loses_it() -> None:
+    harness = LivenessHarness("a", "b")
+    harness.report("a", etcd=member("a", "b"), **CALM)
+    harness.report("b", etcd=member("b", "a"), **CALM)
+    harness.advance(1.0)
+    harness.deliver(event("a", "b", *links("b", state="down")))
+    harness.advance(4.5)
+    assert [harness.fleet.is_fresh(harness.fleet.nodes[name], harness.now) for name in "ab"] == [True, False]
