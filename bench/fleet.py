@@ -28,8 +28,8 @@ import psutil
 
 import frr
 import table
-from footprint import DAY_S, read_usage
 from until import until
+from usage import DAY_S, read_usage
 from vagus_lab.fleet import SHARED_KERNEL, HistorySince, fleet
 from vagus_lab.harness import HostSpec, Lab, TcpStream, UdpStream
 from vagus_lab.tailscale.reference import K3S_TIMERS, ReferenceLab
