@@ -164,6 +164,16 @@ def stat_with_tasks(running: int, blocked: int) -> str:
     )
 
 
+def test_reading_only_the_load_keeps_the_other_metrics(host: FakeHost) -> None:
+    probe = host.make_probe()
+    full = probe.read(100.0)
+    host.write("proc/stat", stat_with_tasks(3, 1))
+    host.write("proc/loadavg", "7.00 1.00 1.00 1/100 1")
+    load = probe.read_load(full, 102.0)
+    assert load is not None
+    assert (load.active_mean, load.runnable, load.load1, load.disks) == (3.0, 2, 7.0, full.disks)
+
+
 def test_mean_task_count_includes_samples_between_reports(host: FakeHost) -> None:
     probe = host.make_probe()
     assert probe.read(100.0).active_mean == 28.0

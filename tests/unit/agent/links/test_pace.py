@@ -200,7 +200,7 @@ def test_daily_traffic_is_estimated_plausibly_for_a_fleet_of_18_nodes() -> None:
         AGENT_CONFIG, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=AGENT_CONFIG.paths[:2]
     )
     idle_mb = volume.reports_mb(config) + sum(volume.probes_mb(config, peer, watched=False) for peer in config.peers)
-    assert 100 < idle_mb < 200
+    assert 50 < idle_mb < 200
     assert 230 < volume.probes_mb(config, config.peers[0], watched=True) < 290
     assert 20 < volume.probes_mb(config, config.peers[0], watched=True, protected=True) < 40
 

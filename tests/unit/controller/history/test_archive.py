@@ -81,6 +81,16 @@ def test_restart_loses_no_samples_and_crash_only_the_last_minute(make_harness: H
     assert hours == [pytest.approx((1750 * 1.0 + 1850 * 2.0) / 3600, abs=0.02)]
 
 
+def test_calm_node_leaves_no_gap_in_charts_until_it_stops_reporting(make_harness: HarnessFactory) -> None:
+    harness = make_harness("a")
+    harness.nodes = ()
+    for seconds in (11, 9) * 3:
+        harness.report("a", interval_s=10.0, hold_s=8.0)
+        harness.run(seconds)
+    harness.run(30)
+    assert harness.loads(START, START + 90, 10) == [1.0] * 7 + [None] * 2
+
+
 def test_days_of_downtime_appear_as_a_gap_in_charts(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(1750)
