@@ -414,7 +414,8 @@ class Agent:
             protected=lambda: self._copies.protected,
             on_tailscale_surge=self._tailscale.check_soon,
             on_traffic=self._on_traffic,
-            on_tick=self._copies.check_conditions,
+            on_news=partial(self._ports.scan_timer.hurry, 0.0),
+            on_adapted=self._copies.check_conditions,
         )
         self._failover = FailoverDriver(
             config,
@@ -526,6 +527,7 @@ class Agent:
         for timer in (
             self._tailscale.timer,
             self._copies.timer,
+            self._steering.timer,
             self._ports.scan_timer,
             self._unprotected.timer,
             self._failover.route_check_timer,

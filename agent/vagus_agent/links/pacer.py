@@ -13,12 +13,15 @@ from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.links.udp import ProbeSockets
-from vagus_agent.schedule import periods
+from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
 
 
 class ManagedTunnels(Protocol):
     """The methods of `WireGuardService` that are called after each traffic poll."""
+
+    @property
+    def is_changing(self) -> bool: ...
 
     def set_traffic(self, carriers: Mapping[str, str]) -> None: ...
 
@@ -32,7 +35,8 @@ class ProbePacer:
     whether probe intervals may vary, and `protected()` the peers whose current path is covered by packet copies.
     `on_tailscale_surge` is called when the traffic on Tailscale's interface rises sharply. The callback should query
     tailscaled, because only tailscaled knows which peer the traffic belongs to. `on_traffic` is called regularly while
-    any peer has traffic, and whenever there are signs of new traffic. `on_tick` is called every second or two.
+    any peer has traffic, `on_news` when a connection may have opened or closed, and `on_adapted` after the probe
+    intervals were adapted.
     """
 
     def __init__(
@@ -49,7 +53,8 @@ class ProbePacer:
         protected: Callable[[], Collection[str]],
         on_tailscale_surge: Callable[[], None],
         on_traffic: Callable[[], None],
-        on_tick: Callable[[], None],
+        on_news: Callable[[], None],
+        on_adapted: Callable[[], None],
     ) -> None:
         self._config = config
         self._prober = prober
@@ -63,7 +68,8 @@ class ProbePacer:
         self._on_tailscale_surge = on_tailscale_surge
         self._ranking = PeerRanking()
         self._on_traffic = on_traffic
-        self._on_tick = on_tick
+        self._on_news = on_news
+        self._on_adapted = on_adapted
         self._polled_at = monotonic()
         self.timer = JobTimer()
 
@@ -71,20 +77,27 @@ class ProbePacer:
         self._config = config
 
     async def run(self) -> None:
-        active = True
+        active, adapted_at = True, monotonic()
         while True:
             await self.timer.wait(periods.TRAFFIC_GLANCE, active=active)
-            has_news = self._traffic.glance(self._links.carriers(), monotonic()) or self._has_exposed_peers()
-            active = has_news or any(link.in_use for link in self._links.all)
+            now, exposed = monotonic(), self._has_exposed_peers()
+            if has_news := self._traffic.glance(self._links.carriers(), now):
+                self._on_news()
             poll_s = periods.TRAFFIC_POLL.active_s if active else periods.TRAFFIC_POLL.calm_s
-            if has_news or self.timer.is_hurried or monotonic() - self._polled_at > poll_s:
+            if has_news or exposed or self.timer.is_hurried or now - self._polled_at > poll_s:
                 await self.poll()
-            else:
+            elif active or self._has_lively_links() or ticks.is_due(periods.CALM_PACE_S, adapted_at, now):
                 self._follow_tunnels()
                 self.apply()
-            if active:
+            else:
+                continue
+            adapted_at = now
+            if active := exposed or any(link.in_use for link in self._links.all):
                 self._on_traffic()
-            self._on_tick()
+            self._on_adapted()
+
+    def _has_lively_links(self) -> bool:
+        return self._tunnels.is_changing or any(link.in_use or link.wide_lost for link in self._links.all)
 
     def _has_exposed_peers(self) -> bool:
         """Return whether a peer has no packet copies, so that only fast probes would protect its new traffic."""

@@ -113,8 +113,8 @@ class TailscaleWatch:
             listings = self._peer_list.update(config, self.status, connections, monotonic())
             self._on_listings(settings.path, listings)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
-            await self._on_peers(settings.path, carried, subnets)
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
+            await self._on_peers(settings.path, carried, subnets)
             if before is not None:
                 self._report_changes(before, self.status)
             self.timer.clear()

@@ -11,12 +11,14 @@ from typing import Final
 
 from msgspec import structs
 
-from vagus_agent.config import Config, Network, Peer
+from vagus_agent.config import Config, Network, Peer, SteeringConfig
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import EVENTS_LOST, ROUTE_CHANGED, InterfaceState, Kernel, SteeringError
 from vagus_agent.routing import layout
 from vagus_agent.routing.layout import OVERRIDE_METRIC, WantedRoutes
 from vagus_agent.routing.new_address import rules_for_new_address
+from vagus_agent.schedule import periods
+from vagus_agent.schedule.timer import JobTimer
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,7 @@ class Steering:
         self._log = log
         self._lock = asyncio.Lock()
         self._requested = asyncio.Event()
+        self.timer = JobTimer()
         self._has_read_kernel = False
         self._overrides: dict[str, str] = {}
         # The last seen state of each path's interface.
@@ -189,8 +192,7 @@ class Steering:
         `on_interfaces` is called at the start and whenever the interfaces change. `on_event` is called when another
         program changes an interface, address, rule or route.
         """
-        wakeup = asyncio.Event()
-        listener = asyncio.create_task(self._listen(wakeup, on_event))
+        listener = asyncio.create_task(self._listen(on_event))
         reported: Interfaces | None = None
         try:
             await self._requested.wait()
@@ -203,26 +205,30 @@ class Steering:
                     on_interfaces(reported)
                 if outcome.drift or _reportable_fields(outcome) != _reportable_fields(before):
                     on_outcome(outcome)
-                try:
-                    async with asyncio.timeout(self._config.steering.recheck_s):
-                        await wakeup.wait()
-                except TimeoutError:
-                    continue
-                await asyncio.sleep(_DEBOUNCE_S)
-                wakeup.clear()
+                if await self.timer.wait(self._recheck_period, active=bool(outcome.failed or outcome.missing)):
+                    await asyncio.sleep(_DEBOUNCE_S)
+                self.timer.clear()
         finally:
             listener.cancel()
 
-    async def _listen(self, wakeup: asyncio.Event, on_event: Callable[[], None]) -> None:
+    @property
+    def _recheck_period(self) -> periods.Period:
+        """A calm node checks less often, unless the user has changed `recheck_s`."""
+        seconds = self._config.steering.recheck_s
+        return periods.Period(seconds, periods.CALM_RECHECK_S if seconds == SteeringConfig().recheck_s else seconds)
+
+    async def _listen(self, on_event: Callable[[], None]) -> None:
         while True:
             try:
                 async for event in self._kernel.events():
                     self._log.debug("%s", event)
                     self._stray_scan_due |= event in (ROUTE_CHANGED, EVENTS_LOST)
-                    wakeup.set()
+                    self.timer.hurry()
+                    self.timer.wake()
                     on_event()
             except SteeringError as error:
                 self._log.warning("%s; falling back to polling every %g s", error, self._config.steering.recheck_s)
+            self.timer.hurry()
             await asyncio.sleep(self._config.steering.recheck_s)
 
     async def _reconcile(

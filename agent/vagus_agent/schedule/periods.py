@@ -35,8 +35,10 @@ DISK_CHECK_S: Final = 14.0
 
 # --- traffic and tunnels ---------------------------------------------------------------------------------------------
 
-# Look at the kernel's totals for signs of new traffic, and adapt the probe intervals.
+# Look at the kernel's totals for signs of new traffic.
 TRAFFIC_GLANCE: Final = Period(1.0, 2.0)
+# Adapt the probe intervals and check the conditions for copies. While anything happens, each glance does so.
+CALM_PACE_S: Final = 10.0
 # Find the peers with traffic although there was no such sign. The active period applies while any peer has traffic.
 TRAFFIC_POLL: Final = Period(5.0, 30.0)
 # Read the counters of packet copies, and update the delays in their rules.
@@ -46,7 +48,7 @@ TUNNEL_READ: Final = Period(1.0, 10.0)
 RELAY_READ: Final = Period(1.0, 4.0)
 UNMANAGED_TUNNEL_READ: Final = Period(30.0, 30.0)
 # Check this machine's addresses and the peers' configured endpoints.
-TUNNEL_SURVEY: Final = Period(15.0, 60.0)
+TUNNEL_SURVEY: Final = Period(15.0, 120.0)
 FAILING_TUNNEL_SURVEY_S: Final = 5.0
 # Save the endpoints if they have changed. The period is long to limit SD card wear.
 TUNNEL_SAVE_S: Final = 30.0
@@ -62,6 +64,8 @@ ACCESS_RULES_S: Final = 15.0
 
 # Subscribe again to events that are unavailable.
 RESUBSCRIBE_S: Final = 10.0
+# Check all routes and rules while the kernel announces no change and no peer has traffic.
+CALM_RECHECK_S: Final = 180.0
 # Check the service addresses and the tunnels' interfaces, and retry the repairs that failed.
 RESTORE: Final = Period(10.0, 120.0)
 # See whether a route check, or a search for a link's obstacles, is due.

@@ -42,6 +42,11 @@ class WireGuardService:
     def timers(self) -> list[JobTimer]:
         return [reconciler.timer for reconciler in self._paths.values()]
 
+    @property
+    def is_changing(self) -> bool:
+        """Return whether an endpoint may have changed recently."""
+        return any(timer.is_hurried for timer in self.timers)
+
     def survey_now(self) -> None:
         for reconciler in self._paths.values():
             reconciler.survey_now()

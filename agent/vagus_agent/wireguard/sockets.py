@@ -13,6 +13,7 @@ import struct
 from array import array
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
@@ -27,6 +28,10 @@ _MAX_BYTES: Final = 60 + _UDP.size + MAX_PACKET
 _BATCH: Final = 32
 
 
+# The same few addresses occur in every ping, and parsing them costs more than the system calls.
+_parse_address: Final = lru_cache(maxsize=256)(ip_address)
+
+
 def source_for(address: Address, mark: int) -> Address | None:
     """Return the source address that the kernel would use for a packet to `address` with the fwmark `mark`.
 
@@ -36,7 +41,7 @@ def source_for(address: Address, mark: int) -> Address | None:
         with socket.socket(_FAMILIES[address.version], socket.SOCK_DGRAM) as lookup:
             lookup.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
             lookup.connect((str(address), 9))
-            return ip_address(lookup.getsockname()[0])
+            return _parse_address(lookup.getsockname()[0])
     except OSError:
         return None
 
@@ -118,5 +123,5 @@ class PingSockets:
                 local, packet = packet[16:20], packet[4 * (packet[0] & 0xF) :]
             else:
                 local = options[0][2][:16]
-            source = Endpoint(ip_address(sender[0]), int.from_bytes(packet[:2]))
-            self._on_datagram(packet[_UDP.size :], source, ip_address(local))
+            source = Endpoint(_parse_address(sender[0]), int.from_bytes(packet[:2]))
+            self._on_datagram(packet[_UDP.size :], source, _parse_address(local))
