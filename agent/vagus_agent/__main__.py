@@ -13,18 +13,12 @@ from vagus_protocol import __version__
 from vagus_runtime import lazy
 
 # The agent's libraries import the modules below, but the agent rarely or never uses them. Each module is therefore
-# loaded only on first use. This saves 3 MB of memory, or 4 MB on a node with etcd (measured by bench/footprint).
+# loaded only on first use.
 lazy.postpone(
     "urllib.request",  # paho imports it for proxies; it pulls in http and email
-    "pyroute2.netlink.rtnl.tcmsg.sched_",  # pyroute2's traffic control modules
-    "pyroute2.netlink.rtnl.tcmsg.cls_",
-    "ctypes.util",  # pyroute2 imports it; it pulls in shutil
     "bz2",  # netfilter/host.py imports shutil, which checks whether bz2 and lzma are available
     "lzma",
-    "difflib",  # pyroute2 imports it through unittest
-    "multiprocessing.reduction",  # pyroute2 imports it for child processes
-    "pickle",  # pyroute2 and grpc import it
-    "pyroute2.netlink.diag.ss2",  # a command-line tool in pyroute2
+    "pickle",  # grpc imports it
     "msgspec.inspect",
     "msgspec.toml",
     "msgspec.yaml",
@@ -34,6 +28,8 @@ lazy.postpone(
     "google.protobuf.text_",
     "calendar",  # protobuf imports it for dates
 )
+# pyroute2's `__init__` imports every netlink protocol, which takes 5 MB. The agent needs only the routing rules.
+lazy.postpone_init("pyroute2")
 
 from vagus_agent.config import Config  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402

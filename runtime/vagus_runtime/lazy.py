@@ -8,9 +8,37 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import LazyLoader
 from types import ModuleType
+
+
+class _LazyInitLoader(SourceFileLoader):
+    """Runs a package's `__init__.py` only when one of the names that it defines is needed."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        def load_and_get(name: str) -> object:
+            # `from package import submodule` first looks for an attribute, and imports the submodule if there is none.
+            if PathFinder.find_spec(f"{module.__name__}.{name}", module.__path__) is not None:
+                raise AttributeError(name)
+            del vars(module)["__getattr__"]
+            SourceFileLoader.exec_module(self, module)
+            return getattr(module, name)
+
+        vars(module)["__getattr__"] = load_and_get
+
+
+class _LazyInitFinder:
+    def __init__(self, package: str) -> None:
+        self._package = package
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path, target) if name == self._package else None
+        if spec is not None and isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _LazyInitLoader(name, spec.loader.path)
+        return spec
 
 
 class _LazyFinder:
@@ -37,3 +65,11 @@ def postpone(*prefixes: str) -> None:
     first use it at the same time.
     """
     sys.meta_path.insert(0, _LazyFinder(prefixes))
+
+
+def postpone_init(package: str) -> None:
+    """Allow importing single modules of `package` without everything that its `__init__.py` imports.
+
+    `postpone` cannot do this, because importing a submodule counts as a use of the package.
+    """
+    sys.meta_path.insert(0, _LazyInitFinder(package))

@@ -14,17 +14,14 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from ipaddress import ip_address
-from math import inf
 from typing import Final
 
 from vagus_agent.cluster.plan import SnatRule
 from vagus_agent.config import Address
-from vagus_agent.kernel import netlink, nfta
+from vagus_agent.kernel import conntrack, nfta
 from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.entries import NatEntry
-from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
+from vagus_agent.kernel.netlink import attribute, nested
 
 TABLE: Final = "vagus-pods"
 
@@ -40,6 +37,9 @@ _GUARDS: Final = {"adopting-in": _PREROUTING, "adopting-out": _OUTPUT}
 _KUBE_MARK: Final = struct.pack("=I", 0x4000)
 _CT_NEW: Final = struct.pack("=I", 8)
 _TCP_FLAGS, _SYN = 13, b"\x02"
+# `translated_connections` stops after this amount of data, which is about 2,000 conntrack entries. It runs twice a
+# minute, and decoding all entries of a busy proxy would take too long.
+_SAMPLE_BYTES: Final = 512 * 1024
 
 
 def installed_rules() -> tuple[str, ...]:
@@ -88,9 +88,8 @@ def translate_to(own: Address) -> bytes:
 
 def _base_chain(table: str, name: str, kind: str, hook: int, priority: int) -> nft.BatchStep:
     hook_attribute = nested(nfta.CHAIN_HOOK, nft.u32(nfta.HOOK_HOOKNUM, hook), nft.u32(nfta.HOOK_PRIORITY, priority))
-    return nft.NEW_CHAIN, attribute(nfta.CHAIN_TABLE, table) + attribute(
-        nfta.CHAIN_NAME, name
-    ) + hook_attribute + attribute(nfta.CHAIN_TYPE, kind)
+    names = attribute(nfta.CHAIN_TABLE, table) + attribute(nfta.CHAIN_NAME, name)
+    return nft.NEW_CHAIN, names + hook_attribute + attribute(nfta.CHAIN_TYPE, kind)
 
 
 def _encode_rule(rule: SnatRule) -> bytes:
@@ -106,36 +105,18 @@ def _encode_rule(rule: SnatRule) -> bytes:
     return nft.rule(TABLE, "translate", match + translate_to(rule.own_address), str(rule))
 
 
-# --- constants for `adopt`, from nfnetlink_conntrack.h, nf_conntrack_common.h and nf_conntrack_tcp.h -----------------
-
-_NEW, _GET, _DELETE = 0x100, 0x101, 0x102
-_ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8
-_ID, _NAT_DESTINATION, _ZONE, _STATUS_MASK = 12, 13, 18, 26
-_SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
-_ESTABLISHED: Final = b"\x03"
-# Conntrack's TCP flags, followed by their mask. The flags permit SACK and turn off the checks of the TCP window. A
-# recreated entry has not seen the handshake, so it does not know the window scale that those checks need.
-_LIBERAL: Final = b"\x0a\x0a"
-
-# `translated_connections` stops after this amount of data, which is about 2,000 conntrack entries. It runs twice a
-# minute, and decoding all entries of a busy proxy would take too long.
-_SAMPLE_BYTES: Final = 512 * 1024
-
-_AddressPort = tuple[bytes, bytes]
-
-
 def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
     """Make TCP connections that are older than the SNAT table survive a move. Return the number of connections.
 
     A connection is adopted if it goes to a peer and its source is translated to this node's address. Its conntrack
     entry is deleted and recreated. Unlike a masqueraded entry, the new entry is not tied to an interface.
     """
-    swaps = [
-        swap
+    connections = [
+        connection
         for version in (4, 6)
-        for swap in _replacement_requests([r for r in rules if r.own_address.version == version])
+        for connection in _connections_to_peers([rule for rule in rules if rule.own_address.version == version])
     ]
-    if not swaps:
+    if not connections:
         return 0
     # A packet may arrive after an entry is deleted and before the new entry exists. The kernel would give this packet
     # another port, or reset the connection. Drop such packets instead, because TCP retransmits them.
@@ -151,13 +132,8 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
         *(_base_chain(table, name, "filter", hook, _GUARD_PRIORITY) for name, hook in _GUARDS.items()),
         *((nft.NEW_RULE, nft.rule(table, name, stray + nft.verdict(nft.DROP))) for name in _GUARDS),
     )
-    adopted = 0
     try:
-        for delete, create in swaps:
-            # Ignore a connection that has ended in the meantime.
-            with suppress(FileNotFoundError, FileExistsError):
-                netlink.request(netlink.NETFILTER, delete, create)
-                adopted += 1
+        return sum(map(conntrack.recreate, connections))
     finally:
         nft.commit(
             nft.INET,
@@ -166,7 +142,6 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
                 for name in _GUARDS
             ),
         )
-    return adopted
 
 
 def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
@@ -174,82 +149,25 @@ def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
 
     The boolean in each pair is True if the connection's destination is translated too (DNAT).
     """
-    for entry in _translated_entries(version, _SAMPLE_BYTES):
-        (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
-        yield NatEntry(*(ip_address(end[0]) for end in (client, seen_as, server))), server != service
+    for connection in conntrack.with_source_nat(version, _SAMPLE_BYTES):
+        if connection.is_established_tcp:
+            yield connection.addresses, connection.is_redirected
 
 
 def published_connections(version: int) -> Iterator[NatEntry]:
     """Yield a sample of the recent TCP and UDP connections whose source and destination are both translated."""
-    for entry in _source_nat_entries(version, _SAMPLE_BYTES):
-        protocol = dict(attributes(dict(attributes(entry[_ORIGINAL]))[2]))[1]
-        if protocol[0] in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
-            (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
-            if server != service:
-                yield NatEntry(*(ip_address(end[0]) for end in (client, seen_as, server)))
+    for connection in conntrack.with_source_nat(version, _SAMPLE_BYTES):
+        if connection.protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP) and connection.is_redirected:
+            yield connection.addresses
 
 
-def _translated_entries(version: int, max_bytes: float = inf) -> Iterator[dict[int, bytes]]:
-    for entry in _source_nat_entries(version, max_bytes):
-        tcp = dict(attributes(dict(attributes(entry.get(_PROTOCOL_INFO, b""))).get(1, b"")))
-        if tcp.get(1) == _ESTABLISHED:
-            yield entry
-
-
-def _source_nat_entries(version: int, max_bytes: float) -> Iterator[dict[int, bytes]]:
-    head = bytes([_FAMILIES[version], 0, 0, 0])
-    translated = nft.u32(_STATUS, _SOURCE_NAT) + nft.u32(_STATUS_MASK, _SOURCE_NAT)
-    for reply in netlink.request(netlink.NETFILTER, netlink.message(_GET, DUMP, head, translated), max_bytes=max_bytes):
-        entry = dict(attributes(reply[4:]))
-        if int.from_bytes(entry[_STATUS]) & _SOURCE_NAT:
-            yield entry
-
-
-def _replacement_requests(rules: Sequence[SnatRule]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield two netlink requests for each connection: one deletes its conntrack entry, and one recreates the entry.
-
-    All `rules` must have the same IP version.
-    """
+def _connections_to_peers(rules: Sequence[SnatRule]) -> Iterator[conntrack.TrackedConnection]:
+    """Yield the open TCP connections that `adopt` applies to. All `rules` must have the same IP version."""
     peers = [rule.network for rule in rules if rule.match == "to"]
     if not peers:
         return
     own = rules[0].own_address
-    head = bytes([_FAMILIES[own.version], 0, 0, 0])
-    for entry in _translated_entries(own.version):
-        (client, service), (server, seen_as) = _parse_tuple(entry[_ORIGINAL]), _parse_tuple(entry[_REPLY])
-        if seen_as[0] != own.packed or not any(ip_address(server[0]) in network for network in peers):
-            continue
-        key = nested(_ORIGINAL, entry[_ORIGINAL]) + (attribute(_ZONE, entry[_ZONE]) if _ZONE in entry else b"")
-        successor = (
-            _encode_tuple(_REPLY, service, client),
-            _encode_nat(_NAT_SOURCE, seen_as),
-            _encode_nat(_NAT_DESTINATION, server) if server != service else b"",
-            nft.u32(_STATUS, _CONFIRMED_AND_ASSURED),
-            *(attribute(kind, entry[kind]) for kind in (_TIMEOUT, _MARK) if kind in entry),
-            nested(
-                _PROTOCOL_INFO, nested(1, attribute(1, _ESTABLISHED), attribute(4, _LIBERAL), attribute(5, _LIBERAL))
-            ),
-        )
-        yield (
-            netlink.message(_DELETE, 0, head, key, attribute(_ID, entry[_ID])),
-            netlink.message(_NEW, CREATE | EXCLUSIVE | ACK, head, key, *successor),
-        )
-
-
-def _parse_tuple(data: bytes) -> tuple[_AddressPort, _AddressPort]:
-    """Return the (address, port) of the source and the destination in a conntrack tuple."""
-    parts = dict(attributes(data))
-    (source, destination), ports = (value for _, value in attributes(parts[1])), dict(attributes(parts[2]))
-    return (source, ports[2]), (destination, ports[3])
-
-
-def _encode_tuple(kind: int, source: _AddressPort, destination: _AddressPort) -> bytes:
-    first = 1 if len(source[0]) == 4 else 3
-    addresses = nested(1, attribute(first, source[0]), attribute(first + 1, destination[0]))
-    ports = attribute(2, source[1]) + attribute(3, destination[1])
-    return nested(kind, addresses, nested(2, attribute(1, bytes([socket.IPPROTO_TCP])), ports))
-
-
-def _encode_nat(kind: int, target: _AddressPort) -> bytes:
-    address, port = target
-    return nested(kind, attribute(1 if len(address) == 4 else 4, address), nested(3, attribute(1, port)))
+    for connection in conntrack.with_source_nat(own.version):
+        _, translated, target = connection.addresses
+        if connection.is_established_tcp and translated == own and any(target in network for network in peers):
+            yield connection

@@ -6,21 +6,38 @@ import errno
 import socket
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from ipaddress import ip_address
-from typing import Any, Final
+from math import inf
+from typing import Final, NamedTuple
 
-from vagus_agent.config import Address
+from vagus_agent.kernel import netlink
 from vagus_agent.kernel.entries import NatEntry
+from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
 
 
 class ConntrackError(Exception):
     """A conntrack operation failed. The message gives the reason."""
 
 
-# The source NAT status bit, from linux/netfilter/nf_conntrack_common.h.
-_IPS_SRC_NAT: Final = 1 << 4
-_FAMILIES: Final = ((socket.AF_INET, "CTA_IP_V4"), (socket.AF_INET6, "CTA_IP_V6"))
+# Constants from linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h and nf_conntrack_tcp.h.
+_NEW, _GET, _DELETE, _GET_STATISTICS = 0x100, 0x101, 0x102, 0x105
+_ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _NAT_SOURCE, _TIMEOUT, _MARK = 1, 2, 3, 4, 6, 7, 8
+_ID, _NAT_DESTINATION, _ZONE, _STATUS_MASK = 12, 13, 18, 26
+_TUPLE_ADDRESSES, _TUPLE_PROTOCOL = 1, 2
+_PROTOCOL_NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
+_INFO_TCP, _TCP_STATE, _TCP_FLAGS_ORIGINAL, _TCP_FLAGS_REPLY = 1, 1, 4, 5
+_NAT_PORTS, _NAT_MIN_PORT = 3, 1
+# These attributes depend on the IP version.
+_SOURCE_ADDRESS: Final = {4: 1, 6: 3}
+_DESTINATION_ADDRESS: Final = {4: 2, 6: 4}
+_NAT_MIN_ADDRESS: Final = {4: 1, 6: 4}
+_SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
+_ESTABLISHED: Final = b"\x03"
+# Conntrack's TCP flags, followed by their mask. The flags permit SACK and turn off the checks of the TCP window. A
+# recreated entry has not seen the handshake, so it does not know the window scale that those checks need.
+_LIBERAL: Final = b"\x0a\x0a"
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _REASONS: Final = {
     errno.EPERM: "not permitted: needs CAP_NET_ADMIN",
     # nfnetlink returns EINVAL if the conntrack subsystem is missing.
@@ -31,10 +48,78 @@ _REASONS: Final = {
 }
 
 
+class _End(NamedTuple):
+    """One end of a connection. `port` is empty if the protocol has no ports."""
+
+    address: bytes
+    port: bytes
+
+
+class TrackedConnection(NamedTuple):
+    """A conntrack entry. `client` has connected to `service`. After NAT, `server` sees the client as `seen_as`."""
+
+    version: int
+    protocol: int
+    client: _End
+    service: _End
+    server: _End
+    seen_as: _End
+    fields: dict[int, bytes]
+
+    @property
+    def addresses(self) -> NatEntry:
+        return NatEntry(*(ip_address(end.address) for end in (self.client, self.seen_as, self.server)))
+
+    @property
+    def is_redirected(self) -> bool:
+        """Whether the destination is translated (DNAT)."""
+        return self.server != self.service
+
+    @property
+    def is_established_tcp(self) -> bool:
+        tcp = dict(attributes(self.fields.get(_PROTOCOL_INFO, b""))).get(_INFO_TCP, b"")
+        return dict(attributes(tcp)).get(_TCP_STATE) == _ESTABLISHED
+
+
+def with_source_nat(version: int, max_bytes: float = inf) -> Iterator[TrackedConnection]:
+    """Yield the connections whose source is translated, and stop after about `max_bytes` of data. Raises OSError."""
+    translated = (attribute(kind, _SOURCE_NAT.to_bytes(4)) for kind in (_STATUS, _STATUS_MASK))
+    for reply in netlink.request(netlink.NETFILTER, _message(version, _GET, DUMP, *translated), max_bytes=max_bytes):
+        fields = dict(attributes(reply[4:]))
+        # Kernels older than 5.15 ignore the filter and return all entries.
+        if int.from_bytes(fields[_STATUS]) & _SOURCE_NAT:
+            protocol, client, service = _parse_tuple(version, fields[_ORIGINAL])
+            _, server, seen_as = _parse_tuple(version, fields[_REPLY])
+            yield TrackedConnection(version, protocol, client, service, server, seen_as, fields)
+
+
+def recreate(connection: TrackedConnection) -> bool:
+    """Replace an established TCP connection's entry with one that is not tied to an interface. Raises OSError.
+
+    Return False if the connection has ended in the meantime.
+    """
+    version, fields = connection.version, connection.fields
+    flags = attribute(_TCP_FLAGS_ORIGINAL, _LIBERAL) + attribute(_TCP_FLAGS_REPLY, _LIBERAL)
+    successor = (
+        _encode_tcp_tuple(version, _REPLY, connection.service, connection.client),
+        _encode_nat(version, _NAT_SOURCE, connection.seen_as),
+        _encode_nat(version, _NAT_DESTINATION, connection.server) if connection.is_redirected else b"",
+        attribute(_STATUS, _CONFIRMED_AND_ASSURED.to_bytes(4)),
+        *(attribute(kind, fields[kind]) for kind in (_TIMEOUT, _MARK) if kind in fields),
+        nested(_PROTOCOL_INFO, nested(_INFO_TCP, attribute(_TCP_STATE, _ESTABLISHED), flags)),
+    )
+    create = _message(version, _NEW, CREATE | EXCLUSIVE | ACK, _key(connection), *successor)
+    try:
+        netlink.request(netlink.NETFILTER, _deletion(connection, flags=0), create)
+    except (FileNotFoundError, FileExistsError):
+        return False
+    return True
+
+
 def check() -> None:
     """Raise ConntrackError if conntrack entries cannot be deleted on this machine."""
-    with _open_table(socket.AF_INET) as table:
-        table.count()
+    with _explaining_errors():
+        netlink.request(netlink.NETFILTER, _message(4, _GET_STATISTICS, ACK))
 
 
 def flush(peer_of: Callable[[NatEntry], str]) -> Counter[str]:
@@ -44,53 +129,58 @@ def flush(peer_of: Callable[[NatEntry], str]) -> Counter[str]:
     Return the number of deleted entries for each peer. Raises ConntrackError.
     """
     deleted: Counter[str] = Counter()
-    for family, prefix in _FAMILIES:
-        with _open_table(family) as table:
-            # Check the source NAT bit here too, because kernels older than 5.15 ignore the filter and return all
-            # entries.
-            stale = [
-                (owner, entry)
-                for entry in table.dump(status=_IPS_SRC_NAT, status_mask=_IPS_SRC_NAT)
-                if entry.get_attr("CTA_STATUS") & _IPS_SRC_NAT and (owner := peer_of(_to_nat_entry(entry, prefix)))
-            ]
-            for owner, entry in stale:
-                deleted[owner] += _delete(table, entry)
+    with _explaining_errors():
+        for connection in (connection for version in _FAMILIES for connection in with_source_nat(version)):
+            if peer := peer_of(connection.addresses):
+                with suppress(FileNotFoundError):
+                    netlink.request(netlink.NETFILTER, _deletion(connection, ACK))
+                    deleted[peer] += 1
     return deleted
 
 
-def _to_nat_entry(entry: Any, prefix: str) -> NatEntry:
-    def address_of(direction: str, which: str) -> Address:
-        addresses = entry.get_attr(f"CTA_TUPLE_{direction}").get_attr("CTA_TUPLE_IP")
-        return ip_address(addresses.get_attr(f"{prefix}_{which}"))
+@contextmanager
+def _explaining_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise ConntrackError(_REASONS.get(error.errno or 0, str(error))) from error
 
-    return NatEntry(
-        source=address_of("ORIG", "SRC"), translated=address_of("REPLY", "DST"), target=address_of("REPLY", "SRC")
+
+def _deletion(connection: TrackedConnection, flags: int) -> bytes:
+    # The ID protects a newer connection that has the same addresses and ports.
+    return _message(connection.version, _DELETE, flags, _key(connection), attribute(_ID, connection.fields[_ID]))
+
+
+def _key(connection: TrackedConnection) -> bytes:
+    fields = connection.fields
+    return nested(_ORIGINAL, fields[_ORIGINAL]) + (attribute(_ZONE, fields[_ZONE]) if _ZONE in fields else b"")
+
+
+def _parse_tuple(version: int, data: bytes) -> tuple[int, _End, _End]:
+    """Return the protocol, the source and the destination of one direction of a connection."""
+    parts = dict(attributes(data))
+    addresses, protocol = dict(attributes(parts[_TUPLE_ADDRESSES])), dict(attributes(parts[_TUPLE_PROTOCOL]))
+    return (
+        int.from_bytes(protocol[_PROTOCOL_NUMBER]),
+        _End(addresses[_SOURCE_ADDRESS[version]], protocol.get(_SOURCE_PORT, b"")),
+        _End(addresses[_DESTINATION_ADDRESS[version]], protocol.get(_DESTINATION_PORT, b"")),
     )
 
 
-def _delete(table: Any, entry: Any) -> int:
-    """Delete a conntrack entry, and return the number of deleted entries: 0 if the entry was already gone, else 1."""
-    from pyroute2.netlink.exceptions import NetlinkError
-
-    zone = entry.get_attr("CTA_ZONE")
-    zone_filter = {} if zone is None else {"zone": zone}
-    try:
-        table.entry("del", tuple_orig=entry.get_attr("CTA_TUPLE_ORIG"), id=entry.get_attr("CTA_ID"), **zone_filter)
-    except NetlinkError as error:
-        if error.code != errno.ENOENT:
-            raise
-        return 0
-    return 1
+def _encode_tcp_tuple(version: int, kind: int, source: _End, destination: _End) -> bytes:
+    addresses = (
+        attribute(_SOURCE_ADDRESS[version], source.address),
+        attribute(_DESTINATION_ADDRESS[version], destination.address),
+    )
+    ports = attribute(_SOURCE_PORT, source.port), attribute(_DESTINATION_PORT, destination.port)
+    tcp = attribute(_PROTOCOL_NUMBER, bytes([socket.IPPROTO_TCP]))
+    return nested(kind, nested(_TUPLE_ADDRESSES, *addresses), nested(_TUPLE_PROTOCOL, tcp, *ports))
 
 
-@contextmanager
-def _open_table(family: int) -> Iterator[Any]:
-    from pyroute2 import NFCTSocket
-    from pyroute2.netlink.exceptions import NetlinkError
+def _encode_nat(version: int, kind: int, target: _End) -> bytes:
+    ports = nested(_NAT_PORTS, attribute(_NAT_MIN_PORT, target.port))
+    return nested(kind, attribute(_NAT_MIN_ADDRESS[version], target.address), ports)
 
-    try:
-        with NFCTSocket(nfgen_family=family) as table:
-            yield table
-    except (NetlinkError, OSError) as error:
-        code = error.code if isinstance(error, NetlinkError) else error.errno
-        raise ConntrackError(_REASONS.get(code or 0, str(error))) from error
+
+def _message(version: int, command: int, flags: int, *parts: bytes) -> bytes:
+    return netlink.message(command, flags, bytes([_FAMILIES[version], 0, 0, 0]), *parts)

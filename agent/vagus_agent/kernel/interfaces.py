@@ -1,4 +1,4 @@
-"""Manages interfaces, addresses and keep-out rules over raw netlink.
+"""Manages interfaces, addresses and keep-out rules.
 
 A keep-out rule is a routing rule that stops Tailscale from sending its own packets into a given network. Every function
 here blocks briefly and may raise OSError.
@@ -10,28 +10,24 @@ import errno
 import socket
 import struct
 from collections.abc import Callable
-from contextlib import suppress
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
-from vagus_agent.kernel import netlink
-from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
+from vagus_agent.kernel import netlink, route_socket, rules
+from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY, Rule
 from vagus_agent.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, REPLACE, attribute, attributes, nested
 
 InterfaceAddress = IPv4Interface | IPv6Interface
 LOOPBACK: Final = 1
 
-# Constants from linux/rtnetlink.h, if_link.h, if_addr.h and fib_rules.h.
+# Constants from linux/rtnetlink.h, if_link.h and if_addr.h.
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
 _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
-_NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
 _NAME, _MTU, _LINK_INFO, _KIND, _UP = 3, 4, 18, 1, 1
 _ADDRESS, _LOCAL, _NO_DAD = 1, 2, 2
-_TO, _PRIORITY, _MARK, _MASK, _PROTOCOL, _IP_PROTOCOL, _PROHIBIT = 1, 6, 10, 16, 21, 22, 8
 _LINK_HEAD: Final = struct.Struct("=4xiII")
 _ADDRESS_HEAD: Final = struct.Struct("=BBBxI")
-_RULE_HEAD: Final = struct.Struct("=BB5xB4x")
 _U32: Final = struct.Struct("=I")
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _TAILSCALE_MARK, _TAILSCALE_MASK = 0x80000, 0xFF0000
@@ -103,46 +99,52 @@ def _change_address(command: int, flags: int, index: int, address: InterfaceAddr
 
 def has_keep_out(network: Network, protocol: int = 0) -> bool:
     """Return whether the rule that keeps Tailscale's own packets out of `network` is installed."""
-    head, wanted = _encode_keep_out(network, protocol)
-    return any(
-        _RULE_HEAD.unpack_from(reply) == _RULE_HEAD.unpack(head)
-        and set(attributes(wanted)) <= set(attributes(reply[_RULE_HEAD.size :]))
-        for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size))
-    )
+    return bool(_find_keep_outs(network, protocol))
 
 
 def keep_outs(protocol: int) -> frozenset[Network]:
     """Return the networks that routing rules with this `protocol` number keep Tailscale's own packets out of."""
-    networks = set()
-    for reply in _request(_GET_RULE, DUMP, bytes(_RULE_HEAD.size)):
-        _, length, action = _RULE_HEAD.unpack_from(reply)
-        rule = dict(attributes(reply[_RULE_HEAD.size :]))
-        identity = action, rule.get(_PRIORITY), rule.get(_PROTOCOL)
-        if identity == (_PROHIBIT, _U32.pack(KEEP_OUT_PRIORITY), bytes([protocol])) and _TO in rule:
-            networks.add(ip_network((rule[_TO], length), strict=False))
-    return frozenset(networks)
+    return frozenset(network for network, rule in _installed_keep_outs() if rule.protocol == protocol)
 
 
 def add_keep_out(network: Network, protocol: int = 0) -> None:
-    with suppress(FileExistsError):
-        _request(_NEW_RULE, ACK | CREATE | EXCLUSIVE, *_encode_keep_out(network, protocol))
+    # A `protocol` is passed only for the rules that keep Tailscale out of pod networks. These rules block only UDP,
+    # because tailscaled may need TCP connections to a pod. Examples are `tailscale serve` and a headscale server in
+    # the cluster.
+    rule = Rule(
+        network.version,
+        KEEP_OUT_PRIORITY,
+        table=0,
+        mark=_TAILSCALE_MARK,
+        mask=_TAILSCALE_MASK,
+        protocol=protocol,
+        action="prohibit",
+        destination=str(network),
+        ip_protocol=socket.IPPROTO_UDP if protocol else 0,
+    )
+    with route_socket.open_socket() as kernel:
+        rules.add(kernel, rule)
 
 
 def remove_keep_out(network: Network, protocol: int = 0) -> None:
-    while has_keep_out(network, protocol):
-        _request(_DELETE_RULE, ACK, *_encode_keep_out(network, protocol))
+    with route_socket.open_socket() as kernel:
+        for rule in _find_keep_outs(network, protocol):
+            rules.delete(kernel, rule)
 
 
-def _encode_keep_out(network: Network, protocol: int) -> tuple[bytes, bytes]:
-    numbers = {_PRIORITY: KEEP_OUT_PRIORITY, _MARK: _TAILSCALE_MARK, _MASK: _TAILSCALE_MASK}
-    body = b"".join(attribute(kind, _U32.pack(value)) for kind, value in numbers.items())
-    head = _RULE_HEAD.pack(_FAMILIES[network.version], network.prefixlen, _PROHIBIT)
-    if protocol:
-        # A `protocol` is passed only for the rules that keep Tailscale out of pod networks. These rules block only UDP,
-        # because tailscaled may need TCP connections to a pod. Examples are `tailscale serve` and a headscale server in
-        # the cluster.
-        body += attribute(_PROTOCOL, bytes([protocol])) + attribute(_IP_PROTOCOL, bytes([socket.IPPROTO_UDP]))
-    return head, body + attribute(_TO, network.network_address.packed)
+def _find_keep_outs(network: Network, protocol: int) -> list[Rule]:
+    """Return the keep-out rules for `network`. A `protocol` of 0 matches the rules of every program."""
+    return [rule for target, rule in _installed_keep_outs() if target == network and protocol in (0, rule.protocol)]
+
+
+def _installed_keep_outs() -> list[tuple[Network, Rule]]:
+    identity = KEEP_OUT_PRIORITY, "prohibit", _TAILSCALE_MARK, _TAILSCALE_MASK
+    with route_socket.open_socket() as kernel:
+        return [
+            (ip_network(rule.destination, strict=False), rule)
+            for rule in rules.show(kernel)
+            if rule.destination and (rule.priority, rule.action, rule.mark, rule.mask) == identity
+        ]
 
 
 def _request(command: int, flags: int, *parts: bytes) -> list[bytes]:

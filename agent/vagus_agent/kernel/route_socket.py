@@ -73,7 +73,7 @@ def interface_index(kernel: socket.socket, name: str) -> int:
     Unlike the ioctl SIOCGIFINDEX, this does not make the kernel run modprobe for a missing interface.
     """
     padded = struct.pack("16s", name.encode())
-    reply = _request(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + _pack({_IFLA_IFNAME: padded}))
+    reply = request(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + _pack({_IFLA_IFNAME: padded}))
     return int(_IFINFOMSG.unpack_from(reply)[0])
 
 
@@ -94,7 +94,7 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
     # the real table anyway, and rejects the flag.
     flags = _RTM_F_LOOKUP_TABLE if family == socket.AF_INET else 0
     head = _RTMSG.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
-    reply = _request(kernel, _RTM_GETROUTE, 0, head + _pack(query))
+    reply = request(kernel, _RTM_GETROUTE, 0, head + _pack(query))
     *_, table, _, _, kind, _ = _RTMSG.unpack_from(reply)
     fields = _unpack(reply[_RTMSG.size :])
     return LookupReply(
@@ -115,17 +115,8 @@ def show(
     the interface's name. Raises OSError.
     """
     head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
-    _send(kernel, _RTM_GETROUTE, netlink.DUMP, head + _pack({_TABLE: table and _U32.pack(table)}))
-    entries: list[RouteEntry] = []
-    while True:
-        for reply in netlink.parse(kernel.recv(65536)):
-            if not reply.is_last:
-                entries.append(_parse_entry(reply.body, family, name_of))
-            # ENOENT is expected here, because the kernel treats an empty table as nonexistent.
-            elif reply.errno not in (0, errno.ENOENT):
-                raise OSError(reply.errno, os.strerror(reply.errno))
-            else:
-                return entries
+    bodies = dump(kernel, _RTM_GETROUTE, head + _pack({_TABLE: table and _U32.pack(table)}))
+    return [_parse_entry(body, family, name_of) for body in bodies]
 
 
 def _parse_entry(body: bytes, family: int, name_of: Callable[[int], str]) -> RouteEntry:
@@ -149,18 +140,23 @@ def _parse_entry(body: bytes, family: int, name_of: Callable[[int], str]) -> Rou
     return RouteEntry(numbers.get(_TABLE, table), protocol, route)
 
 
-def replace(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
-    """Add or replace a route. `interface` is the index of its device, or 0 for none. Raises OSError."""
+def replace(
+    kernel: socket.socket, route: Route, interface: int, table: int, protocol: int, *, create: bool = True
+) -> None:
+    """Add or replace a route. `interface` is the index of its device, or 0 for none. Raises OSError.
+
+    If `create` is false and there is no route to replace, the error is FileNotFoundError.
+    """
     kind = _UNREACHABLE if route.kind == "unreachable" else UNICAST
     scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
     metrics = _pack({_MTU: route.mtu and _U32.pack(route.mtu), _ADVMSS: route.mss and _U32.pack(route.mss)})
     body = _encode_route(route, interface, table, protocol, scope, kind) + _pack({_METRICS: metrics or None})
-    _request(kernel, _RTM_NEWROUTE, netlink.ACK | netlink.REPLACE | netlink.CREATE, body)
+    request(kernel, _RTM_NEWROUTE, netlink.ACK | netlink.REPLACE | (netlink.CREATE if create else 0), body)
 
 
 def delete(kernel: socket.socket, route: Route, interface: int, table: int, protocol: int) -> None:
     """Delete a route, regardless of its scope and type. Raises OSError."""
-    _request(kernel, _RTM_DELROUTE, netlink.ACK, _encode_route(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
+    request(kernel, _RTM_DELROUTE, netlink.ACK, _encode_route(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
 
 
 def _encode_route(route: Route, interface: int, table: int, protocol: int, scope: int, kind: int) -> bytes:
@@ -183,7 +179,23 @@ def _send(kernel: socket.socket, kind: int, flags: int, body: bytes) -> None:
     kernel.sendto(netlink.message(kind, flags, body), (0, 0))
 
 
-def _request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
+def dump(kernel: socket.socket, kind: int, body: bytes) -> list[bytes]:
+    """Request a listing, and return the body of each entry. Raises OSError."""
+    _send(kernel, kind, netlink.DUMP, body)
+    bodies: list[bytes] = []
+    while True:
+        for reply in netlink.parse(kernel.recv(65536)):
+            if not reply.is_last:
+                bodies.append(reply.body)
+            # ENOENT is expected here, because the kernel treats an empty table as nonexistent.
+            elif reply.errno not in (0, errno.ENOENT):
+                raise OSError(reply.errno, os.strerror(reply.errno))
+            else:
+                return bodies
+
+
+def request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
+    """Send a request that has exactly one reply, and return the reply's body. Raises OSError."""
     _send(kernel, kind, flags, body)
     reply = next(netlink.parse(kernel.recv(8192)))
     if reply.kind == netlink.ERROR and reply.errno:

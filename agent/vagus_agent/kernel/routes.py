@@ -1,24 +1,21 @@
-"""Reads and writes the kernel's routes and rules. `Kernel` defines the methods, and `Netlink` implements them.
-
-Importing pyroute2 takes megabytes of memory and almost a second, so the import is delayed until `Netlink.open`.
-"""
+"""Reads and writes the kernel's routes and rules. `Kernel` defines the methods, and `Netlink` implements them."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
 import fcntl
-import logging
 import socket
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache
 from ipaddress import ip_address
-from typing import Any, Final, Protocol, cast
+from typing import Final, Protocol
 
 from vagus_agent.config import SteeringConfig
-from vagus_agent.kernel import netlink, route_socket
+from vagus_agent.kernel import netlink, route_socket, rules
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 
 
@@ -122,32 +119,14 @@ class Kernel(Protocol):
         """
 
 
-# Constants from linux/rtnetlink.h and linux/fib_rules.h.
+# Constants from linux/rtnetlink.h.
 _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 21, 24, 25
 _RTM_NEWRULE, _RTM_DELRULE = 32, 33
 _GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # links; IPv4 and IPv6 addresses, routes, rules
-_FIB_RULE_INVERT: Final = 2
 _RT_TABLE_COMPAT: Final = 252
 _IFF_UP: Final = 1
 _SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR = 0x8910, 0x8913, 0x8915
-_RULE_ACTIONS: Final = {1: "lookup", 2: "goto", 3: "nop", 6: "blackhole", 7: "unreachable", 8: "prohibit"}
-_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-# Seconds to wait for a netlink reply. A reply normally takes under a millisecond.
-_TIMEOUT_S: Final = 5.0
 _NO_ROUTE_ERRNOS: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
-# Rule conditions other than the mark, named as in `ip rule`.
-_SELECTORS: Final = {
-    "FRA_SRC": "from",
-    "FRA_DST": "to",
-    "FRA_IIFNAME": "iif",
-    "FRA_OIFNAME": "oif",
-    "FRA_UID_RANGE": "uidrange",
-    "FRA_IP_PROTO": "ipproto",
-    "FRA_SPORT_RANGE": "sport",
-    "FRA_DPORT_RANGE": "dport",
-    "FRA_TUN_ID": "tun_id",
-    "FRA_L3MDEV": "l3mdev",
-}
 
 
 def has_ipv6() -> bool:
@@ -160,42 +139,32 @@ def has_ipv6() -> bool:
 
 
 class Netlink:
-    """Implements `Kernel` for the network namespace in which `open` is called. Rules are managed with pyroute2."""
+    """Implements `Kernel` for the network namespace in which `open` is called."""
 
     def __init__(self, settings: SteeringConfig) -> None:
         self._settings = settings
-        self._requests: Any = None
         self._events: socket.socket | None = None
         self._routes: socket.socket | None = None
-        self._ports: tuple[int, ...] = ()
+        self._port = 0
         self._control: socket.socket | None = None
         self.families: tuple[int, ...] = ()
 
     async def open(self) -> None:
-        if self._requests is not None:
+        if self._routes is not None:
             return
-        from pyroute2 import AsyncIPRoute
-
-        logging.getLogger("pyroute2").setLevel(logging.WARNING)  # DEBUG would log every message of every dump
         try:
             self.families = (4, 6) if has_ipv6() else (4,)
-            self._requests = AsyncIPRoute(strict_check=True, ext_ack=True)
-            await self._requests.bind(groups=0)  # by default, pyroute2 queues all host events forever
-            if self._routes is None:
-                self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-                self._events.setblocking(False)
-                self._events.bind((0, _GROUPS))
-                self._control = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-                self._routes = route_socket.open_socket()
-            self._ports = self._requests.socket.getsockname()[0], self._routes.getsockname()[0]
-        except (OSError, KeyError) as error:
+            self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+            self._events.setblocking(False)
+            self._events.bind((0, _GROUPS))
+            self._control = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+            self._routes = route_socket.open_socket()
+            self._port = self._routes.getsockname()[0]
+        except OSError as error:
             await self.close()
             raise SteeringError(f"cannot open a netlink socket: {error}") from error
 
     async def close(self) -> None:
-        if self._requests is not None:
-            self._requests.close()
-            self._requests = None
         for control in (self._events, self._control, self._routes):
             if control is not None:
                 control.close()
@@ -258,11 +227,8 @@ class Netlink:
         )
 
     async def rules(self) -> frozenset[Rule]:
-        found: set[Rule] = set()
-        for family in self.families:
-            messages = await self._dump("read the rules", partial(_dump_rules, family=_FAMILIES[family]))
-            found.update(_parse_rule(message, family) for message in messages)
-        return frozenset(found)
+        with _explaining_errors("read the rules"):
+            return frozenset(rule for rule in rules.show(await self._route_socket()) if rule.family in self.families)
 
     async def replace(self, route: Route) -> None:
         await self._write(f"set route {route}", route_socket.replace, route, self._settings.table)
@@ -276,13 +242,12 @@ class Netlink:
         await self._write(f"remove route {stray}", route_socket.delete, stray.route, stray.table, ignored_errnos)
 
     async def add_rule(self, rule: Rule) -> None:
-        await self._request(
-            f"add {rule}", lambda ipr: ipr.rule("add", **_rule_request(rule)), ignored_errnos=(errno.EEXIST,)
-        )
+        with _explaining_errors(f"add {rule}"):
+            rules.add(await self._route_socket(), rule)
 
     async def remove_rule(self, rule: Rule) -> None:
-        request = _rule_request(rule)
-        await self._request(f"remove {rule}", lambda ipr: ipr.rule("del", **request), ignored_errnos=(errno.ENOENT,))
+        with _explaining_errors(f"remove {rule}"):
+            rules.delete(await self._route_socket(), rule)
 
     async def lookup(self, address: str, source: str = "", mark: int = 0) -> Lookup:
         error_prefix = f"cannot look up the route to {address}{f' from {source}' if source else ''}"
@@ -337,21 +302,17 @@ class Netlink:
                     raise SteeringError(f"cannot read netlink events: {error}") from error
                 yield EVENTS_LOST
                 continue
-            for description in _describe_notifications(data, self._settings, self._ports):
+            for description in _describe_notifications(data, self._settings, self._port):
                 yield description
 
     async def _list_routes(self, action: str, table: int = 0, protocol: int = 0) -> list[route_socket.RouteEntry]:
         kernel, name_of = await self._route_socket(), cache(self._interface_name)
-        try:
+        with _explaining_errors(action):
             return [
                 entry
                 for family in self.families
                 for entry in route_socket.show(kernel, family, name_of, table, protocol)
             ]
-        except OSError as error:
-            raise SteeringError(
-                f"cannot {action}: {_explain_errno(error.errno or 0, error.strerror or str(error))}"
-            ) from error
 
     async def _write(
         self, action: str, write: Callable[..., None], route: Route, table: int, ignored_errnos: tuple[int, ...] = ()
@@ -373,39 +334,14 @@ class Netlink:
                     f"cannot {action}: {_explain_errno(error.errno or 0, text or str(error))}"
                 ) from error
 
-    async def _dump(self, action: str, start: Callable[[Any], Awaitable[Any]]) -> list[Any]:
-        async def collect(ipr: Any) -> list[Any]:
-            return [message async for message in await start(ipr)]
 
-        return await self._request(action, collect)
-
-    async def _request(
-        self, action: str, send: Callable[[Any], Awaitable[list[Any]]], ignored_errnos: tuple[int, ...] = ()
-    ) -> list[Any]:
-        """Send a pyroute2 request and convert failures to SteeringError.
-
-        Errors in `ignored_errnos` count as success, for example when a rule to delete is already gone.
-        """
-        if self._requests is None:
-            await self.open()
-        from pyroute2.netlink.exceptions import NetlinkError
-
-        try:
-            async with asyncio.timeout(_TIMEOUT_S):
-                return await send(self._requests)
-        except NetlinkError as error:
-            if error.code in ignored_errnos:
-                return []
-            raise SteeringError(f"cannot {action}: {_explain_errno(error.code, str(error.args[-1]))}") from error
-        except OSError as error:  # includes TimeoutError; the socket may be broken, so reopen it later
-            self._requests.close()
-            self._requests = None
-            reason = f"no answer within {_TIMEOUT_S:.0f} s" if isinstance(error, TimeoutError) else str(error)
-            raise SteeringError(f"cannot {action}: {reason}") from error
-
-
-def _dump_rules(ipr: Any, family: int) -> Awaitable[Any]:
-    return cast("Awaitable[Any]", ipr.rule("dump", family=family))
+@contextmanager
+def _explaining_errors(action: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        reason = _explain_errno(error.errno or 0, error.strerror or str(error))
+        raise SteeringError(f"cannot {action}: {reason}") from error
 
 
 def _explain_errno(code: int, text: str) -> str:
@@ -420,63 +356,11 @@ def _explain_errno(code: int, text: str) -> str:
     return remedies.get(code, text)
 
 
-def _parse_rule(message: Any, family: int) -> Rule:
-    attributes = dict(message["attrs"])
-    lengths = {"FRA_SRC": message["src_len"], "FRA_DST": message["dst_len"]}
-    selector = [
-        f"{keyword} {attributes[name]}{f'/{lengths[name]}' if name in lengths else ''}"
-        for name, keyword in _SELECTORS.items()
-        if name in attributes
-    ]
-    if message["tos"]:
-        selector.append(f"tos {message['tos']}")
-    if suppresses := attributes.get("FRA_SUPPRESS_PREFIXLEN", 0xFFFFFFFF) != 0xFFFFFFFF:
-        selector.append(f"suppress_prefixlength {attributes['FRA_SUPPRESS_PREFIXLEN']}")
-    mark = attributes.get("FRA_FWMARK", 0)
-    return Rule(
-        family=family,
-        priority=attributes.get("FRA_PRIORITY", 0),
-        table=attributes.get("FRA_TABLE", message["table"]),
-        mark=mark,
-        mask=attributes.get("FRA_FWMASK", 0xFFFFFFFF if mark else 0),
-        inverted=bool(message["flags"] & _FIB_RULE_INVERT),
-        protocol=attributes.get("FRA_PROTOCOL", 0),
-        selector=" ".join(selector),
-        action=_RULE_ACTIONS.get(message["action"], f"action {message['action']}"),
-        destination=f"{attributes['FRA_DST']}/{message['dst_len']}" if "FRA_DST" in attributes else "",
-        source=f"{attributes['FRA_SRC']}/{message['src_len']}" if "FRA_SRC" in attributes else "",
-        ip_protocol=attributes.get("FRA_IP_PROTO", 0),
-        suppresses=suppresses,
-    )
-
-
-def _rule_request(rule: Rule) -> dict[str, Any]:
-    request: dict[str, Any] = {
-        "family": _FAMILIES[rule.family],
-        "priority": rule.priority,
-        "table": rule.table,
-        "protocol": rule.protocol,
-    }
-    if rule.mask:
-        request |= {"fwmark": rule.mark, "fwmask": rule.mask}
-    if rule.source:
-        request["src"] = rule.source
-    if rule.destination:
-        request["dst"] = rule.destination
-    if rule.ip_protocol:
-        request["ip_proto"] = rule.ip_protocol
-    if rule.action == "prohibit":
-        request["action"] = rule.action
-    if rule.inverted:
-        request["flags"] = _FIB_RULE_INVERT
-    return request
-
-
-def _describe_notifications(data: bytes, settings: SteeringConfig, own_ports: tuple[int, ...]) -> list[str]:
+def _describe_notifications(data: bytes, settings: SteeringConfig, own_port: int) -> list[str]:
     """Return a description of each relevant netlink notification in `data`, skipping those that we caused."""
     descriptions = []
     for kind, flags, port, body in netlink.parse(data):
-        if port not in own_ports or kind in (_RTM_NEWLINK, _RTM_DELLINK):
+        if port != own_port or kind in (_RTM_NEWLINK, _RTM_DELLINK):
             if kind in (_RTM_NEWLINK, _RTM_DELLINK):
                 descriptions.append("an interface changed")
             elif kind == _RTM_DELADDR:

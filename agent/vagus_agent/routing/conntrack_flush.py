@@ -45,7 +45,7 @@ class ConntrackFlush:
             paths, self._pending = self._pending, {}
             try:
                 flushed = await threads.run("conntrack", partial(self._flush, paths))
-            except Exception as error:  # an error in the conntrack library must not stop the agent
+            except Exception as error:  # an entry that cannot be decoded must not stop the agent
                 reason = str(error) if isinstance(error, ConntrackError) else repr(error)
                 self._warn(f"stale NAT entries cannot be flushed: {reason}")
                 continue

@@ -27,9 +27,10 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from vagus_agent.config import Network
-from vagus_agent.kernel import netlink, nfta
+from vagus_agent.kernel import nfta, route_socket
 from vagus_agent.kernel import nftables as nft
-from vagus_agent.kernel.netlink import ACK, CREATE, attribute, nested
+from vagus_agent.kernel.entries import Route
+from vagus_agent.kernel.netlink import attribute, nested
 from vagus_agent.wireguard.endpoints import Aliases
 
 _META_PROTOCOL: Final = 1
@@ -113,9 +114,7 @@ def _set_field(offset: int, value: bytes) -> bytes:
 
 # --- the route to a relay (linux/rtnetlink.h) ------------------------------------------------------------------------
 
-_NEW_ROUTE, _DELETE_ROUTE = 24, 25
-_MAIN, _STATIC, _LINK_SCOPE, _UNICAST = 254, 4, 253, 1
-_TO, _DEVICE, _PREFERRED_SOURCE, _METRICS, _MTU = 1, 4, 7, 8, 2
+_MAIN_TABLE, _STATIC_PROTOCOL = 254, 4
 # The maximum size in bytes of a fragment of a relayed packet. With the 80 bytes that WireGuard adds over IPv6, a
 # fragment still fits the minimum IPv6 MTU of 1280.
 FRAGMENT_MTU: Final = 1200
@@ -128,26 +127,18 @@ def add_route(interface: str, aliases: Network, source: IPv4Address, mtu: int = 
     the main table, because WireGuard's marked packets skip vagus's table. If `mtu` is 0, the route uses the interface's
     MTU.
     """
-    options = [attribute(_PREFERRED_SOURCE, source.packed)]
-    if mtu:
-        options.append(attribute(_METRICS, attribute(_MTU, struct.pack("=I", mtu))))
-    try:
-        _change_route(_NEW_ROUTE, netlink.REPLACE, interface, aliases, *options)
-    except FileNotFoundError:
-        _change_route(_NEW_ROUTE, CREATE | netlink.REPLACE, interface, aliases, *options)
-        return True
+    route = Route(4, str(aliases), metric=0, source=str(source), mtu=mtu)
+    with route_socket.open_socket() as kernel:
+        index = route_socket.interface_index(kernel, interface)
+        try:
+            route_socket.replace(kernel, route, index, _MAIN_TABLE, _STATIC_PROTOCOL, create=False)
+        except FileNotFoundError:
+            route_socket.replace(kernel, route, index, _MAIN_TABLE, _STATIC_PROTOCOL)
+            return True
     return False
 
 
 def remove_route(interface: str, aliases: Network) -> None:
-    with suppress(ProcessLookupError):
-        _change_route(_DELETE_ROUTE, 0, interface, aliases)
-
-
-def _change_route(command: int, flags: int, interface: str, destination: Network, *extra: bytes) -> None:
-    head = bytes([socket.AF_INET, destination.prefixlen, 0, 0, _MAIN, _STATIC, _LINK_SCOPE, _UNICAST]) + bytes(4)
-    device = attribute(_DEVICE, struct.pack("=I", socket.if_nametoindex(interface)))
-    message = netlink.message(
-        command, flags | ACK, head, attribute(_TO, destination.network_address.packed), device, *extra
-    )
-    netlink.request(netlink.ROUTE, message)
+    with route_socket.open_socket() as kernel, suppress(ProcessLookupError):
+        index = route_socket.interface_index(kernel, interface)
+        route_socket.delete(kernel, Route(4, str(aliases), metric=0), index, _MAIN_TABLE, _STATIC_PROTOCOL)

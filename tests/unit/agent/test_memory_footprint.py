@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 # These are the imports of `vagus-agent run`, without starting the daemon.
-IMPORTS = "import vagus_agent.__main__, vagus_agent.daemon, pyroute2, sys"
+IMPORTS = "import vagus_agent.__main__, vagus_agent.daemon, pyroute2.netlink.rtnl.fibmsg, sys"
 
 
 def run_python(program: str) -> str:
@@ -28,6 +28,11 @@ def test_lazily_imported_module_loads_on_first_use() -> None:
         f"{IMPORTS}; from urllib.request import Request; print(Request('http://a/b').selector, 'email' in sys.modules)"
     )
     assert run_python(program) == "/b True"
+
+
+def test_rest_of_pyroute2_loads_only_on_first_use() -> None:
+    is_loaded = "print('pyroute2.iproute' in sys.modules)"
+    assert run_python(f"{IMPORTS}; {is_loaded}; from pyroute2 import IPRoute; {is_loaded}").split() == ["False", "True"]
 
 
 def test_all_threads_share_one_malloc_heap() -> None:

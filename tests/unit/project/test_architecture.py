@@ -187,7 +187,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("pyroute2",),
         "importing it costs more than the rest of the agent",
-        within(AGENT, "kernel.routes kernel.conntrack"),
+        within(AGENT, "kernel.rules"),
     ),
     ("vagus_runtime", ("paho",), "one module opens MQTT connections", ("vagus_runtime.mqtt",)),
     (

@@ -365,8 +365,8 @@ def test_only_changes_made_by_other_programs_are_reported_as_events(host: Kernel
     run_on_host(host, work)
 
 
-def test_netlink_acknowledgements_do_not_accumulate_in_pyroute2() -> None:
-    """pyroute2 keeps unread acknowledgements forever, and an agent makes about 40,000 requests a day."""
+def test_no_netlink_reply_is_left_unread() -> None:
+    """A leftover reply would be mistaken for the answer to the next request."""
     host = RealKernelHost()
 
     async def work() -> None:
@@ -383,8 +383,8 @@ def test_netlink_acknowledgements_do_not_accumulate_in_pyroute2() -> None:
             await host.kernel.remove(DIRECT)
             await host.kernel.lookup("10.99.0.2", "10.99.0.1")
             await host.kernel.remove_rule(own_rule(SETTINGS, 4))
-        await asyncio.sleep(0.05)
-        assert host.kernel._requests.msg_queue.root.qsize() == 0
+        with pytest.raises(BlockingIOError):
+            host.kernel._routes.recv(1)
 
     try:
         run_on_host(host, work)
