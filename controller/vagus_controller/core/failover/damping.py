@@ -6,7 +6,7 @@ There are two mechanisms. `suppress`, `reuse`, `half_life_s`, `longest_s` and `l
 The first mechanism is a penalty for each pair, as in RFC 2439:
 
 - Every automatic move of the pair adds to the penalty. The penalty also grows if the primary path fails again while the
-  pair is waiting to fail back.
+  pair is waiting to fail back. The penalty for a move that fails its trial is taken back.
 - The penalty halves every `half_life_s` seconds.
 - When the penalty rises above `suppress`, the pair is "damped". The pair stays damped until the penalty falls below
   `reuse`. The penalty has a maximum, so this fall takes at most `longest_s` seconds.
@@ -68,13 +68,13 @@ class Flaps(NamedTuple):
 
 
 class _PairPenalty:
-    __slots__ = ("at", "doublings", "failback_at", "penalty", "suppressed")
+    __slots__ = ("at", "doublings", "failback_at", "penalty", "suppressed", "suppressed_before_move")
 
     def __init__(self, now: float) -> None:
         # The pair's flap penalty as of the time `at`. The current penalty is lower, because penalties decay.
         self.penalty = 0.0
         self.at = now
-        self.suppressed = False
+        self.suppressed = self.suppressed_before_move = False
         self.doublings = 0
         self.failback_at: float | None = None
 
@@ -92,7 +92,9 @@ class FlapDamper:
 
     def on_move(self, pair: Pair, now: float, *, to_primary: bool) -> None:
         """Add the penalty for an automatic move. `to_primary` is true for a failback to the primary path."""
+        was_suppressed = self.reusable_in(pair, now) > 0
         state = self._add_penalty(pair, MOVE_PENALTY, now)
+        state.suppressed_before_move = was_suppressed
         if to_primary:
             state.failback_at = now
         elif state.failback_at is not None:
@@ -100,11 +102,12 @@ class FlapDamper:
             state.doublings = state.doublings + 1 if held_s < self._settings.longest_hold_s else 0
             state.failback_at = None
 
-    def on_failback_rolled_back(self, pair: Pair) -> None:
-        """Record that the pair's failback was rolled back."""
+    def on_failback_rolled_back(self, pair: Pair, now: float) -> None:
+        """Take back the flap penalty for a failback that was rolled back. `trials.py` limits the retries instead."""
         state = self._penalties.get(pair)
-        if state is not None:
+        if state is not None and state.failback_at is not None:
             state.failback_at = None
+            self._refund_move(state, now)
 
     def on_failover_rolled_back(self, pair: Pair, now: float) -> None:
         """Take back the flap penalty for a failover that was rolled back.
@@ -112,7 +115,7 @@ class FlapDamper:
         The pair will try again during the same outage. The second attempt must not count as flapping.
         """
         if (state := self._penalties.get(pair)) is not None:
-            state.penalty, state.at = max(self._decayed(state, now) - MOVE_PENALTY, 0.0), now
+            self._refund_move(state, now)
 
     def on_primary_failed(self, pair: Pair, now: float) -> None:
         """Add the penalty for a primary path that failed again while the pair was waiting to fail back."""
@@ -180,6 +183,10 @@ class FlapDamper:
             state.penalty > self._settings.suppress
         )
         return state
+
+    def _refund_move(self, state: _PairPenalty, now: float) -> None:
+        state.penalty, state.at = max(self._decayed(state, now) - MOVE_PENALTY, 0.0), now
+        state.suppressed = state.suppressed_before_move or state.penalty > self._settings.suppress
 
     def _decayed(self, state: _PairPenalty, now: float) -> float:
         return state.penalty * math.exp2(-(now - state.at) / self._settings.half_life_s)

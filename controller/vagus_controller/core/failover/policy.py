@@ -63,6 +63,7 @@ from vagus_controller.core.failover.guards import (
 )
 from vagus_controller.core.failover.permits import Permits, grant
 from vagus_controller.core.failover.quality import QualityTracker
+from vagus_controller.core.failover.recovery import PathRecovery
 from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -99,9 +100,8 @@ class FailoverPolicy:
         self.settings = settings
         self.links = links
         self.intents: dict[Pair, Intent] = {}
-        # The time at which each path became healthy, by pair and then by path. Only the paths that are candidates for a
-        # failback are listed.
-        self._good_since: dict[Pair, dict[str, float]] = {}
+        # The health of the paths that are candidates for a failback, by pair and then by path.
+        self._recoveries: dict[Pair, dict[str, PathRecovery]] = {}
         self._moves: deque[float] = deque()
         self.trials = Trials()
         self.permits = Permits()
@@ -244,12 +244,16 @@ class FailoverPolicy:
         Both ends must then verify the new path. If there is no old path (`was` is ""), the assignment is final at once.
         """
         previous = self.intents.get(decision.pair)
+        recovery = self._recoveries.get(decision.pair, {}).get(decision.path)
         self._set_intent(
             decision,
             now,
             trial_from=previous.path if previous is not None else decision.was,
             trial_from_origin=previous.origin if previous is not None else "default",
         )
+        if recovery is not None:
+            recovery.on_trial(now)
+            self._recoveries[decision.pair] = {decision.path: recovery}
         if decision.automatic:
             self._moves.append(now)
             self.damping.on_move(decision.pair, now, to_primary=decision.kind == "failback")
@@ -262,12 +266,12 @@ class FailoverPolicy:
         if intent is not None and intent.trial_from:
             self.intents[pair] = replace(intent, trial_from="", trial_from_origin="default", drill=False)
             self.trials.record_success(pair, intent.path)
+            self._recoveries.pop(pair, None)
 
     def roll_back(self, pair: Pair, reason: str, now: float, *, failed: bool = True) -> None:
         """Undo a move that was still being verified, and restore the pair's previous path and origin.
 
-        `failed` is true if this pair's own move failed. `failed` is false if the move is undone only because another
-        pair's move failed at the same time.
+        `failed` is false if the move is undone although it did not fail, as at the end of a drill.
         """
         intent = self.intents.get(pair)
         if intent is None or not intent.trial_from:
@@ -275,7 +279,7 @@ class FailoverPolicy:
         if failed:
             self.trials.record_failure(pair, intent.path, reason, now)
         if intent.origin == "default":
-            self.damping.on_failback_rolled_back(pair)
+            self.damping.on_failback_rolled_back(pair, now)
         elif failed and intent.origin != "operator" and not intent.drill:
             self.damping.on_failover_rolled_back(pair, now)
         self.intents[pair] = Intent(
@@ -289,7 +293,7 @@ class FailoverPolicy:
         self, decision: Decision, now: float, trial_from: str = "", trial_from_origin: Origin = "default"
     ) -> None:
         self._waiting.pop(decision.pair, None)
-        self._good_since.pop(decision.pair, None)
+        self._recoveries.pop(decision.pair, None)
         self.intents[decision.pair] = Intent(
             path=decision.path,
             origin=decision.origin,
@@ -382,21 +386,24 @@ class FailoverPolicy:
             self.agent_moves.on_link_down(pair, current.path, now)
         links = {path: candidate.link for path, candidate in paths.items()}
         self.quality.observe(fleet, pair, links, intent.path, situation.members.issuperset(pair))
-        good_since = self._good_since.pop(pair, {})
+        recoveries = self._recoveries.pop(pair, {})
         better_paths = preferred_paths(list(paths), intent)
         for path in better_paths:
             blocker = self.failback_blocker(paths[path], current)
             if blocker is None:
-                good_since.setdefault(path, now)
+                recoveries.setdefault(path, PathRecovery(now)).on_healthy(now)
             elif links[path].is_only_suspect or (blocker == "impaired" and not self.quality.troubles(pair, path)):
                 # An agent only suspects that the path has failed, or the path's quality has dropped only briefly. Such
                 # problems usually pass, so do not restart the wait before a failback. The pair still cannot fail back
                 # while the problem lasts.
                 continue
-            elif good_since.pop(path, None) is not None and path == better_paths[0] and links[path].unusable:
-                self.damping.on_primary_failed(pair, now)
-        if better_paths and good_since:
-            self._good_since[pair] = good_since
+            elif (recovery := recoveries.get(path)) is not None:
+                was_healthy = recovery.healthy_for_s(now) is not None
+                recovery.on_unhealthy(links[path], current, now)
+                if was_healthy and links[path].unusable and path == better_paths[0] and not current.is_failing:
+                    self.damping.on_primary_failed(pair, now)
+        if better_paths and recoveries:
+            self._recoveries[pair] = recoveries
 
     def propose(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> Decision | None:
         """Return the move that the pair should make, or None. The checks in `guards.py` are applied later.
@@ -527,8 +534,8 @@ class FailoverPolicy:
 
     def good_for_s(self, pair: Pair, path: str, now: float) -> float | None:
         """Return how long `path` has been healthy enough for a failback, or None if the path is not healthy now."""
-        since = self._good_since.get(pair, {}).get(path)
-        return None if since is None else now - since
+        recovery = self._recoveries.get(pair, {}).get(path)
+        return None if recovery is None else recovery.healthy_for_s(now)
 
     def _propose_failback(self, paths: Paths, current: LinkStatus, intent: Intent, now: float) -> Decision | None:
         """Return a move back to the most preferred path that has been healthy for long enough, or None.

@@ -7,6 +7,7 @@ While the pair's current path is dead, the backoff is at most one minute.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from msgspec import Struct
@@ -49,6 +50,13 @@ class Trials:
 
     def record_success(self, pair: Pair, path: str) -> None:
         self._failed.pop((pair, path), None)
+
+    def failures_by_node(self) -> Counter[tuple[str, str]]:
+        """Count the failed moves that have not succeeded since, for each (node, path)."""
+        failures: Counter[tuple[str, str]] = Counter()
+        for (pair, path), failed in self._failed.items():
+            failures.update({(node, path): failed.count for node in pair})
+        return failures
 
     def backing_off(self, now: float) -> frozenset[Pair]:
         """Return the pairs that must still wait before they retry a path after a failed move.

@@ -13,7 +13,7 @@ was sent. Whenever a pause, window, plan or drill ends, the leader sends a new `
 therefore recognise older orders as outdated, and ignores them.
 
 The leader publishes the orders first and acts afterwards. For example, the orders show a plan's next stage before the
-moves of that stage start. They show that a plan has stopped before its moves are rolled back. If the leader dies
+moves of that stage start. They drop a failed move and all later stages before the rollback. If the leader dies
 between two messages, the next leader finds either a plan that can continue, or no plan.
 
 For each pause, the orders hold the remaining time. The leader publishes the orders again every `REFRESH_S` seconds

@@ -135,9 +135,12 @@ class Plans:
         moves = [decision for decision in decisions if decision.moves and not decision.untested]
         self._assign([decision for decision in decisions if decision.moves and decision.untested], now)
         plans = [self._plan(((move,),), urgent=True) for move in moves if move.urgent]
-        non_urgent = tuple(move for move in moves if not move.urgent)
+        non_urgent = [move for move in moves if not move.urgent]
         if non_urgent:
-            plans.append(self._plan(split_into_stages(non_urgent)))
+            # The canary is the pair that is most likely to succeed. Otherwise one faulty node could hold up all pairs.
+            failures = self._failover.trials.failures_by_node()
+            non_urgent.sort(key=lambda move: sum(failures[node, move.path] for node in move.pair))
+            plans.append(self._plan(split_into_stages(tuple(non_urgent))))
         if plans:
             self._start(plans, now)
         for decision in decisions:
@@ -333,10 +336,9 @@ class Plans:
             if isinstance(action, Try):
                 for step in action.steps:
                     self.executor.mark_sent(step.pair, terms)
-        failed = {action.plan.id for action in actions if isinstance(action, RollBack) and action.failed}
         for action in actions:
             if isinstance(action, Finished):
-                self._update_cooldown(action, action.plan.id in failed, now)
+                self._update_cooldown(action, now)
             self._record_action(action)
         if touched:
             self._outbox.save()
@@ -361,12 +363,13 @@ class Plans:
         elif plan.count > 1 or plan.id in self._plan_entries:
             self._record_finish(action)
 
-    def _update_cooldown(self, action: Finished, failed: bool, now: float) -> None:
-        """Delay the next automatic plans after a failed plan. After a successful plan, reset the failure count."""
+    def _update_cooldown(self, action: Finished, now: float) -> None:
+        """Delay the next automatic plans if a plan failed without moving any pair. Reset the count if a pair moved."""
         if action.plan.urgent or not action.plan.automatic:
             return
-        if not failed:
-            self._failure_streak = self._failure_streak if action.stopped else 0
+        if action.moved:
+            self._failure_streak = 0
+        if action.moved or not action.failed:
             return
         # Without this delay, a new plan would start at once and try the same failing move on the next pair. Every pair
         # would be disturbed in turn.
@@ -390,8 +393,7 @@ class Plans:
 
     def _record_finish(self, action: Finished) -> None:
         plan = action.plan
-        run = next((run for run in self.executor.recent if run.plan is plan), None)
-        message = text.finished(run.done if run is not None else plan.before, plan.count, action.stopped)
+        message = text.finished(action.moved, plan.count, action.stopped)
         entry = self._plan_entries.pop(plan.id, None)
         if entry is not None:
             self._outbox.outcome(entry, message)

@@ -34,11 +34,8 @@ _SKIP_REASONS: Final = {
 }
 
 
-def outcome(step: Decision, facts: TrialOutcome | None) -> str:
-    """Describe how the verification of a move ended.
-
-    `facts` is None if the move was confirmed before its verification had ended.
-    """
+def outcome(step: Decision, facts: TrialOutcome) -> str:
+    """Describe how the verification of a move ended."""
     match facts:
         case TrialVerified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"
@@ -59,8 +56,6 @@ def outcome(step: Decision, facts: TrialOutcome | None) -> str:
             )
         case TrialUnreachable():
             return "neither agent is online"
-        case None:
-            return f"confirmed because {_is_down(step)}, although its stage was rolled back"
 
 
 def _is_down(step: Decision) -> str:
@@ -77,10 +72,6 @@ def _answer(answer: TrialAnswer, path: str, lasted_s: float) -> str:
         "reverted": f"{node} rolled the move back{detail}",
         "refused": f"{node} refused the move{detail}",
     }.get(state, f"{node} could not verify {name}{detail}")
-
-
-def along_with(step: Decision, failure: TrialOutcome) -> str:
-    return f"the move of {'--'.join(step.pair)} failed in the same stage, where {outcome(step, failure)}"
 
 
 def no_way_back(step: Decision, cancelled: str = "") -> str:

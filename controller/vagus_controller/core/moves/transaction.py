@@ -5,10 +5,9 @@ The two nodes of a pair are its "ends". A "trial" is the time in which both ends
 their own packets. A trial is over when both ends have verified the path, when one end reports a failure, or when the
 trial times out.
 
-The trials of one stage start together. If all of them succeed, the stage is confirmed and the next stage begins.
-Otherwise the stage is rolled back and the plan stops. A problem with the first pair (the canary) therefore affects no
-other pair. If no confirmation arrives, the agents roll back by themselves. Their timeout is longer than
-`TRIAL_TIMEOUT_S`.
+The trials of one stage start together, but each pair is confirmed or rolled back by its own result. If a trial fails,
+the plan stops when the stage is over. A problem with the first pair (the canary) therefore affects no other pair. If no
+confirmation arrives, the agents roll back by themselves. Their timeout is longer than `TRIAL_TIMEOUT_S`.
 
 If a pair's old path is dead, a rollback would not help. For such a pair, verification by one end is enough. A failed
 service check is reported, but does not fail the move. A pair is never rolled back to a dead path while one end reports
@@ -18,7 +17,7 @@ These rules always hold:
 
   - A pair is in at most one trial.
   - Each trial is confirmed or rolled back within `MAX_TRIAL_S` seconds.
-  - A stage starts only after all earlier stages are confirmed.
+  - A stage starts only after all trials of earlier stages are confirmed.
 
 A drill (a rehearsed failover) consists of two plans. The "out" plan moves the pair to the standby path and watches it
 for `HOLD_S` seconds. This move is never confirmed: the pair is sent back instead. The "back" plan then verifies the
@@ -143,7 +142,7 @@ class SendBack(Struct, frozen=True):
 class RollBack(Struct, frozen=True):
     """Action: return the pair to its previous path.
 
-    `failed` is true if this step itself failed, and false if another step in its stage did.
+    `failed` is true if the trial failed, and false if it was cancelled.
     """
 
     plan: MovePlan
@@ -161,10 +160,15 @@ class Refuse(Struct, frozen=True):
 
 
 class Finished(Struct, frozen=True):
-    """Action: record the end of the plan. `stopped` is why it ended early, or "" if it completed."""
+    """Action: record the end of the plan. `stopped` is why it ended early, or "" if it completed.
+
+    `moved` is the number of pairs that were moved, and `failed` is true if any trial failed.
+    """
 
     plan: MovePlan
     stopped: str
+    moved: int
+    failed: bool
 
 
 Action = Try | Confirm | SendBack | RollBack | Refuse | Finished
@@ -273,7 +277,7 @@ class PlanRun:
 
     `open` holds the pairs whose new path has not been verified yet. If `halt` is set, no further stage may begin, and
     `halt` is the reason. `timeouts_reset_at` is the most recent time at which the controller was unable to receive
-    messages.
+    messages. `failure` describes the first trial that failed.
     """
 
     plan: MovePlan
@@ -285,6 +289,7 @@ class PlanRun:
     finished: bool = False
     stopped: str = ""
     halt: str = ""
+    failure: str = ""
     timeouts_reset_at: float = 0.0
 
     @property
@@ -458,9 +463,13 @@ class Executor:
         """Start the plan's next stage, or finish the plan.
 
         Each move must pass some checks before it starts. If a check fails in a plan that was resumed after a takeover,
-        the plan waits up to `RESUME_TIMEOUT_S` seconds before it gives up.
+        the plan waits up to `RESUME_TIMEOUT_S` seconds before it gives up. An automatic plan continues with the moves
+        that pass, because the policy proposes the others again.
         """
         plan = run.plan
+        if run.failure:
+            return [self._finish(run, run.failure)]
+        refusals: list[Action] = []
         while (run.stage + 1) < len(plan.stages):
             steps = tuple(step for step in plan.stages[run.stage + 1] if run.states[step.pair][0] == "waits")
             if steps and run.halt:
@@ -475,17 +484,19 @@ class Executor:
                 ):
                     return []
                 if first is not None:
-                    refused = [first, *failures]
-                    for step, reason in refused:
+                    for step, reason in (first, *failures):
                         run.states[step.pair] = ("refused", reason)
-                    step, reason = first
-                    stopped = text.stopped("before", run.stage + 2, reason, step.pair)
-                    return [*(Refuse(plan, step, reason) for step, reason in refused), self._finish(run, stopped)]
+                        del self._by_pair[step.pair]
+                        refusals.append(Refuse(plan, step, reason))
+                    steps = tuple(step for step in steps if run.states[step.pair][0] == "waits")
+                    if not (steps and plan.automatic):
+                        step, reason = first
+                        return [*refusals, self._finish(run, text.stopped("before", run.stage + 2, reason, step.pair))]
             run.stage += 1
             if steps:
                 for step in steps:
                     self._put_on_trial(run, step, now)
-                return [Try(plan, steps)]
+                return [*refusals, Try(plan, steps)]
         return [self._finish(run, "")]
 
     def _put_on_trial(self, run: PlanRun, step: Decision, now: float) -> None:
@@ -500,32 +511,19 @@ class Executor:
             self._by_node.setdefault(node, {})[step.pair] = run
 
     def _evaluate_stage(self, run: PlanRun, now: float) -> list[Action]:
-        """Confirm the current stage's moves once all of them are verified. Roll them back as soon as one fails."""
-        if not run.trials:
-            return self._advance(run, now)
-        outcomes = [(trial, self._outcome(run.plan, trial, now)) for trial in run.trials.values()]
-        decided = [(trial, outcome) for trial, outcome in outcomes if outcome is not None]
-        bad = [
-            (trial.step, outcome) for trial, outcome in decided if isinstance(outcome, TrialFailed | TrialUnreachable)
-        ]
-        if not bad:
-            if len(decided) < len(outcomes):
-                return []
-            confirmed = [
-                self._succeed(run, trial, text.outcome(trial.step, outcome), now) for trial, outcome in decided
-            ]
-            return [*confirmed, *self._advance(run, now)]
+        """Confirm or roll back each trial that has a result. Continue the plan once no trial is left."""
         actions: list[Action] = []
-        first, failure = bad[0]
-        for trial, outcome in outcomes:
+        for trial in list(run.trials.values()):
+            outcome = self._outcome(run.plan, trial, now)
+            if outcome is None:
+                continue
+            description = text.outcome(trial.step, outcome)
             if isinstance(outcome, TrialFailed | TrialUnreachable):
-                actions.append(self._roll_back(run, trial, text.outcome(trial.step, outcome), failed=True))
-            elif any(end.good for end in trial.ends) and self._checks.dead(run.plan, trial.step, now):
-                actions.append(self._confirm(run, trial, text.outcome(trial.step, outcome)))
+                run.failure = run.failure or text.stopped("in", run.stage + 1, description, trial.step.pair)
+                actions.append(self._roll_back(run, trial, description, failed=True))
             else:
-                actions.append(self._roll_back(run, trial, text.along_with(first, failure), failed=False))
-        stopped = text.stopped("in", run.stage + 1, text.outcome(first, failure), first.pair)
-        return [*actions, self._finish(run, stopped)]
+                actions.append(self._succeed(run, trial, description, now))
+        return actions if run.trials else [*actions, *self._advance(run, now)]
 
     def _outcome(self, plan: MovePlan, trial: _Trial, now: float) -> TrialOutcome | None:
         """Return the result of verifying a pair's new path, or None while the verification is still running."""
@@ -596,7 +594,7 @@ class Executor:
         del self._runs[run.plan.id]
         self._non_urgent.pop(run.plan.id, None)
         (self._finished_urgent if run.plan.urgent else self._finished).appendleft(run)
-        return Finished(run.plan, stopped)
+        return Finished(run.plan, stopped, run.done, bool(run.failure))
 
 
 def _refused_term(observed: Observed) -> Term:

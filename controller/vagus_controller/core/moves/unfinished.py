@@ -44,6 +44,8 @@ class Unfinished(NamedTuple):
 def plan_order(run: PlanRun) -> PlanOrder:
     """Return a running plan in the form that is published for the next leader."""
     plan = run.plan
+    # After a failed trial, the next leader must not start another stage either.
+    unfinished = ("on trial",) if run.failure else ("waits", "on trial")
     return PlanOrder(
         who=plan.who[:_MAX_TEXT_LENGTH],
         what=describe_plan(plan.summary)[:_MAX_TEXT_LENGTH],
@@ -55,7 +57,7 @@ def plan_order(run: PlanRun) -> PlanOrder:
         steps=tuple(
             StepOrder(*step.pair, step.path, step.origin)
             for step in plan.steps
-            if run.states[step.pair][0] in ("waits", "on trial")
+            if run.states[step.pair][0] in unfinished
         ),
     )
 

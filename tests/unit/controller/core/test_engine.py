@@ -102,6 +102,17 @@ def test_other_pairs_stay_on_the_backup_if_the_first_failback_fails() -> None:
     assert {harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
 
+def test_node_that_fails_every_trial_does_not_keep_other_pairs_on_the_backup() -> None:
+    harness = ControllerHarness()
+    harness.cut()
+    harness.report()
+    harness.run(2)
+    harness.restore_links()
+    harness.trial_response["a"] = "failed"
+    harness.run(HOLD_S + 45)
+    assert [harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")] == ["backup", "backup", "overlay"]
+
+
 def test_move_is_rolled_back_immediately_when_the_new_path_dies() -> None:
     harness = ControllerHarness()
     harness.run(2)

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 import wording
 from unit.controller.core.failover.policy_harness import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
+from vagus_controller import config
 from vagus_controller.config import Window
 from vagus_controller.core.failover.policy import Decision
 from vagus_controller.models.views import CheckView
@@ -68,7 +69,7 @@ def test_explanation_gives_the_reason_for_each_rule_that_blocks_a_move() -> None
 
 
 def test_explanation_shows_waiting_times_for_failback_retry_and_flap_damping() -> None:
-    harness = PolicyHarness(failback_hold_s=60.0)
+    harness = PolicyHarness(failback_hold_s=60.0, damping=config.DampingConfig(suppress=1500.0))
     harness.report_both(DOWN)
     (failover,) = harness.decide()
     assert failover.kind == "failover"

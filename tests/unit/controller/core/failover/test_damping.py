@@ -120,6 +120,40 @@ def test_failback_that_is_rolled_back_does_not_double_the_wait_before_the_next_o
     assert [decision.kind for decision in moves(harness.run(12))] == ["failback"]
 
 
+def test_failed_failback_leaves_no_penalty_and_gets_two_quick_retries() -> None:
+    harness = PolicyHarness(failback_hold_s=60.0)
+    harness.run(1, DOWN)
+    waits = []
+    for _ in range(4):
+        started = harness.now
+        for _ in range(200):
+            harness.now += 1
+            harness.report_both()
+            if proposed := moves(harness.proposals()):
+                break
+        waits.append(harness.now - started)
+        penalty = harness.failover.damping.penalty(PAIR, harness.now)
+        harness.failover.record(proposed[0], harness.now)
+        harness.failover.roll_back(PAIR, "no echo", harness.now)
+        assert harness.failover.damping.penalty(PAIR, harness.now) == pytest.approx(penalty)
+    assert waits == pytest.approx([60, 10, 20, 40 + 60], abs=1)
+
+
+@pytest.mark.parametrize(("both_paths", "seconds", "restarts"), [(True, 6, False), (True, 40, True), (False, 6, True)])
+def test_only_a_brief_outage_of_both_paths_does_not_restart_the_wait(
+    both_paths: bool, seconds: int, restarts: bool
+) -> None:
+    harness = PolicyHarness(failback_hold_s=60.0)
+    harness.run(1, DOWN)
+    harness.run(50)
+    for _ in range(seconds):
+        harness.now += 1
+        harness.report_both(DOWN, DOWN if both_paths else UP)
+        assert not moves(harness.proposals())
+    harness.run(15)
+    assert harness.path == ("backup" if restarts else "overlay")
+
+
 def test_flap_penalty_grows_only_when_the_primary_path_recovers_and_fails_again() -> None:
     harness = PolicyHarness(failback_hold_s=60.0)
     harness.run(1, DOWN)

@@ -12,6 +12,7 @@ from typing import Literal
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 import wording
 from seed_share import examples
@@ -284,19 +285,35 @@ def test_plan_stops_if_its_first_pair_fails_to_move() -> None:
     assert harness.executor.recent[0].states[AC] == ("not begun", "")
 
 
-def test_failed_stage_rolls_back_every_pair_whose_old_path_still_works() -> None:
+def test_each_pair_of_a_stage_is_judged_by_its_own_result() -> None:
     harness = ExecutorHarness()
     harness.start((step(AB), step(AC), step(BC)))
-    for pair in (AB, AC):
-        for node in pair:
-            harness.report_result(node, pair, "verified")
-    harness.dead_paths.add((AC, "overlay"))
+    for node in AB:
+        harness.report_result(node, AB, "verified")
     harness.report_result("b", BC, "failed")
-    kinds = {
-        pair: (type(harness.outcomes(pair)[0]), getattr(harness.outcomes(pair)[0], "failed", None))
-        for pair in (AB, AC, BC)
-    }
-    assert kinds == {AB: (RollBack, False), AC: (Confirm, None), BC: (RollBack, True)}
+    assert harness.executor.on_trial(AC) is not None
+    harness.report_result("a", AC, "verified")
+    finished = harness.report_result("c", AC, "verified")[-1]
+    assert [type(harness.outcomes(pair)[0]) for pair in (AB, AC, BC)] == [Confirm, Confirm, RollBack]
+    assert isinstance(finished, Finished)
+    assert finished.moved == 2
+    assert "b--c" in finished.stopped
+
+
+def test_verified_pair_does_not_wait_for_a_slow_pair_in_its_stage() -> None:
+    harness = ExecutorHarness()
+    harness.start((step(AB), step(AC)))
+    for node in AB:
+        harness.report_result(node, AB, "verified")
+    assert [type(action) for action in harness.wait(0.5)] == [Confirm]
+
+
+@pytest.mark.parametrize(("automatic", "then"), [(True, Try), (False, Finished)])
+def test_only_an_automatic_plan_continues_without_a_refused_pair(automatic: bool, then: type) -> None:
+    harness = ExecutorHarness(preflight_errors={AB: "not proven"})
+    actions = harness.start(tuple(replace(step(pair), automatic=automatic) for pair in (AB, AC)))
+    assert [type(action) for action in actions] == [Refuse, then]
+    assert harness.executor.on_trial(AB) is None
 
 
 def test_plan_stops_if_the_checks_before_its_next_stage_fail() -> None:
