@@ -166,7 +166,10 @@ def _build_parser() -> argparse.ArgumentParser:
     remote.add_argument("--deny-remote", action="store_true", help="stop allowing upgrades from the controller")
     remote.add_argument("--follow", action="store_true", help="wait for upgrade orders (vagus-upgrade.service does)")
     _add_command(commands, "rollback", "return to the previous release, and restart the agent")
-    _add_command(commands, "setup", "install and start the units that the settings need", confirm_options)
+    setup = _add_command(commands, "setup", "install and start the units that the settings need", confirm_options)
+    setup.add_argument(
+        "--enable-failover", action="store_true", help="add the backup to a node that only monitors, as systemd does"
+    )
     _add_command(commands, "enforce-access", "apply the tailnet's access rules to the backup")
     uninstall = _add_command(commands, "uninstall", "remove the agent and undo its changes", confirm_options)
     uninstall.add_argument("--keep-addresses", action="store_true", help="keep the service addresses and their units")
@@ -205,7 +208,7 @@ def _run_install_command(options: argparse.Namespace) -> int:
 
     try:
         if options.command == "setup":
-            commands.set_up_node(_echo, check=options.check, yes=options.yes)
+            commands.set_up_node(_echo, check=options.check, yes=options.yes, enable_failover=options.enable_failover)
         elif options.command == "discover":
             commands.discover(_echo)
         elif options.command == "enforce-access":

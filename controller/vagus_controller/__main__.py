@@ -126,12 +126,17 @@ def _build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="instead of FLEET and ADDRESS: protect Tailscale's addresses, and add this machine as the first node",
     )
+    mode = setup_parser.add_mutually_exclusive_group()
+    mode.add_argument(
+        "--monitor-only", action="store_true", help="only monitor: change no route, firewall rule or interface"
+    )
+    mode.add_argument("--enable-failover", action="store_true", help="turn failover on in a fleet that only monitors")
     setup_parser.add_argument(
         "--address",
         dest="public_address",
         default="",
         metavar="ADDRESS",
-        help="with --auto: this machine's public name or address (default: detected)",
+        help="with --auto or --enable-failover: where nodes reach this machine (default: detected)",
     )
     setup_parser.add_argument(
         "--node", default="", metavar="NAME", help="with --auto: this machine's node name (default: its host name)"
@@ -228,33 +233,29 @@ def _write_node_keys(options: argparse.Namespace) -> int:
 
 
 def _set_up(options: argparse.Namespace) -> int:
-    from vagus_controller.maintenance import auto_setup, live, page_access
-    from vagus_controller.maintenance.setup import FleetOptions, set_up
-    from vagus_install.consent import make_confirm
-    from vagus_install.system import LocalSystem
+    from vagus_controller.maintenance import setup_command
 
-    if options.auto and options.fleet:
-        return _fail("--auto takes no FLEET or ADDRESS: give this machine's address with --address", EXIT_USAGE)
-    if not options.auto and (options.public_address or options.node):
+    auto = options.auto or (options.monitor_only and not options.fleet)
+    if options.fleet and (auto or options.enable_failover):
+        flag = "--auto" if auto else "--enable-failover"
+        return _fail(f"{flag} takes no FLEET or ADDRESS: give this machine's address with --address", EXIT_USAGE)
+    if not auto and (options.node or (options.public_address and not options.enable_failover)):
         return _fail("--address and --node need --auto", EXIT_USAGE)
     describes_fleet = options.fleet or options.keep_addresses or options.backup_network
-    if describes_fleet and options.address is None and not options.auto:
+    if describes_fleet and not options.address and not auto:
         return _fail("a new fleet needs its name and this machine's address: setup FLEET ADDRESS", EXIT_USAGE)
-    system, fleet, node = LocalSystem(), None, ""
-    system.require_root_and_systemd()
-    if options.auto:
-        node = auto_setup.node_name(options.node, os.uname().nodename)
-        fleet = auto_setup.fleet_options(system, options.config, options.public_address, options.backup_network, _echo)
-    elif options.address is not None:
-        fleet = FleetOptions(options.fleet, options.address, options.keep_addresses, options.backup_network)
-    confirm, confirm_tailnet = make_confirm(yes=options.yes), make_confirm(yes=options.yes and options.auto)
-    set_up(fleet, options.broker, options.release.absolute(), options.config, _echo, confirm, confirm_tailnet)
-    config = load(options.config)
-    live.wait_until_started(config)
-    joined = not options.auto or auto_setup.add_first_node(system, config, node, _echo, yes=options.yes)
-    _echo("\n" + page_access.instructions(system, config))
-    if not joined:
-        return _fail(f"this machine did not become node {node}: fix the problem above, and run this again", EXIT_FAILED)
+    answers = setup_command.SetupAnswers(
+        fleet=options.fleet or "",
+        address=options.address or options.public_address,
+        node=options.node,
+        backup_network=options.backup_network,
+        keep_addresses=options.keep_addresses,
+        monitor_only=options.monitor_only,
+        enable_failover=options.enable_failover,
+        auto=auto,
+        yes=options.yes,
+    )
+    setup_command.run(answers, options.broker, options.release.absolute(), options.config, _echo)
     return 0
 
 

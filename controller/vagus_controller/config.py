@@ -334,6 +334,9 @@ class JoinConfig(Section, frozen=True, kw_only=True):
     # Whether nodes keep their Tailscale addresses, which must lie in `service_networks`. This also turns on the
     # `[cluster]` settings of each new agent, so that pod traffic fails over too.
     keep_addresses: bool = False
+    # Whether new nodes only monitor, and change no route, firewall rule or interface. When this is turned off, as
+    # `vagus-controller setup --enable-failover` does, these nodes turn failover on.
+    monitor_only: bool = False
     # Address and port on which new machines contact the controller over TLS. `vagus-controller provision` creates the
     # certificate.
     host: str = "0.0.0.0"

@@ -55,6 +55,7 @@ class InstallRun:
     """One installer run, which applies plans and collects the changes.
 
     With `check`, nothing is changed (a dry run). With `force`, files are overwritten even if the user edited them.
+    With `brief`, only the commands that change other programs and the files that keep their edits are printed.
     """
 
     def __init__(
@@ -63,19 +64,22 @@ class InstallRun:
         *,
         check: bool = False,
         force: bool = False,
+        brief: bool = False,
         echo: Callable[[str], object] = lambda _: None,
     ) -> None:
         self.system = system
         self.echo = echo
         self.check = check
         self.force = force
+        self.brief = brief
         self.changes: list[InstallChange] = []
 
     def record_change(self, change: InstallChange) -> bool:
         """Record and print a change. Return whether to carry it out, which is False in a dry run."""
         if change not in self.changes:
             self.changes.append(change)
-            self.echo(f"  {change}")
+            if not self.brief or change.kind in ("run", "keep"):
+                self.echo(f"  {change}")
         return not self.check
 
     def apply(

@@ -12,7 +12,7 @@ MODULES: Final = (
     *(
         f"vagus_install.{name}"
         for name in (
-            *("machine", "toml_text", "settings", "plans", "system", "record", "apply", "survey"),
+            *("machine", "toml_text", "settings", "monitoring", "plans", "system", "record", "apply", "survey"),
             *(
                 "systemd_unit",
                 "k3s",
@@ -23,6 +23,7 @@ MODULES: Final = (
                 "node",
                 "remove",
                 "leftovers",
+                "line_text",
                 "line",
                 "playbook",
             ),

@@ -24,7 +24,7 @@ def _start_run(echo: Printer, *, check: bool) -> InstallRun:
     return InstallRun(system, check=check, echo=echo)
 
 
-def set_up_node(echo: Printer, *, check: bool, yes: bool) -> None:
+def set_up_node(echo: Printer, *, check: bool, yes: bool, enable_failover: bool = False) -> None:
     run = _start_run(echo, check=check)
     system = run.system
     if AGENT in record.read(system.path(ETC)).ansible:
@@ -36,6 +36,8 @@ def set_up_node(echo: Printer, *, check: bool, yes: bool) -> None:
         raise InstallError(
             f"nothing was changed: {keys} does not exist: unpack this node's file from the controller first"
         )
+    if enable_failover:
+        spec = node.with_failover(run, spec)
     notes = node.set_up(run, spec, consent.make_confirm(yes=yes))
     for note in notes:
         echo(f"To do: {note}")

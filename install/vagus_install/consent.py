@@ -14,27 +14,35 @@ from vagus_install.outside import ExternalStep
 from vagus_install.system import LocalSystem
 
 Confirm = Callable[[str], bool]
+# Takes a question and its default answer.
+Ask = Callable[[str, bool], bool]
 
 
 def make_confirm(*, yes: bool) -> Confirm:
-    return (lambda _: True) if yes else _confirm_on_terminal
+    return lambda question: yes or _ask_on_terminal(question, False)
 
 
-def _confirm_on_terminal(question: str) -> bool:
-    """Ask a yes/no question on the terminal. Return False if there is no terminal.
+def make_ask(*, yes: bool) -> Ask:
+    """Return a function for choices that need no consent. `yes` accepts their defaults."""
+    return (lambda _, default: default) if yes else _ask_on_terminal
+
+
+def _ask_on_terminal(question: str, default: bool) -> bool:
+    """Ask a yes/no question on the terminal. Return `default` for an empty answer, or if there is no terminal.
 
     The answer is read from /dev/tty. Standard input cannot be used, because the command that adds a node pipes the
     installer script into it.
     """
     if not sys.stdout.isatty():
-        return False
+        return default
     try:
         with open("/dev/tty", encoding="utf-8", errors="replace") as terminal:
-            sys.stdout.write(f"{question} [y/N] ")
+            sys.stdout.write(f"{question} {'[Y/n]' if default else '[y/N]'} ")
             sys.stdout.flush()
-            return terminal.readline().strip().lower() in ("y", "yes")
+            answer = terminal.readline().strip().lower()
     except OSError:
-        return False
+        return default
+    return answer in ("y", "yes") if answer else default
 
 
 def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) -> Iterator[str]:

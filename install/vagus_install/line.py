@@ -21,12 +21,13 @@ import tempfile
 import time
 import tomllib
 import urllib.error
+import urllib.parse
 import urllib.request
 from collections.abc import Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from vagus_install import consent, node, outside, plans, record, settings, survey
+from vagus_install import consent, line_text, monitoring, node, outside, plans, record, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT,
@@ -43,7 +44,7 @@ from vagus_install.system import LocalSystem
 
 # The controller fills this in when it serves the script. The keys are url, ca, node, fleet, networks, keep (whether to
 # keep the Tailscale addresses), asked (the settings that the operator chose for this node), and the release's version
-# and digest.
+# and digest. monitor_only is true if the node must leave its network alone.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
@@ -54,24 +55,33 @@ WAIT_TIMEOUT_S = 120
 
 def main(parameters: Mapping[str, Any]) -> int:
     PARAMETERS.update(parameters)
-    name, fleet, system = PARAMETERS["node"], PARAMETERS["fleet"], LocalSystem()
-    run, confirm = InstallRun(system, echo=echo), consent.make_confirm(yes="--yes" in sys.argv[1:])
+    system, options = LocalSystem(), sys.argv[1:]
+    run, confirm = InstallRun(system, echo=echo, brief=True), consent.make_confirm(yes="--yes" in options)
+    # The controller passes --quiet and --loopback when it adds its own machine.
+    show = (lambda _: None) if "--quiet" in options else echo
+    PARAMETERS["loopback"] = "--loopback" in options
     os.umask(0o022)
     try:
         preflight(system, confirm)
+        software = f"vagus {PARAMETERS['version']}"
+        changes = line_text.node_changes(
+            PARAMETERS["node"], monitor_only=PARAMETERS["monitor_only"], keep=PARAMETERS["keep"]
+        )
+        show(line_text.listing("This line will:", [f"install {software} in /opt/vagus", *changes]))
         if is_installed(system):
-            echo(f"1/5  vagus {PARAMETERS['version']} is already installed")
+            show(f"1/4  {software} is already installed")
         else:
+            show(f"1/4  Downloading and installing {software}")
             install(system)
-        echo("3/5  Generating this machine's key and fetching its settings from the controller")
+        show("2/4  Fetching this node's settings from the controller")
         spec = claim(system, create_key(run))
-        echo("4/5  Starting the backup network and the agent")
+        show("3/4  Starting the agent")
         spec, notes = merge_edits(run, spec)
         notes += [*node.set_up(run, spec, confirm), *port_notes(spec)]
         # Print the manual steps before waiting, because the node may not connect until they are done.
         for note in notes:
             echo(f"To do: {note}")
-        echo("5/5  Waiting up to 2 minutes for this node to report, and for its paths")
+        show("4/4  Waiting up to 2 minutes for this node to report, and for its paths")
         state = wait_until_proven()
     except InstallError as failure:
         sys.stderr.write(f"vagus: {failure}\n")
@@ -82,22 +92,9 @@ def main(parameters: Mapping[str, Any]) -> int:
     except KeyboardInterrupt:
         sys.stderr.write("\nvagus: interrupted: run the same line again\n")
         return 130
-    echo("")
-    kind, addresses = (
-        "its Tailscale" if PARAMETERS["keep"] else "the service",
-        tomllib.loads(spec.settings)["addresses"],
-    )
-    echo(f"This machine is node {name} of fleet {fleet}, with {kind} address {' and '.join(addresses)}.")
-    if state["others"]:
-        echo(f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']}).")
-    for problem in state["problems"]:
-        echo(f"  {problem}")
-    if missing := max(state["others"] - state["peers"], 0):
-        echo(f"  {missing} of the other nodes have not connected yet: see `vagusctl nodes` on the controller.")
-    echo(f"Its settings are in {AGENT_TOML}. `sudo vagus-agent doctor` shows anything that would block a failover.")
-    if PARAMETERS["keep"]:
-        echo("`vagus-agent routes show` lists what vagus changes in Tailscale's firewall and for flannel's pods.")
-    echo(f"To undo this: `vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here.")
+    summary = line_text.summary(PARAMETERS, tomllib.loads(spec.settings)["addresses"], state)
+    for text in line_text.problems(state) if "--quiet" in options else ("", *summary):
+        echo(text)
     return 0
 
 
@@ -150,10 +147,8 @@ def is_installed(system: LocalSystem) -> bool:
 
 
 def install(system: LocalSystem) -> None:
-    echo(f"1/5  Downloading vagus {PARAMETERS['version']} from the controller")
     with tempfile.TemporaryDirectory(prefix="vagus-join-", dir="/var/tmp") as folder:
         installer = download(folder)
-        echo("2/5  Installing it in /opt/vagus")
         system.run(sys.executable, installer, "--release", folder, "--parts", ",".join(PARTS), "--activate")
 
 
@@ -183,6 +178,8 @@ def download(folder: str) -> str:
     try:
         node = module.this_node()
         release = module.Release(pathlib.Path(folder))
+        if not any(name.startswith(f"locks/{node.platform}-") for name in sums):
+            raise InstallError(line_text.missing_platform(node.platform))
         release.check_node(node)
         if hasattr(release, "missing"):
             parts = module.Tree(pathlib.Path(module.DEFAULT_ROOT)).parts(release.version, PARTS)
@@ -237,7 +234,8 @@ def claim(system: LocalSystem, claimant: str) -> NodeSpec:
     with tarfile.open(fileobj=io.BytesIO(request("claim", json.dumps(body).encode()))) as archive:
         streams = {os.path.basename(member.name): archive.extractfile(member) for member in archive}
         files = {name: stream.read().decode() for name, stream in streams.items() if stream is not None}
-    return NodeSpec(files["agent.toml"], files["ca.pem"], files["keys.toml"], files["mqtt-password"])
+    spec = NodeSpec(files["agent.toml"], files["ca.pem"], files["keys.toml"], files["mqtt-password"])
+    return spec._replace(failover_settings=files.get("failover.toml", ""))
 
 
 def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]]:
@@ -247,14 +245,18 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     command. Return the merged settings, and instructions for the user if the merge is not possible.
     """
     system, existing = run.system, run.system.read(AGENT_TOML)
+    current = existing_settings(system) or {}
+    gains_failover = monitoring.is_monitor_only(current) and bool(settings.tunnels(tomllib.loads(offered.settings)))
     # On an existing node, the access rules could close a port that is in use, so only the user may turn them on.
-    is_off = existing is not None and not settings.enforces_access(existing_settings(system) or {})
+    is_off = existing is not None and not gains_failover and not settings.enforces_access(current)
     # The controller may offer a release that is older than itself, and that rejects the setting.
     if is_off or not system.shipped().keys() >= set(plans.TAILSCALE_UNITS):
         offered = offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False))
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []
     assert existing is not None
+    if gains_failover:
+        existing = monitoring.with_failover(existing, offered.settings)
     try:
         return offered._replace(
             settings=settings.amend(existing, offered.settings, PARAMETERS["asked"]), edited=True
@@ -298,8 +300,12 @@ def wait_until_proven() -> dict[str, Any]:
 
 def request(path: str, body: bytes | None = None) -> bytes:
     context = ssl.create_default_context(cadata=PARAMETERS["ca"])
+    url = urllib.parse.urlsplit(f"{PARAMETERS['url']}/{path}")
+    if PARAMETERS.get("loopback"):
+        # The certificate names only the public address. It must still come from the fleet's own CA.
+        url, context.check_hostname = url._replace(netloc=f"127.0.0.1:{url.port}"), False
     try:
-        with urllib.request.urlopen(f"{PARAMETERS['url']}/{path}", body, timeout=60, context=context) as response:
+        with urllib.request.urlopen(url.geturl(), body, timeout=60, context=context) as response:
             content: bytes = response.read()
             return content
     except urllib.error.HTTPError as error:

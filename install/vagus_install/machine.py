@@ -48,7 +48,8 @@ class NodeSpec(NamedTuple):
 
     `reloads` is true if the agent can apply the new settings with a reload instead of a restart. `discovers` enables
     automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`
-    lists the routes that Ansible may advertise in Tailscale.
+    lists the routes that Ansible may advertise in Tailscale. `failover_settings` is the agent.toml that a node which
+    only monitors would have with failover.
     """
 
     settings: str
@@ -61,6 +62,7 @@ class NodeSpec(NamedTuple):
     edited: bool = False
     reloads: bool = False
     advertised: Sequence[str] = ()
+    failover_settings: str = ""
 
 
 class ControllerSpec(NamedTuple):

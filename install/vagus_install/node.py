@@ -5,10 +5,10 @@ from __future__ import annotations
 import secrets
 import tomllib
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
-from vagus_install import advertised, cluster, consent, k3s, outside, plans, record, settings, survey
+from vagus_install import advertised, cluster, consent, k3s, monitoring, outside, plans, record, settings, survey
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
     AGENT,
@@ -62,6 +62,11 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     run.apply(plan(facts), restart=[TUNNEL, AGENT] if tunnel_missing else [AGENT] * (restart and run.check))
     if node.discovers:
         _record_kubeadm_drop_in(run, facts)
+    if node.failover_settings:
+        run.apply(monitoring.waiting_plan(node.failover_settings))
+    elif (tunnels or run.force) and system.path(monitoring.FAILOVER_TOML).exists():
+        run.stop(f"{monitoring.UNIT}.path")
+        run.apply(InstallPlan([], obsolete=monitoring.waiting_plan("").files))
 
 
 def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[str]:
@@ -73,7 +78,8 @@ def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[st
     if any(path["tunnel"]["key_file"] == TUNNEL_KEY for path in settings.tunnels(config)):
         node = node._replace(tunnel_key=tunnel_key(system))
     apply(run, node, system.shipped(), restart=not run.check)
-    notes = list(_configure_external(run, config, confirm))
+    is_passive = monitoring.is_monitor_only(config) and not outside.routes(config["addresses"])
+    notes = [] if is_passive else list(_configure_external(run, config, confirm))
     if not system.glob(_ETCD_PART) and cluster.find_etcd(system) is not None:
         notes.append("etcd runs here: to watch it, install the release again with `--parts agent,etcd`")
     return notes + discovery_notes(system, node)
@@ -149,6 +155,20 @@ def current_spec(system: LocalSystem) -> NodeSpec:
     return NodeSpec(text)
 
 
+def with_failover(run: InstallRun, node: NodeSpec) -> NodeSpec:
+    """Return `node` with the failover settings that it stored when it joined. Raises InstallError."""
+    system = run.system
+    if (stored := system.read(monitoring.FAILOVER_TOML)) is None:
+        if tomllib.loads(node.settings).get("steering", {}).get("enabled", True):
+            return node
+        raise InstallError(
+            f"nothing was changed: {monitoring.FAILOVER_TOML} does not exist. Run `{monitoring.ENABLE_COMMAND}` on the "
+            f"controller or, if you turned steering off yourself, edit {AGENT_TOML}"
+        )
+    edited = run.is_edited(AGENT_TOML, record.read(system.path(ETC)))
+    return node._replace(settings=monitoring.with_failover(node.settings, stored), edited=edited)
+
+
 def tunnel_key(system: LocalSystem) -> str:
     """Return the existing WireGuard key, or a new one if the file is missing or empty.
 
@@ -164,6 +184,7 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
         address
         for address in config["addresses"]
         if (":" in address and not survey.has_ipv6(system))
+        or (monitoring.is_monitor_only(config) and _is_overlay_address(address, config, interfaces))
         or (not run.force and any(address in assigned for name, assigned in interfaces.items() if not _may_share(name)))
     ]
     return HostFacts(
@@ -174,6 +195,11 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
         unmanaged=unmanaged,
         kubeadm_drop_in=cluster.kubeadm_drop_in_action(system, record.read(system.path(ETC))),
     )
+
+
+def _is_overlay_address(address: str, config: settings.Table, interfaces: Mapping[str, list[str]]) -> bool:
+    is_tailscale_address = not outside.routes([address])
+    return is_tailscale_address or any(address in interfaces.get(path["interface"], ()) for path in config["paths"])
 
 
 def _may_share(interface: str) -> bool:
@@ -216,7 +242,10 @@ def _withdraw_addresses(run: InstallRun, node: NodeSpec, old: str, wanted: list[
         previous = list(tomllib.loads(old)["addresses"])
     except (KeyError, ValueError, TypeError):
         previous = []
-    current = tomllib.loads(node.settings)["addresses"]
+    config = tomllib.loads(node.settings)
+    current = config["addresses"]
+    if monitoring.is_monitor_only(config):
+        current, previous = wanted, [address for address in previous if address not in current]
     removed = [
         candidate
         for candidate in dict.fromkeys((*record.read(system.path(ETC)).addresses, *previous))

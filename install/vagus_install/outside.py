@@ -104,8 +104,8 @@ def open_port(firewall: Firewall, port: str, service: str) -> ExternalStep:
     return _ufw_step(purpose, risk, port) if firewall == "ufw" else _firewalld_step(purpose, risk, "port", port)
 
 
-def open_page_to_tailnet(firewall: Firewall, port: int) -> ExternalStep:
-    purpose, risk = "let your devices reach the web page", f"This opens {port}/tcp to your tailnet only."
+def open_to_tailnet(firewall: Firewall, port: int, service: str) -> ExternalStep:
+    purpose, risk = f"let your devices reach {service}", f"This opens {port}/tcp to your tailnet only."
     if firewall == "ufw":
         return _ufw_step(purpose, risk, "in", "on", "tailscale0", "to", "any", "port", str(port), "proto", "tcp")
     rule = f"rule family=ipv4 source address={_TAILSCALE_RANGES[0]} port port={port} protocol=tcp accept"

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final, Literal
 
-from vagus_install import outside, plans, record, survey
+from vagus_install import monitoring, outside, plans, record, survey
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
     ACCESS,
@@ -71,7 +71,7 @@ def remove(
 
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
-    _remove_units(run, "vagus-upgrade", plans.DISCOVER, ACCESS)
+    _remove_units(run, monitoring.UNIT, "vagus-upgrade", plans.DISCOVER, ACCESS)
     # Stop the agent before clearing its routes, because a running agent would add the routes again.
     run.stop(AGENT)
     _remove_units(run, plans.FALLBACK)

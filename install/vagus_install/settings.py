@@ -126,8 +126,9 @@ def amend(edited: str, offered: str, requested: Collection[str]) -> str:
     new, wanted, text = tomllib.loads(offered), tomllib.loads(edited), edited
     changes: list[tuple[Any, str, str, object]]
     changes = [(wanted, "", key, new[key]) for key in ("addresses", "site") if key == "addresses" or key in requested]
-    [offered_path] = tunnels(new)
-    for path in (candidate for candidate in tunnels(wanted) if candidate["interface"] == offered_path["interface"]):
+    offered_paths = {path["interface"]: path for path in tunnels(new)}
+    for path in (candidate for candidate in tunnels(wanted) if candidate["interface"] in offered_paths):
+        offered_path = offered_paths[path["interface"]]
         changes.append((path["tunnel"], "paths.tunnel", "addresses", offered_path["tunnel"]["addresses"]))
         if "endpoint" in requested and "endpoint" in offered_path:
             changes.append((path, "paths", "endpoint", offered_path["endpoint"]))

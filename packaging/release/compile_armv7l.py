@@ -1,4 +1,4 @@
-"""Compiles the armv7l wheels that nobody publishes, using Debian's armhf gcc under qemu-user.
+"""Compiles the armv7l wheels that nobody publishes, using Debian's armhf gcc, under qemu-user if necessary.
 
 This takes a few minutes, and the results are cached.
 """
@@ -12,7 +12,7 @@ from typing import Final
 
 import lock_release
 from install_release import Refused, Requirement
-from userland import SUITES, check_machine, emulated, run_in, unpack
+from userland import SUITES, check_machine, run_in, runnable, unpack
 from wheelhouse import LOCKS, BuildTarget, Wheelhouse
 
 _PACKAGES: Final = (
@@ -31,7 +31,7 @@ _PACKAGES: Final = (
 def compile_all(wheelhouse: Wheelhouse, target: BuildTarget, sources: Mapping[Requirement, Path]) -> None:
     check_machine()
     names = ", ".join(f"{package.name} {package.version}" for package in sources)
-    wheelhouse.echo(f"{target}: compiling {names} under qemu; a minute or two each")
+    wheelhouse.echo(f"{target}: compiling {names}; a minute or two each")
     with wheelhouse.scratch() as folder:
         root, work = folder / "root", folder / "root/build"
         root.mkdir()
@@ -44,7 +44,7 @@ def compile_all(wheelhouse: Wheelhouse, target: BuildTarget, sources: Mapping[Re
             *target.pip_options(),
             description="fetching build dependencies",
         )
-        with emulated("armhf"):
+        with runnable(root, "armhf"):
             for requirement, source in sources.items():
                 wheelhouse.record_build(f"{requirement.sha256}-{target}", _compile(root, work, source, target))
 
@@ -52,7 +52,14 @@ def compile_all(wheelhouse: Wheelhouse, target: BuildTarget, sources: Mapping[Re
 def _compile(root: Path, work: Path, source: Path, target: BuildTarget) -> Path:
     shutil.copyfile(source, work / source.name)
     tool = next(path for path in work.glob("pip-*.whl"))
-    pip = ["CC=gcc", "python3", f"/build/{tool.name}/pip", "--disable-pip-version-check"]
+    # On a 64-bit ARM kernel, Python would name the wheels after the kernel's architecture.
+    pip = [
+        "CC=gcc",
+        "_PYTHON_HOST_PLATFORM=linux-armv7l",
+        "python3",
+        f"/build/{tool.name}/pip",
+        "--disable-pip-version-check",
+    ]
     options = ["--no-deps", "--no-index", "--find-links=/build", "--no-cache-dir", "--wheel-dir=/build/made"]
     command = [*pip, "wheel", *options, f"/build/{source.name}"]
     run_in(root, "armhf", command, f"compiling {source.name} for {target}")

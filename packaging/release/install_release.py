@@ -254,10 +254,14 @@ class Release:
 
     def check_node(self, node: NodePlatform) -> None:
         if node.target not in self.targets:
+            platforms = sorted({node.platform, *(target.partition("-")[0] for target in self.targets)})
+            options = [f"--platform {name}" for name in platforms] + ["--compile-armv7l"] * ("armv7l" in platforms)
+            remedy = f"Build it with `{'sudo ' * ('armv7l' in platforms)}scripts/build-release {' '.join(options)}`"
+            if any(target.startswith(f"{node.platform}-") for target in self.targets):
+                remedy += ", or run the installer with one of those Python versions"
             raise Refused(
                 f"this node is {node.platform} with Python {node.python}; release {self.version} has wheels for "
-                f"{', '.join(sorted(self.targets))}. Build it with scripts/build-release --platform {node.platform} "
-                f"--python {node.python}, or run the installer with one of those Python versions"
+                f"{', '.join(sorted(self.targets))}. {remedy}"
             )
         needed = tuple(self.targets[node.target].get("glibc", ()))
         if node.glibc < needed:

@@ -11,12 +11,12 @@ import hashlib
 import os
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from build_cache import cached
-from install_release import Refused
+from install_release import Refused, this_node
 from wheelhouse import run
 
 
@@ -35,6 +35,17 @@ class Processor(NamedTuple):
 PROCESSORS: Final = {"arm64": Processor("aarch64", "cortex-a72"), "armhf": Processor("arm", "cortex-a7")}
 # The Debian release that ships each Python version.
 SUITES: Final = {"3.11": "bookworm", "3.13": "trixie"}
+# The binfmt_misc rule for 32-bit ARM programs, which matches their ELF header. Debian leaves it out on ARM machines,
+# although some of them cannot run such programs.
+_ARM_RULE: Final = ":".join(
+    (
+        ":qemu-arm:M:",
+        r"\x7fELF\x01\x01\x01" + r"\x00" * 9 + r"\x02\x00\x28\x00",
+        r"\xff" * 7 + r"\x00" + r"\xff" * 8 + r"\xfe\xff\xff\xff",
+        "/usr/bin/qemu-arm-static:F",
+    )
+)
+_RULES: Final = Path("/usr/lib/binfmt.d")
 _BINFMT: Final = Path("/proc/sys/fs/binfmt_misc")
 # Use only Debian's main package repository, without the update repositories. This system is used only for building, and
 # each extra repository is one more download that can fail.
@@ -104,11 +115,30 @@ def emulated(arch: str) -> Iterator[None]:
                 run(["umount", _BINFMT], "unmounting binfmt_misc")
 
 
+def runnable(root: Path, arch: str) -> AbstractContextManager[None]:
+    """Let the programs in `root` run for the duration of the block. Most ARM machines need no emulation for that."""
+    if this_node().platform != "x86_64":
+        with suppress(Refused):
+            run_in(root, arch, ["python3", "-c", "import ctypes, ssl, zlib"], f"trying an {arch} program")
+            return nullcontext()
+    return emulated(arch)
+
+
+def binfmt_rule(processor: str, own_platform: str, folder: Path = _RULES) -> str:
+    """Return the binfmt_misc rule that hands the programs of `processor` to qemu."""
+    if (processor, own_platform) in (("arm", "armv7l"), ("aarch64", "aarch64")):
+        # The rule would match every program of this machine, including qemu.
+        raise Refused(f"cannot emulate {own_platform} on an {own_platform} machine: build the release on another one")
+    file = folder / f"qemu-{processor}.conf"
+    rules = [row for row in file.read_text().splitlines() if row.startswith(":")] if file.exists() else []
+    if not rules and processor != "arm":
+        raise Refused(f"{file} is missing: apt-get install --reinstall qemu-user-static")
+    return rules[0] if rules else _ARM_RULE
+
+
 def _register(name: str, processor: str) -> None:
     """Register qemu with binfmt_misc. The F flag makes the kernel open qemu now, so that it works in a chroot."""
-    lines = Path(f"/usr/lib/binfmt.d/qemu-{processor}.conf").read_text().splitlines()
-    line = next(row for row in lines if row.startswith(":"))
-    _, _, rest = line[1:].partition(":")
+    _, _, rest = binfmt_rule(processor, this_node().platform)[1:].partition(":")
     try:
         (_BINFMT / "register").write_text(f":{name}:{rest}")
     except OSError as error:

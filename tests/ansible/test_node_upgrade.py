@@ -36,7 +36,7 @@ def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
     )
     command = "cd clone && scripts/set-up-controller home austin.example.org --platform x86_64"
     assert "operator with the password" in fleet.run_on("austin", command)
-    assert '"changed": false' in fleet.run_on("austin", command)
+    assert "is already installed" in fleet.run_on("austin", command)
     for name in ("austin", "tokyo"):
         fleet.join(name)
     fleet.wait_for_versions(austin=NOW, tokyo=NOW)

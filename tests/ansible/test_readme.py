@@ -33,13 +33,13 @@ NODES = ("austin", *HOMES)
 ETCD_OPTIONS = ("--heartbeat-interval=1000", "--election-timeout=10000", "--unsafe-no-fsync")
 SET_UP, UPGRADE_VPS, UPGRADE_NODE = doc_commands.steps("../README.md", "Install", ("the vps", "other node"))
 
-# Runs a shell command at a terminal, and answers yes to each question.
+# Runs a shell command at a terminal, and accepts the default answer to each question.
 TERMINAL_SCRIPT = """
 import os, pty, sys
 def read(terminal):
     output = os.read(terminal, 65536)
-    if b"[y/N]" in output:
-        os.write(terminal, b"y\\n")
+    if b"[y/n]" in output.lower():
+        os.write(terminal, b"\\n")
     return output
 sys.exit(os.waitstatus_to_exitcode(pty.spawn(["bash", "-ec", sys.argv[1]], read)))
 """
@@ -140,7 +140,7 @@ def test_one_command_sets_up_the_vps_as_controller_and_first_node(user: NewUser)
 
 def test_second_run_asks_nothing_and_ends_with_the_same_instructions(user: NewUser) -> None:
     output = user.type_on("austin", SET_UP.commands)
-    assert "[y/N]" not in output
+    assert "[y/n]" not in output.lower()
     assert output.endswith(user.read(r"(?s)Open the web page.*"))
 
 

@@ -187,12 +187,14 @@ def create_k3s_files(host: BootedHost) -> None:
 def test_controller_is_set_up_by_one_command_that_is_safe_to_run_again(user: JoiningUser) -> None:
     user.follow("recipes/releases.md", "Install the controller's software")
     first = user.follow("recipes/releases.md", "Set up the controller from a release")
-    instructions = first.partition("\n\n")[2]
+    instructions = first[first.index("To open the web page") :]
+    assert "Setup will:" in first
+    keys = user.hosts["austin"].ssh("sha256sum /etc/vagus/*/*.key").stdout
     assert "operator with the password" in instructions
     assert "ssh -L 8118:127.0.0.1:8118 root@austin.example.org" in instructions
     # Run the setup again, as a user would after an upgrade.
     again = user.hosts["austin"].ssh("cd vagus-* && vagus-controller setup home austin.example.org").stdout
-    assert ": new " not in again
+    assert user.hosts["austin"].ssh("sha256sum /etc/vagus/*/*.key").stdout == keys
     assert again.endswith(instructions)
     assert "nodes keep their Tailscale addresses" in again
 

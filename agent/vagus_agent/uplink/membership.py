@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -127,7 +128,7 @@ class Membership:
             if self._unsaved:
                 payload, self._unsaved = self._unsaved, b""
                 try:
-                    await threads.run("roster", partial(self._file.save, payload))
+                    await threads.run("roster", partial(self._save, payload))
                 except OSError as error:
                     log.error(
                         "%s cannot be written: %s; after a restart the agent would use an older list of peers",
@@ -138,6 +139,12 @@ class Membership:
                 on_card()
             if await self._wakeup.wait(periods.OWN_CARD_S) and not self._unsaved:
                 await asyncio.sleep(_DEBOUNCE_S)
+
+    def _save(self, payload: bytes) -> None:
+        self._file.save(payload)
+        if self.roster is not None and self.roster.failover and not self._config.steering.enabled:
+            # On a node that joined for monitoring only, vagus-enable-failover.path waits for this file.
+            Path(self._config.state_dir, "failover-wanted").touch()
 
     async def _refresh_member(self) -> bool:
         """Re-read this node's addresses and tunnels, and return whether they have changed."""

@@ -23,6 +23,13 @@ GROUPS: Final = {"vagus_brokers": "vagus_broker", "vagus_controllers": "vagus_co
 # Maximum length of an interface name in bytes; see dev_valid_name() in Linux.
 _MAX_INTERFACE_NAME_BYTES: Final = 15
 _BATCH_PATTERN: Final = re.compile(r"[1-9][0-9]*|([1-9][0-9]?|100)%")
+# The values that `vagus_monitor_only` implies.
+_WITHOUT_FAILOVER: Final[Mapping[str, Any]] = {
+    "vagus_backup_manage": False,
+    "vagus_backup_addresses": [],
+    "vagus_prefixes": [],
+    "vagus_tailscale_manage": False,
+}
 
 
 class InventoryProblem(NamedTuple):
@@ -125,6 +132,9 @@ def read_inventory(
         if "vagus_agent" in roles:
             roles.add("vagus_backup")
         values, errors = variables.read_variables(vars_by_host[name], frozenset(roles), declared, source_index)
+        if values["vagus_monitor_only"]:
+            errors = [error for error in errors if not error[0].startswith("vagus_backup_")]
+            values |= _WITHOUT_FAILOVER
         for variable, message in list(_check_address_syntax(values)):
             errors.append((variable, message))
             values[variable] = []
@@ -172,13 +182,14 @@ def _check_address_syntax(values: Mapping[str, Any]) -> Iterator[tuple[str, str]
 
 
 def _build_node(host: InventoryHost) -> InventoryNode:
+    overlay = host["overlay_addresses"] or (host["service_addresses"] if host["monitor_only"] else ())
     return InventoryNode(
         host=host,
         name=host["node_name"] or host.name,
         addresses=tuple(map(ip_address, host["service_addresses"])),
         prefixes=tuple(map(ip_network, host["prefixes"])),
         backup=tuple(map(ip_address, host["backup_addresses"])),
-        overlay=tuple(map(ip_address, host["overlay_addresses"])),
+        overlay=tuple(map(ip_address, overlay)),
     )
 
 
@@ -212,7 +223,7 @@ def _check_host(host: InventoryHost, fleet: InventoryFleet) -> Iterator[tuple[st
             "vagus_fleet",
             f"{host['fleet']!r} is not a valid name: use {NAME_RULE}; {_suggest_name('vagus_fleet', host['fleet'])}",
         )
-    for variable in ("fleet", "secrets_file", "release_dir"):
+    for variable in ("fleet", "secrets_file", "release_dir", "monitor_only"):
         if host[variable] != fleet.shared(variable):
             yield f"vagus_{variable}", "differs between hosts; set it in group_vars/all"
     if host["keep_releases"] < 2:
@@ -242,7 +253,7 @@ def _check_node(node: InventoryNode) -> Iterator[tuple[str, str]]:
     host = node.host
     if not node.addresses:
         yield "vagus_service_addresses", "is empty; a node needs at least one, such as 10.99.0.1"
-    if not node.backup:
+    if not node.backup and not host["monitor_only"]:
         yield (
             "vagus_backup_addresses",
             "is empty: a node needs an address in the backup network to fail over",
@@ -256,6 +267,12 @@ def _check_node(node: InventoryNode) -> Iterator[tuple[str, str]]:
             yield "vagus_backup_addresses", f"more than one IPv{version} address; at most one per family is allowed"
     backup = [ip_network(text) for text in host["backup_networks"]]
     overlay = [ip_network(text) for text in host["overlay_networks"]]
+    for address in node.addresses if host["monitor_only"] else ():
+        if not any(_in_network(address, network) for network in overlay):
+            yield (
+                "vagus_service_addresses",
+                f"{address} would need routes, which vagus_monitor_only forbids: use the output of `tailscale ip`",
+            )
     for address in node.backup:
         if "vagus_backup_networks" not in host.broken and not any(_in_network(address, network) for network in backup):
             yield "vagus_backup_addresses", f"{address} is outside vagus_backup_networks ({_format_networks(backup)})"

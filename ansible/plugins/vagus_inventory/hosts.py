@@ -27,6 +27,8 @@ _FACTS_COMMAND: Final = (
     ' echo active=$(basename "$(readlink /opt/vagus/current)" 2>/dev/null);'
     " echo wireguard=$( (modprobe -n -q wireguard || test -e /sys/module/wireguard) 2>/dev/null && echo yes);"
     " echo access=$(if grep -qs '^ *enforce_access *= *true' /etc/vagus/agent.toml; then echo on;"
+    # A node that only monitors counts as new, because nothing uses its backup yet.
+    " elif grep -sFx -A1 '[steering]' /etc/vagus/agent.toml | grep -qFx 'enabled = false'; then :;"
     " elif grep -qsFx '[tailscale]' /etc/vagus/agent.toml; then echo off; fi);"
     " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n')\";"
 )
@@ -94,6 +96,7 @@ def check_hosts(
             yield (
                 f"{name}: is {target(host_facts)}, but the release is for {', '.join(targets)}: build one with "
                 "scripts/build-release --platform and --python"
+                + (", as root and with --compile-armv7l" if platform(host_facts) == "armv7l" else "")
             )
         if host_facts.get("systemd") != "yes":
             yield f"{name}: does not run systemd"

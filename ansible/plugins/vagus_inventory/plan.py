@@ -55,7 +55,7 @@ def host_plan(
             "prefixes": [str(prefix) for prefix in node.prefixes],
             "toml": settings.to_toml(agent),
             "others": [str(item) for peer in others for item in (*peer.addresses, *peer.prefixes)],
-            "admits_backup": bool(agent.get("cluster", {}).get("admit_backup")),
+            "admits_backup": host["monitor_only"] or bool(agent.get("cluster", {}).get("admit_backup")),
             "keys": settings.to_toml(secrets.node_keys(fleet_secrets, node.name)),
             "password": fleet_secrets["passwords"][node.name],
             "takes_others": fleet.join is not None,

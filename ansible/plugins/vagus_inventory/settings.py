@@ -15,6 +15,7 @@ import tomli_w
 import vagus_agent.settings.loader
 import vagus_controller.settings.loader
 from vagus_controller.settings.targets import unmatched_warnings
+from vagus_install import monitoring
 from vagus_install.machine import ETC
 from vagus_install.settings import BACKUP, OVERLAY, Table, agent_tables, broker_entry
 from vagus_inventory import secrets, tunnel
@@ -48,6 +49,8 @@ def agent_settings(
         containers=host["snat_containers"],
         enforce_access=enforce_access if host["enforce_access"] is None else host["enforce_access"],
     )
+    if host["monitor_only"] and isinstance(settings["paths"], list):
+        settings = monitoring.without_failover(settings)
     settings["mqtt"]["username"] = node.name
     if copies := _copies(host):
         settings["copies"] = copies
@@ -131,6 +134,8 @@ def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str,
     }
     if fleet.join is not None and host in fleet.brokers:
         settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
+        if host["monitor_only"]:
+            settings["join"]["monitor_only"] = True
     elif fleet.join is not None:
         # This is a standby controller, and new nodes join through the main controller on the broker's host. The standby
         # may have to take over before a playbook run has added those nodes to its settings. So leave `nodes` empty,
@@ -145,7 +150,7 @@ def _peer_table(node: InventoryNode, peer: InventoryNode) -> dict[str, Any]:
     own_families = {address.version for address in node.addresses}
     if prefixes := [str(prefix) for prefix in peer.prefixes if prefix.version in own_families]:
         table["prefixes"] = prefixes
-    if backup_path(node) is None or backup_path(peer) is None:
+    if not node.host["monitor_only"] and (backup_path(node) is None or backup_path(peer) is None):
         families = {address.version for address in (*peer.addresses, *peer.prefixes)}
         table["via"] = {BACKUP: [str(address) for address in peer.backup if address.version in families]}
     return table
@@ -168,8 +173,9 @@ def _brokers(fleet: InventoryFleet, host: InventoryHost, *, agent: bool) -> Iter
             continue
         peer = broker_node.name if agent else ""
         yield from (broker_entry(address, port, peer, BACKUP) for address in broker_node.backup)
-        yield from public
-        yield from (broker_entry(address, port, peer, OVERLAY) for address in broker_node.overlay)
+        overlay = [broker_entry(address, port, peer, OVERLAY) for address in broker_node.overlay]
+        # A fleet that only monitors may have no open public port.
+        yield from (*overlay, *public) if host["monitor_only"] else (*public, *overlay)
 
 
 def broker_addresses_in_use(fleet: InventoryFleet) -> set[str]:

@@ -236,6 +236,7 @@ class Joiner:
             "digest": digest,
             "version": version,
             "keep": join.keep_addresses,
+            "monitor_only": join.monitor_only,
             "networks": [*map(str, (*join.backup_networks, *(() if join.keep_addresses else join.service_networks)))],
             "asked": entry.line.asked if entry.line else (),
         }
@@ -276,11 +277,16 @@ class Joiner:
             self._audit(entry.who, "add node", entry.name, f"joined from {client}")
         broker_node = next((node for node in updated.nodes if node.here), None)
         tailscale = claim.tailscale or join.keep_addresses
-        settings = agent_toml(
-            self._config.fleet, join, entry, broker_node, tailscale=tailscale, port=port, used_ports=claim.udp_ports
-        )
+
+        def settings(join: JoinConfig) -> str:
+            fleet, used = self._config.fleet, claim.udp_ports
+            return agent_toml(fleet, join, entry, broker_node, tailscale=tailscale, port=port, used_ports=used)
+
         files = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
-        return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings)
+        # The node on this machine needs an endpoint that is not known yet, so setup lets it join again instead.
+        if join.monitor_only and not entry.here:
+            files["failover.toml"] = settings(replace(join, monitor_only=False))
+        return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings(join))
 
     def progress(self, secret: str) -> JoinProgress:
         name = registry.find_by_secret(self._registry, secret, self._clock()).name

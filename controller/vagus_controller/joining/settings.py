@@ -8,7 +8,7 @@ from itertools import count
 
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
-from vagus_install import settings, toml_text
+from vagus_install import monitoring, settings, toml_text
 from vagus_install.machine import TUNNEL_KEY
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 
@@ -54,6 +54,8 @@ def agent_toml(
         settings.broker_entry(host, join.broker_port) for host in ("127.0.0.1" if entry.here else first, *standbys)
     ]
     if broker_node is not None and not entry.here:
+        if join.monitor_only and first in broker_node.addresses:
+            brokers[0] = settings.broker_entry(first, join.broker_port, broker_node.name, settings.OVERLAY)
         brokers.insert(0, settings.broker_entry(broker_node.inner[0], join.broker_port, broker_node.name))
     tables = settings.agent_tables(
         fleet,
@@ -68,7 +70,7 @@ def agent_toml(
         containers=join.keep_addresses,
         enforce_access=True,
     )
-    return _HEADER + toml_text.dumps(tables, _COMMENTS)
+    return _HEADER + toml_text.dumps(monitoring.without_failover(tables) if join.monitor_only else tables, _COMMENTS)
 
 
 def tunnel_port(*, flannel_wireguard: bool, used_ports: Collection[int] = ()) -> int:

@@ -10,7 +10,7 @@ from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.accounts.model import FIRST_USER
 from vagus_controller.accounts.passwords import verify_password
 from vagus_controller.config import Config, HttpConfig
-from vagus_controller.maintenance import machine
+from vagus_controller.maintenance import machine, own_address
 from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import consent, survey, toml_text
 from vagus_install.apply import InstallChange, InstallRun
@@ -60,15 +60,16 @@ def instructions(system: LocalSystem, config: Config) -> str:
         blocks = [
             f"Open the web page {where}:\n  {http.url}",
             _sign_in_text(http),
-            f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}",
         ]
+        if not own_address.needs_tailscale(host):
+            blocks.append(f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}")
     else:
         blocks = [
             f"To open the web page, run this on your computer and go to {tunnel_url}:\n{tunnel}",
             _sign_in_text(http),
         ]
         if http.is_local_only and tailscale_address(system):
-            blocks.append("To open it from your phone, run setup at a terminal and agree to use the tailnet.")
+            blocks.append("To open it from your phone, run this and answer yes:\n  sudo vagus-controller setup")
     if config.join is not None:
         blocks.append('To add a node, choose "Add node" on the page, or run:\n  sudo vagusctl nodes add NAME')
     return "\n\n".join(blocks)

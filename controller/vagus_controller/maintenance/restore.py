@@ -240,7 +240,7 @@ def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:
     if plan.has_file("broker/ca.key") and not is_managed_by_ansible(plan.settings.parent):
         certified_hosts = authority.certificate_hosts((plan.settings.parent / "broker/certificate.pem").read_text())
         names = [*certified_hosts, plan.address] if plan.address else []
-        set_up(None, names, release, plan.settings, echo, consent.make_confirm(yes=False))
+        set_up(names, release, plan.settings, echo, consent.make_confirm(yes=False))
         return
     # Ansible or the user manages this broker's keys, so only the systemd units are installed.
     run, shipped = InstallRun(system, echo=echo), system.shipped()

@@ -534,6 +534,8 @@ def _check_join(join: JoinConfig, report_error: ErrorSink) -> None:
         for network in networks:
             if network.num_addresses < 4:
                 report_error(key, f"{network} is too small for any node")
+    if join.monitor_only and not join.keep_addresses:
+        report_error("monitor_only", "needs keep_addresses = true, because new service addresses need routes")
     if join.keep_addresses and not any(
         network.overlaps(ipaddress.ip_network(tailscale_network))
         for network in join.service_networks

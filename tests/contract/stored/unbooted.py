@@ -42,7 +42,7 @@ class UnbootedSystem(LocalSystem):
 def set_up_controller() -> None:
     """Do what `vagus-controller setup` does with an existing settings file."""
     controller.LocalSystem = UnbootedSystem
-    controller.set_up(None, (), Path("/nonexistent"), Path(CONTROLLER_TOML), print, consent.make_confirm(yes=True))
+    controller.set_up((), Path("/nonexistent"), Path(CONTROLLER_TOML), print, consent.make_confirm(yes=True))
 
 
 def join() -> None:

@@ -20,7 +20,7 @@ from vagus_agent.settings.loader import load
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
-from vagus_controller.maintenance import setup as controller
+from vagus_controller.maintenance import fleet_settings as controller
 from vagus_install import bundle, cluster, line, node, outside, playbook, record, remove, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
@@ -350,7 +350,7 @@ def test_new_fleet_picks_unused_networks_and_ports(machine):
     machine.programs.add("podman")
     machine.put("/proc/net/tcp6", "head\n 0: 00:22B3 00:0000 0A\n 1: 00:1FB7 00:0001 01\n")
     fleet = controller.FleetOptions("home", "austin.example.org")
-    parsed = tomllib.loads(controller.new_settings(fleet, survey.networks(machine), survey.ports(machine, "tcp")))
+    parsed = tomllib.loads(controller.new_settings(fleet, survey.networks(machine), survey.ports(machine, "tcp"), "a"))
     assert parsed["join"] == {
         "address": "austin.example.org",
         "service_networks": ["10.99.0.0/24", "fd99::/64"],
@@ -364,13 +364,13 @@ def test_new_fleet_picks_unused_networks_and_ports(machine):
         fleet._replace(address="1.2"),
     ):
         with pytest.raises(InstallError):
-            controller.new_settings(invalid, [], set())
+            controller.new_settings(invalid, [], set(), "a")
 
 
 @pytest.mark.parametrize(("used", "chosen"), [([], "10.87.0.0/24"), (["10.87.0.0/16"], "10.86.0.0/24")])
 def test_new_fleet_leaves_room_for_podman_even_before_it_is_installed(used, chosen):
     networks = [survey.UsedNetwork(ip_network(network), "eth0") for network in used]
-    text = controller.new_settings(controller.FleetOptions("home", "austin.example.org"), networks, set())
+    text = controller.new_settings(controller.FleetOptions("home", "austin.example.org"), networks, set(), "a")
     assert tomllib.loads(text)["join"]["backup_networks"][0] == chosen
 
 

@@ -8,6 +8,12 @@ argument_specs:
         type: str
         required: true
         description: The fleet's name, part of every MQTT topic.
+      vagus_monitor_only:
+        type: bool
+        default: false
+        description: >-
+          Only monitor: change no route, firewall rule or interface, and ignore the backup's variables. The service
+          addresses must be the nodes' overlay addresses.
       vagus_release_dir:
         type: path
         required: true

@@ -40,6 +40,7 @@ class Rosters:
         self._key = key
         self._brokers = tuple(BrokerAddress(host=host, port=join.broker_port) for host in join.brokers) if join else ()
         self._former_brokers = join.former_brokers if join else ()
+        self._failover = join is not None and not join.monitor_only
         # The members, sorted by name.
         self.members: tuple[Member, ...] = ()
         # The latest card (signed list of addresses and keys) from each node, until `process_cards` handles it.
@@ -187,6 +188,7 @@ class Rosters:
                 brokers=self._brokers,
                 former_brokers=self._former_brokers,
                 joined=joined,
+                failover=self._failover,
             )
             self.sent[node] = seal_roster(roster, self._key(node))
             yield node, self.sent[node]

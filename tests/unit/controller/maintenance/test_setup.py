@@ -16,14 +16,18 @@ from vagus_controller.accounts.passwords import hash_password
 from vagus_controller.config import Config, HttpConfig
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import Registry, RegistryEntry
-from vagus_controller.maintenance import auto_setup, live, page_access
-from vagus_controller.maintenance.setup import FleetOptions, new_settings
+from vagus_controller.maintenance import first_node, page_access, setup_text
+from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
+from vagus_controller.maintenance.setup_command import SetupAnswers, SetupPlan, make_plan
 from vagus_controller.settings.loader import load
 from vagus_install.apply import InstallRun
 from vagus_install.machine import InstallError
 from vagus_install.system import LocalSystem
 
 PUBLIC, TAILSCALE = "203.0.113.7", "100.64.0.1"
+LAN = "192.168.1.10"
+OWN = RegistryEntry(name="austin", joined_at=1.0, here=True)
+TOKYO = RegistryEntry(name="tokyo", joined_at=1.0)
 PAGE_URL = f"http://{TAILSCALE}:8118"
 
 
@@ -35,8 +39,16 @@ class Vps(LocalSystem):
         self.interfaces = {"lo": ["127.0.0.1"], "tailscale0": [TAILSCALE], "eth0": ["2001:db8::7", PUBLIC]}
         self.tailscale_endpoints: list[str] = []
         self.agent_unit = ""
+        self.is_virtual = True
+
+    def read(self, name: str) -> str | None:
+        return None
 
     def call(self, *command: str) -> CompletedProcess[str]:
+        if command[0] == "systemd-detect-virt":
+            return CompletedProcess(command, int(not self.is_virtual), "", "")
+        if command[-1] == "route":
+            return CompletedProcess(command, 0, '[{"dst": "default", "dev": "eth0"}]', "")
         devices = [
             {"ifname": name, "addr_info": [{"local": address} for address in addresses]}
             for name, addresses in self.interfaces.items()
@@ -57,7 +69,7 @@ def vps() -> Vps:
 @pytest.fixture
 def settings(tmp_path: Path) -> Path:
     file = tmp_path / "controller.toml"
-    text = new_settings(FleetOptions("farm", PUBLIC, keep_addresses=True), [], set())
+    text = new_settings(FleetOptions("farm", PUBLIC, keep_addresses=True), [], set(), "austin")
     file.write_text(f'{text}\n[http]\naccounts_dir = "{tmp_path}"\n')
     return file
 
@@ -70,32 +82,101 @@ def started(settings: Path) -> Config:
     return replace(config, http=replace(config.http, url=PAGE_URL))
 
 
+def plan(vps: Vps, settings: Path, answer: bool | None = None, **options) -> SetupPlan:
+    """Plan a run of the script. `answer` replies to its question, and None accepts the default."""
+    answers = SetupAnswers(**{"auto": True, **options})
+    return make_plan(vps, answers, settings, "austin", lambda _, default: default if answer is None else answer)
+
+
 def test_new_fleet_keeps_tailscale_addresses_and_uses_the_public_address(vps: Vps, tmp_path: Path) -> None:
-    options = auto_setup.fleet_options(vps, tmp_path / "missing", "", "", lambda _: None)
-    assert options == FleetOptions("home", PUBLIC, keep_addresses=True)
+    config = plan(vps, tmp_path / "missing").after
+    assert (config.fleet, config.name) == ("home", "austin-controller")
+    assert (config.join.address, config.join.keep_addresses) == (PUBLIC, True)
 
 
-def test_machine_behind_nat_uses_the_address_that_tailscale_reports(vps: Vps, tmp_path: Path) -> None:
-    vps.interfaces["eth0"] = ["172.31.0.5"]
+@pytest.mark.parametrize(
+    ("lan", "is_virtual", "answer", "address"),
+    [
+        (LAN, False, None, LAN),
+        (LAN, True, None, LAN),
+        ("10.0.0.5", False, None, "10.0.0.5"),
+        (LAN, False, False, PUBLIC),
+        ("172.31.0.5", True, None, PUBLIC),
+        ("172.31.0.5", True, True, "172.31.0.5"),
+    ],
+)
+def test_home_defaults_to_its_lan_address_and_a_cloud_machine_to_its_public_address(
+    vps: Vps, tmp_path: Path, lan: str, is_virtual: bool, answer: bool | None, address: str
+) -> None:
+    vps.interfaces, vps.is_virtual = {"docker0": ["172.17.0.1"], **vps.interfaces, "eth0": [lan]}, is_virtual
     with pytest.raises(InstallError, match="--address"):
-        auto_setup.fleet_options(vps, tmp_path / "missing", "", "", lambda _: None)
-    vps.tailscale_endpoints = ["172.31.0.5:41641", "[2001:db8::7]:41641", f"{PUBLIC}:41641"]
-    output: list[str] = []
-    assert auto_setup.fleet_options(vps, tmp_path / "missing", "", "", output.append) == ("home", PUBLIC, True, "")
-    assert "Forward TCP 8119" in output[-1]
+        plan(vps, tmp_path / "missing", False)
+    vps.tailscale_endpoints = [f"{lan}:41641", "[2001:db8::7]:41641", f"{PUBLIC}:41641"]
+    assert plan(vps, tmp_path / "missing", answer).after.join.address == address
+
+
+def test_summary_names_the_ports_that_setup_chose(settings: Path) -> None:
+    settings.write_text(new_settings(FleetOptions("farm", PUBLIC), [], {8883, 8119}, "austin"))
+    text = setup_text.summary("farm", load(settings).join, replace(OWN, endpoint=f"{PUBLIC}:51822"), is_behind_nat=True)
+    assert "Forward TCP 8120, TCP 8884 and UDP 51822" in " ".join(text.split())
+    assert "8883" not in text
 
 
 @pytest.mark.parametrize("address", [TAILSCALE, "vps.tail1234.ts.net"])
-def test_address_that_depends_on_tailscale_is_refused(vps: Vps, tmp_path: Path, address: str) -> None:
-    with pytest.raises(InstallError, match="public address"):
-        auto_setup.fleet_options(vps, tmp_path / "missing", address, "", lambda _: None)
+def test_address_that_depends_on_tailscale_is_refused(vps: Vps, settings: Path, address: str) -> None:
+    for file in (settings, settings.with_name("missing")):
+        with pytest.raises(InstallError, match="public address"):
+            plan(vps, file, address=address)
 
 
 def test_only_a_new_fleet_needs_tailscale(vps: Vps, settings: Path) -> None:
     del vps.interfaces["tailscale0"]
-    assert auto_setup.fleet_options(vps, settings, "", "", lambda _: None) == FleetOptions("farm", PUBLIC)
+    assert plan(vps, settings).text == settings.read_text()
     with pytest.raises(InstallError, match="tailscale up"):
-        auto_setup.fleet_options(vps, settings.with_name("missing"), "", "", lambda _: None)
+        plan(vps, settings.with_name("missing"))
+
+
+@pytest.mark.parametrize(
+    ("options", "setting", "stale_node"),
+    [
+        ({"address": LAN}, f'address = "{LAN}"', ""),
+        ({"backup_network": "10.86.0.0/24"}, '["10.86.0.0/24", "fd87::/64"]', "austin"),
+        ({"monitor_only": True}, f'address = "{TAILSCALE}"', "austin"),
+        ({"auto": False, "fleet": "barn", "address": PUBLIC}, 'fleet = "barn"', "austin"),
+    ],
+)
+def test_failed_setup_accepts_other_answers_until_another_machine_has_joined(
+    vps: Vps, settings: Path, options: dict, setting: str, stale_node: str
+) -> None:
+    vps.agent_unit = "enabled"
+    first_node.mark_unfinished(settings, "austin")
+    registry_file.save(settings.parent, Registry(nodes=(OWN, RegistryEntry(name="invited"))))
+    again = plan(vps, settings, **options)
+    assert setting in again.text
+    assert (again.node, again.stale_node) == ("austin", stale_node)
+    registry_file.save(settings.parent, Registry(nodes=(OWN, TOKYO)))
+    with pytest.raises(InstallError, match=r"nothing was changed.*node tokyo"):
+        plan(vps, settings, **options)
+
+
+def test_node_that_works_is_never_removed_for_other_answers(vps: Vps, settings: Path) -> None:
+    vps.agent_unit = "enabled"
+    registry_file.save(settings.parent, Registry(nodes=(OWN,)))
+    assert plan(vps, settings, node="other").stale_node == ""
+    with pytest.raises(InstallError, match="node austin has joined with failover"):
+        plan(vps, settings, monitor_only=True)
+
+
+def test_upgrade_keeps_monitoring_only_until_failover_is_asked_for(vps: Vps, settings: Path) -> None:
+    settings.write_text(plan(vps, settings, monitor_only=True).text)
+    vps.agent_unit = "enabled"
+    registry_file.save(settings.parent, Registry(nodes=(OWN, TOKYO)))
+    upgrade = plan(vps, settings)
+    assert (upgrade.text, upgrade.node) == (settings.read_text(), "")
+    enabled = plan(vps, settings, auto=False, enable_failover=True)
+    join = enabled.after.join
+    assert (join.monitor_only, join.address, join.brokers) == (False, PUBLIC, (PUBLIC,))
+    assert (enabled.node, enabled.stale_node) == ("austin", "")
 
 
 @pytest.mark.parametrize(
@@ -103,42 +184,33 @@ def test_only_a_new_fleet_needs_tailscale(vps: Vps, settings: Path) -> None:
     [("austin", "austin"), ("My_VPS--1.example.org", "my-vps-1"), ("controller", "vps"), ("東京", "vps")],
 )
 def test_node_name_is_derived_from_the_host_name(host_name: str, name: str) -> None:
-    assert auto_setup.node_name("", host_name) == name
+    assert first_node.node_name("", host_name) == name
 
 
 @pytest.mark.parametrize("chosen", ["Austin!", "controller"])
 def test_invalid_node_name_is_refused(chosen: str) -> None:
     with pytest.raises(InstallError, match="--node"):
-        auto_setup.node_name(chosen, "austin")
+        first_node.node_name(chosen, "austin")
 
 
 @pytest.mark.parametrize(
-    ("registry", "agent_unit", "own_address", "endpoints"),
+    ("registry", "agent_unit", "chosen", "node"),
     [
-        (Registry(), "", PUBLIC, [""]),
-        (Registry(), "", "172.31.0.5", [f"{PUBLIC}:51820"]),
-        (Registry(nodes=(RegistryEntry(name="austin"),)), "", PUBLIC, [""]),
-        (Registry(nodes=(RegistryEntry(name="austin"),)), "enabled\n", PUBLIC, []),
-        (Registry(nodes=(RegistryEntry(name="tokyo"),)), "", PUBLIC, []),
-        (Registry(removed=("austin",)), "", PUBLIC, []),
+        (Registry(), "", "", "austin"),
+        (Registry(nodes=(RegistryEntry(name="typo"),)), "", "", "austin"),
+        (Registry(nodes=(OWN,)), "enabled\n", "", ""),
+        (Registry(nodes=(TOKYO,)), "", "", ""),
+        (Registry(nodes=(TOKYO,)), "", "vps", "vps"),
+        (Registry(removed=("austin",)), "", "", ""),
     ],
-    ids=["new", "behind NAT", "interrupted", "already a node", "other nodes", "removed"],
+    ids=["new", "unused line", "already a node", "other nodes", "asked for", "removed"],
 )
-def test_machine_joins_only_an_empty_fleet(
-    vps: Vps,
-    settings: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    registry: Registry,
-    agent_unit: str,
-    own_address: str,
-    endpoints: list[str],
+def test_machine_joins_only_an_empty_fleet_unless_asked(
+    vps: Vps, settings: Path, registry: Registry, agent_unit: str, chosen: str, node: str
 ) -> None:
-    joined: list[str] = []
-    monkeypatch.setattr(live, "join_this_machine", lambda _config, _node, endpoint, **_: joined.append(endpoint))
     registry_file.save(settings.parent, registry)
-    vps.agent_unit, vps.interfaces["eth0"] = agent_unit, [own_address]
-    auto_setup.add_first_node(vps, load(settings), "austin", lambda _: None, yes=False)
-    assert joined == endpoints
+    vps.agent_unit = agent_unit
+    assert plan(vps, settings, node=chosen).node == node
 
 
 @pytest.mark.parametrize(

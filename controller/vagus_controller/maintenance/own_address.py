@@ -1,0 +1,84 @@
+"""Chooses the address at which nodes reach this machine while Tailscale is down."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import IPv4Address, ip_address, ip_network
+from typing import Final
+
+from vagus_install import consent, names, survey
+from vagus_install.machine import InstallError
+from vagus_install.system import LocalSystem
+from vagus_protocol.tailscale import TAILSCALE_RANGES
+
+_HOME_NETWORK: Final = ip_network("192.168.0.0/16")
+_PRIVATE: Final = (ip_network("10.0.0.0/8"), ip_network("172.16.0.0/12"), _HOME_NETWORK)
+# The last network is the shared range of Tailscale and carrier-grade NAT.
+_NOT_PUBLIC: Final = (*_PRIVATE, *map(ip_network, ("127.0.0.0/8", "169.254.0.0/16", "100.64.0.0/10")))
+
+
+def choose(system: LocalSystem, ask: consent.Ask) -> str:
+    """Return this machine's public IPv4 address, or, behind a router, its LAN address or the router's address.
+
+    Raises `InstallError`.
+    """
+    if address := _first_public(_own_addresses(system)):
+        return address
+    status = system.json("tailscale", "status", "--json") or {}
+    router = _first_public(endpoint.rpartition(":")[0] for endpoint in (status.get("Self") or {}).get("Addrs") or ())
+    if lan := _lan_address(system):
+        elsewhere = f"ports forwarded from {router}" if router else "a public address"
+        question = (
+            "This machine is behind a router. Nodes on the same network can use its LAN\n"
+            f"address. Nodes elsewhere need {elsewhere}.\n"
+            f"Use the LAN address {lan}?"
+        )
+        if ask(question, not (router and _is_cloud_machine(system, lan))):
+            return lan
+    if router:
+        return router
+    raise InstallError(
+        "nothing was changed: this machine has no public IPv4 address. Pass the name or address at which all nodes "
+        "can reach it without Tailscale: --address vps.example.org"
+    )
+
+
+def needs_tailscale(host: str) -> bool:
+    if names.is_address(host):
+        return any(ip_address(host) in network for network in TAILSCALE_RANGES)
+    return host.rstrip(".").endswith(".ts.net")
+
+
+def is_private(host: str) -> bool:
+    return names.is_address(host) and any(ip_address(host) in network for network in _PRIVATE)
+
+
+def is_behind_nat(system: LocalSystem, host: str) -> bool:
+    """Return whether connections to `host` reach this machine only if a router forwards them."""
+    own = _own_addresses(system)
+    return host not in own if names.is_address(host) else not _first_public(own)
+
+
+def _is_cloud_machine(system: LocalSystem, lan: str) -> bool:
+    """Guess whether the router is a provider's 1:1 NAT, which forwards all ports."""
+    return ip_address(lan) not in _HOME_NETWORK and system.call("systemd-detect-virt", "--vm").returncode == 0
+
+
+def _lan_address(system: LocalSystem) -> str:
+    """Return the private address of the default route's interface, or "". Docker's bridges have such addresses too."""
+    routes, addresses = system.json("ip", "-4", "-json", "route") or (), survey.addresses(system)
+    devices = [route.get("dev", "") for route in routes if route.get("dst") == "default"]
+    return next((address for device in devices for address in addresses.get(device, ()) if is_private(address)), "")
+
+
+def _own_addresses(system: LocalSystem) -> list[str]:
+    return [address for addresses in survey.addresses(system).values() for address in addresses]
+
+
+def _first_public(addresses: Iterable[str]) -> str:
+    for address in addresses:
+        with suppress(ValueError):
+            if not any(IPv4Address(address) in network for network in _NOT_PUBLIC):
+                return address
+    return ""

@@ -1,0 +1,67 @@
+"""The list of changes with which setup starts, and the summary with which it ends."""
+
+from __future__ import annotations
+
+import textwrap
+from typing import Final
+
+from vagus_controller.config import Config, JoinConfig
+from vagus_controller.joining.registry import RegistryEntry
+from vagus_controller.joining.settings import TUNNEL_PORT
+from vagus_controller.maintenance import own_address
+from vagus_install import line_text
+from vagus_install.monitoring import ENABLE_COMMAND
+
+NODES_FOLLOW: Final = """\
+Failover is on. Each node sets up its backup as soon as it reaches the
+controller; `vagusctl links` shows the result. On a node with ufw or firewalld,
+run `sudo vagus-agent setup` to let the backup through."""
+
+
+def changes(before: Config | None, after: Config, node: str, stale_node: str) -> str:
+    """List what setup will do. `node` is the name under which this machine joins, or ""."""
+    old, join = before.join if before else None, after.join
+    items = [f"remove node {stale_node}, which an earlier setup left unfinished"] if stale_node else []
+    if before is None and join is not None:
+        items += [
+            f"create fleet {after.fleet}, with its settings and keys in /etc/vagus",
+            f"start vagus-broker (TCP {join.broker_port}) and vagus-controller (TCP {join.port} and {after.http.port})",
+        ]
+    else:
+        items.append("update the broker and restart the controller; the history stays")
+    if old is not None and join is not None:
+        if old.address != join.address:
+            items.append(f"change the controller's address from {old.address} to {join.address}")
+        if old.monitor_only and not join.monitor_only:
+            items.append("turn failover on for every node")
+    if node and join is not None:
+        items += line_text.node_changes(node, monitor_only=join.monitor_only, keep=join.keep_addresses)
+    return line_text.listing("Setup will:", items)
+
+
+def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_behind_nat: bool) -> str:
+    """Describe the fleet, and how nodes reach this machine. `own` is the node on this machine, if there is one."""
+    addresses = (
+        "keep their Tailscale addresses"
+        if join.keep_addresses
+        else "get new service addresses; a cluster that runs on Tailscale's addresses needs --keep-addresses"
+    )
+    ports = [f"TCP {join.port}", f"TCP {join.broker_port}"]
+    if not join.monitor_only:
+        ports.append(f"UDP {own.endpoint.rpartition(':')[2] if own and own.endpoint else TUNNEL_PORT}")
+    listed = f"{', '.join(ports[:-1])} and {ports[-1]}"
+    lines = [
+        f"Fleet {fleet} is running. Its nodes {addresses}.",
+        f"This machine is node {own.name}." if own else "This machine is not a node. You can add it like any other.",
+        f"Nodes reach it at {join.address}, on {listed}.",
+    ]
+    if own_address.needs_tailscale(join.address):
+        lines.append("They connect over Tailscale, so no public port is needed.")
+    elif is_behind_nat:
+        lines.append(f"To do: {join.address} is not one of this machine's addresses. Forward {listed} to it.")
+    elif own_address.is_private(join.address):
+        lines.append("Only nodes on this network can join. Reserve the address in your router.")
+    if join.monitor_only:
+        lines += ["vagus only monitors. To turn failover on later:", f"  {ENABLE_COMMAND}"]
+    lines += ["To save the fleet's keys and history:", "  sudo vagus-controller backup FILE"]
+    return "".join(textwrap.fill(line, 80, break_on_hyphens=False, break_long_words=False) + "\n" for line in lines)

@@ -1,0 +1,55 @@
+"""The list of changes with which the join line starts, and the summary with which it ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+
+def listing(title: str, items: Iterable[str]) -> str:
+    return "\n  - ".join((title, *items)) + "\n"
+
+
+def node_changes(node: str, *, monitor_only: bool, keep: bool) -> list[str]:
+    """List what becoming a node changes on a machine. `keep` is whether it keeps its Tailscale addresses."""
+    agent = f"start vagus-agent as node {node}, with its settings in /etc/vagus"
+    if monitor_only:
+        return [agent, "change no route, firewall rule or interface until you turn failover on"]
+    return [
+        agent,
+        "add the interface wg-vagus, routing table 5180 and vagus' nftables tables",
+        "copy the Tailscale addresses to lo, and adapt Tailscale's firewall and flannel"
+        if keep
+        else "add service addresses to lo, and advertise them in Tailscale",
+        "ask before it changes ufw or firewalld",
+    ]
+
+
+def summary(parameters: Mapping[str, Any], addresses: Sequence[str], state: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the last lines of the output. `state` is the controller's answer about the node's paths."""
+    name, kind = parameters["node"], "its Tailscale" if parameters["keep"] else "the service"
+    yield f"This machine is node {name} of fleet {parameters['fleet']}, with {kind} address {' and '.join(addresses)}."
+    if state["others"]:
+        yield f"Proven: {state['proven']} of {state['paths']} paths to the other nodes ({state['others']})."
+    yield from problems(state)
+    if parameters["monitor_only"]:
+        yield "vagus only monitors it. `sudo vagus-agent doctor` checks the installation."
+    else:
+        yield "`sudo vagus-agent doctor` shows anything that would block a failover."
+    yield f"To undo this: `vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here."
+
+
+def problems(state: Mapping[str, Any]) -> Iterator[str]:
+    yield from (f"  {problem}" for problem in state["problems"])
+    if missing := max(state["others"] - state["peers"], 0):
+        yield f"  {missing} of the other nodes have not connected yet: see `vagusctl nodes` on the controller."
+
+
+def missing_platform(platform: str) -> str:
+    label = "32-bit ARM (armv7l)" if platform == "armv7l" else platform
+    return (
+        f"nothing was changed: the controller has no build for {label} yet.\n"
+        "Run this in the clone on the controller, and then the same line again here:\n"
+        f"  sudo scripts/set-up-controller --platform {platform}\n"
+        "If the controller was not set up from a clone, see docs/install.md#build-a-release"
+    )

@@ -1,0 +1,119 @@
+"""Follows the manual in a home without a VPS: first monitoring only, and later with failover.
+
+Three hosts behind one router run the real Tailscale and an etcd cluster. The tests share them and must run in order.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import doc_commands
+import etcd_cluster
+from alarms import past_incidents, warnings_in_logs
+from hosts import HostPlacement, Hosts
+from joined_fleet import JoinedFleet
+from vagus_lab.harness.routers import RouterSpec
+
+CONTROLLER, *OTHERS = NODES = ("austin", "pi2", "pi3")
+# A busy test machine must not cause elections or slow disk writes, which vagus would rightly report.
+ETCD_OPTIONS = ("--heartbeat-interval=1000", "--election-timeout=10000", "--unsafe-no-fsync")
+NETWORK_STATE = """
+for family in -4 -6; do ip $family rule; ip $family route show table all; done
+ip -brief address; nft --stateless list ruleset
+"""
+
+
+class Home(JoinedFleet):
+    def __init__(self, hosts: Hosts) -> None:
+        super().__init__(hosts)
+        self.network_without_vagus = self.network()
+
+    def network(self) -> dict[str, list[str]]:
+        return {name: host.run(["sh", "-ec", NETWORK_STATE]).stdout.splitlines() for name, host in self.hosts.items()}
+
+    def follow(self, page: str, title: str, *, fails: bool = False) -> str:
+        [step] = doc_commands.steps(f"recipes/{page}.md", title, ("controller",))
+        return self.run_on(CONTROLLER, f"cd vagus\n{step.commands}", fails=fails)
+
+    def paths(self) -> list[dict]:
+        return [path for pair in self.ctl_json("links") for path in pair["paths"]]
+
+    def wait_until_proven(self, paths: int) -> None:
+        self.until(lambda: [path["proven"] for path in self.paths()] == [True] * paths)
+
+
+@pytest.fixture(scope="module")
+def home(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Home]:
+    folder = tmp_path_factory.mktemp("source")
+    placements = {name: HostPlacement("", "", home="home") for name in NODES}
+    hosts = booted(*NODES, placements=placements, homes={"home": RouterSpec()}, real_tailscale=True)
+    for name, host in hosts.items():
+        host.service, host.service6 = host.ssh("tailscale ip").stdout.split()
+        packages = "curl mosquitto openssl" if name == CONTROLLER else "curl"
+        host.ssh(f"DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends {packages}")
+    home = Home(hosts)
+    home.send_build_cache(folder / "dist", "x86_64", "aarch64")
+    home.send_clone(folder)
+    with etcd_cluster.running_cluster(*hosts.values(), options=ETCD_OPTIONS):
+        yield home
+
+
+def test_setup_behind_a_router_chooses_the_lan_address_and_reports_a_failure(home: Home) -> None:
+    drop_in = "/etc/systemd/system/vagus-tunnel.service.d/broken.conf"
+    home.hosts[CONTROLLER].write(drop_in, "[Service]\nExecStartPre=/bin/false\n")
+    output = home.follow("no-vps", "Set up the controller at home", fails=True)
+    home.run_on(CONTROLLER, f"rm {drop_in}")
+    assert f"did not become node {CONTROLLER}" in output
+    settings = home.run_on(CONTROLLER, "cat /etc/vagus/controller.toml")
+    assert f'address = "{home.hosts[CONTROLLER].underlay}"' in settings
+
+
+def test_failed_setup_runs_again_for_monitoring_only_and_ends_with_a_working_link(home: Home) -> None:
+    output = home.follow("monitoring-only", "Start without failover")
+    assert re.findall(r"^(\d)/4", output, re.MULTILINE) == list("1234")
+    assert "{" not in output
+    assert "To do" not in output
+    [link] = re.findall(r"http://100\S+", output)
+    home.run_on("pi2", f"curl -fsS -o /dev/null {link}")
+
+
+def test_monitoring_reports_load_quorum_and_links_and_leaves_the_network_alone(home: Home) -> None:
+    with ThreadPoolExecutor() as pool:
+        assert "To do" not in "".join(pool.map(home.join, OTHERS))
+    home.wait_until_proven(3)
+    home.until(lambda: home.ctl_json("quorum")["answering"] == len(NODES))
+    home.until(lambda: {end["link"].get("relay") for path in home.paths() for end in path["ends"]} == {"direct"})
+    assert [node["report"]["system"]["load1"] >= 0 for node in home.ctl_json("nodes")] == [True] * len(NODES)
+    assert home.network() == home.network_without_vagus
+    assert (warnings_in_logs(home.hosts), past_incidents(home.hosts[CONTROLLER])) == ([], [])
+
+
+def test_status_and_doctor_do_not_miss_the_backup(home: Home) -> None:
+    status = home.run_on(CONTROLLER, "vagusctl status")
+    assert "Found no problems" in home.run_on("pi2", "vagus-agent doctor")
+    assert "no backup" not in status.lower()
+
+
+def test_one_command_turns_failover_on_everywhere_and_keeps_history_and_edits(home: Home) -> None:
+    home.run_on("pi3", "echo '# mine' >> /etc/vagus/agent.toml")
+    events = home.ctl_json("events pi2")
+    assert events
+    output = home.follow("monitoring-only", "Turn failover on")
+    assert f"Nodes reach it at {home.hosts[CONTROLLER].underlay}" in output
+    home.wait_until_proven(6)
+    assert events[0] in home.ctl_json("events pi2 --limit 500")
+    assert "# mine" in home.run_on("pi3", "cat /etc/vagus/agent.toml")
+    home.until(lambda: "enable-failover" not in home.run_on("pi3", "ls /etc/systemd/system; systemctl --failed"))
+    assert (warnings_in_logs(home.hosts), past_incidents(home.hosts[CONTROLLER])) == ([], [])
+
+
+def test_traffic_then_survives_the_loss_of_tailscale(home: Home) -> None:
+    pi2, pi3 = (home.hosts[name] for name in OTHERS)
+    home.hosts.kill_overlay()
+    pairs = ((pi2, pi3), (pi3, pi2))
+    home.until(lambda: all("wg-vagus" in a.run(["ip", "route", "get", b.service]).stdout for a, b in pairs))
+    assert pi2.ping(pi3.service, source=pi2.service).answered == 3
