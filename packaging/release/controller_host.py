@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
-from install_release import DEFAULT_ROOT, Refused, this_node
+from install_release import DEFAULT_ROOT, NEXT_PYTHON, NodePlatform, Refused, Tree, this_node
+from wheelhouse import default_cache
 
 _DEFAULT_PLATFORMS: Final = frozenset({"x86_64", "aarch64"})
 
@@ -18,6 +20,40 @@ def platforms(requested: Collection[str], offered: Path, own: str) -> list[str]:
     existing = {lock.name.partition("-")[0] for lock in offered.glob("locks/*-cp*.txt")}
     defaults = () if existing or _DEFAULT_PLATFORMS.intersection(requested) else _DEFAULT_PLATFORMS
     return sorted({*requested, *existing, *defaults, own})
+
+
+def adopt_old_cache(old: Path, cache: Path) -> list[str]:
+    """Move the build cache of release 0.3's script into `cache`, unless a later scripts/build-release uses it."""
+    if not any(old.glob("tools-3.*")) or any(old.glob("tools-cpython*")):
+        return []
+    for entry in (*old.glob("files/*"), *old.glob("built/*")):
+        if not (target := cache / entry.relative_to(old)).exists():
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.move(entry, target)
+    shutil.rmtree(old)
+    return [f"Moved the build cache from {old} to {cache}"]
+
+
+def remove_old_builds(dist: Path, root: Path) -> list[str]:
+    """Delete the release that 0.3's script built in the clone, if the controller has a copy of it."""
+    copies = {file.read_bytes() for file in root.glob("offered*/SHA256SUMS")}
+    builds = [file.parent for file in dist.glob("vagus-0.3.*/SHA256SUMS") if file.read_bytes() in copies]
+    for build in builds:
+        shutil.rmtree(build)
+    return [f"Deleted {build}, of which {root} has a copy" for build in builds]
+
+
+def remove_unused_pythons(tree: Tree, node: NodePlatform) -> None:
+    """Keep each release prepared only for the next Debian's Python. Release 0.3 prepared for every newer one."""
+    following = NEXT_PYTHON.get(node.python, "")
+    for version in tree.present():
+        record = tree.record(version)
+        if record is None or record["python"] != node.python or following not in record.get("newer", ()):
+            continue
+        if unused := record["newer"].keys() - {following}:
+            tree.write_record(version, node, record["parts"], record["wheels"], {following: record["newer"][following]})
+            for python in unused:
+                shutil.rmtree(tree.path(version) / f"lib/python{python}", ignore_errors=True)
 
 
 def report(output: str) -> list[str]:
@@ -34,6 +70,9 @@ def main(arguments: Sequence[str]) -> None:
     match arguments:
         case ["platforms", *requested]:
             lines = [" ".join(platforms(requested, root / "offered", this_node().platform))]
+        case ["reclaim-space"]:
+            remove_unused_pythons(Tree(root), this_node())
+            lines = adopt_old_cache(default_cache(), root / "cache") + remove_old_builds(Path("dist").absolute(), root)
         case ["report"]:
             lines = report(sys.stdin.read())
         case _:

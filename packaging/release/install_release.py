@@ -75,7 +75,7 @@ PARTS = {
     "oidc": "authlib, httpx2",
 }
 # The Python of the next Debian release, where that is known. Preparing for any other costs about 30 MB per version.
-_NEXT_PYTHON = {"3.11": "3.13"}
+NEXT_PYTHON = {"3.11": "3.13"}
 SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
 PROGRAMS = {"vagus-agent": "agent", "vagus-controller": "controller", "vagusctl": "controller"}
 # The lock files also list pip. pip is only used to install the other packages, and is not installed itself.
@@ -222,7 +222,7 @@ class Release:
         """Map each Python version that an OS upgrade may bring to `node`, and that this release has, to its target."""
         candidates = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
         newer = {candidate.python: candidate.target for candidate in candidates if candidate.target in self.targets}
-        following = _NEXT_PYTHON.get(node.python, "")
+        following = NEXT_PYTHON.get(node.python, "")
         return {following: newer[following]} if following in newer else newer
 
     def has(self, name: str) -> bool:
