@@ -21,6 +21,7 @@ from vagus_lab.harness.routers import RouterSpec
 CONTROLLER, *OTHERS = NODES = ("austin", "pi2", "pi3")
 # A busy test machine must not cause elections or slow disk writes, which vagus would rightly report.
 ETCD_OPTIONS = ("--heartbeat-interval=1000", "--election-timeout=10000", "--unsafe-no-fsync")
+SET_UP, *_ = doc_commands.steps("../README.md", "Install", ("the vps", "controller", "other node"))
 NETWORK_STATE = """
 for family in -4 -6; do ip $family rule; ip $family route show table all; done
 ip -brief address; nft --stateless list ruleset
@@ -35,9 +36,9 @@ class Home(JoinedFleet):
     def network(self) -> dict[str, list[str]]:
         return {name: host.run(["sh", "-ec", NETWORK_STATE]).stdout.splitlines() for name, host in self.hosts.items()}
 
-    def follow(self, page: str, title: str, *, fails: bool = False) -> str:
-        [step] = doc_commands.steps(f"recipes/{page}.md", title, ("controller",))
-        return self.run_on(CONTROLLER, f"cd vagus\n{step.commands}", fails=fails)
+    def follow(self, title: str) -> str:
+        [step] = doc_commands.steps("install.md", title, ("controller",))
+        return self.run_on(CONTROLLER, f"cd vagus\n{step.commands}")
 
     def paths(self) -> list[dict]:
         return [path for pair in self.ctl_json("links") for path in pair["paths"]]
@@ -65,7 +66,7 @@ def home(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
 def test_setup_behind_a_router_chooses_the_lan_address_and_reports_a_failure(home: Home) -> None:
     drop_in = "/etc/systemd/system/vagus-tunnel.service.d/broken.conf"
     home.hosts[CONTROLLER].write(drop_in, "[Service]\nExecStartPre=/bin/false\n")
-    output = home.follow("no-vps", "Set up the controller at home", fails=True)
+    output = home.run_on(CONTROLLER, f"cd vagus\n{SET_UP.commands}", fails=True)
     home.run_on(CONTROLLER, f"rm {drop_in}")
     assert f"did not become node {CONTROLLER}" in output
     settings = home.run_on(CONTROLLER, "cat /etc/vagus/controller.toml")
@@ -73,7 +74,7 @@ def test_setup_behind_a_router_chooses_the_lan_address_and_reports_a_failure(hom
 
 
 def test_failed_setup_runs_again_for_monitoring_only_and_ends_with_a_working_link(home: Home) -> None:
-    output = home.follow("monitoring-only", "Start without failover")
+    output = home.follow("Monitor only")
     assert re.findall(r"^(\d)/4", output, re.MULTILINE) == list("1234")
     assert "{" not in output
     assert "To do" not in output
@@ -102,7 +103,7 @@ def test_one_command_turns_failover_on_everywhere_and_keeps_history_and_edits(ho
     home.run_on("pi3", "echo '# mine' >> /etc/vagus/agent.toml")
     events = home.ctl_json("events pi2")
     assert events
-    output = home.follow("monitoring-only", "Turn failover on")
+    output = home.follow("Turn failover on")
     assert f"Nodes reach it at {home.hosts[CONTROLLER].underlay}" in output
     home.wait_until_proven(6)
     assert events[0] in home.ctl_json("events pi2 --limit 500")

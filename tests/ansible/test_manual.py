@@ -56,6 +56,8 @@ SECTIONS_NOT_RUN = {
     ("recipes/releases.md", "Set up the controller from a release"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Set up the controller from a clone"): "test_readme.py runs it",
     ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
+    ("install.md", "Monitor only"): "test_home.py runs it",
+    ("install.md", "Turn failover on"): "test_home.py runs it",
     ("reference/releases.md", "Install with pip"): "it has placeholders for the repository and the version",
     ("maintenance.md", "Remove a node"): "tests/rollout/test_joining.py runs it",
     ("recipes/move-controller.md", "Restore on a new machine"): "test_maintenance.py runs it",
