@@ -51,5 +51,5 @@ def missing_platform(platform: str) -> str:
         f"nothing was changed: the controller has no build for {label} yet.\n"
         "Run this in the clone on the controller, and then the same line again here:\n"
         f"  sudo scripts/set-up-controller --platform {platform}\n"
-        "If the controller was not set up from a clone, see docs/install.md#build-a-release"
+        "If the controller was not set up from a clone, see docs/recipes/releases.md#build-a-release"
     )

@@ -51,7 +51,9 @@ class LocalSystem:
         """Run a command and return its output. Raises InstallError if the command fails."""
         result = self.call(*command)
         if result.returncode != 0:
-            raise InstallError(f"{' '.join(command)} failed: {(result.stderr or result.stdout).strip()}")
+            # With --quiet, systemctl does not say why a unit failed to start.
+            hint = f"see `journalctl -u {command[-1]}`" if command[0] == "systemctl" else f"status {result.returncode}"
+            raise InstallError(f"{' '.join(command)} failed: {(result.stderr or result.stdout).strip() or hint}")
         return result.stdout
 
     def json(self, *command: str) -> Any:

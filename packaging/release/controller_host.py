@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import shutil
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -65,23 +66,23 @@ def report(output: str) -> list[str]:
     return [*unchanged, *(f"Note: {note}" for note in result.get("notes", ()))]
 
 
-def main(arguments: Sequence[str]) -> None:
-    root = Path(DEFAULT_ROOT)
-    match arguments:
-        case ["platforms", *requested]:
-            lines = [" ".join(platforms(requested, root / "offered", this_node().platform))]
-        case ["reclaim-space"]:
-            remove_unused_pythons(Tree(root), this_node())
-            lines = adopt_old_cache(default_cache(), root / "cache") + remove_old_builds(Path("dist").absolute(), root)
-        case ["report"]:
-            lines = report(sys.stdin.read())
-        case _:
-            raise Refused("only scripts/set-up-controller runs this program")
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("step", choices=("platforms", "reclaim-space", "report"))
+    parser.add_argument("platforms", nargs="*", help="the platforms that the user asked for")
+    options, root = parser.parse_args(), Path(DEFAULT_ROOT)
+    if options.step == "platforms":
+        lines = [" ".join(platforms(options.platforms, root / "offered", this_node().platform))]
+    elif options.step == "reclaim-space":
+        remove_unused_pythons(Tree(root), this_node())
+        lines = adopt_old_cache(default_cache(), root / "cache") + remove_old_builds(Path("dist").absolute(), root)
+    else:
+        lines = report(sys.stdin.read())
     sys.stdout.writelines(f"{line}\n" for line in lines)
 
 
 if __name__ == "__main__":
     try:
-        main(sys.argv[1:])
+        main()
     except (Refused, OSError) as error:
         sys.exit(str(error))

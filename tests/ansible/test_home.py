@@ -64,10 +64,11 @@ def home(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
 
 
 def test_setup_behind_a_router_chooses_the_lan_address_and_reports_a_failure(home: Home) -> None:
+    # The tunnel cannot start, as on a kernel without WireGuard. The drop-in goes when the next setup removes the node.
     drop_in = "/etc/systemd/system/vagus-tunnel.service.d/broken.conf"
     home.hosts[CONTROLLER].write(drop_in, "[Service]\nExecStartPre=/bin/false\n")
     output = home.run_on(CONTROLLER, f"cd vagus\n{SET_UP.commands}", fails=True)
-    home.run_on(CONTROLLER, f"rm {drop_in}")
+    assert "journalctl -u vagus-tunnel" in output
     assert f"did not become node {CONTROLLER}" in output
     settings = home.run_on(CONTROLLER, "cat /etc/vagus/controller.toml")
     assert f'address = "{home.hosts[CONTROLLER].underlay}"' in settings

@@ -75,11 +75,15 @@ def write_settings(settings: Path, text: str) -> None:
 def validate_address(address: str, join: JoinConfig | None = None) -> str:
     """Validate a host name or address and return its canonical form.
 
-    If `join` is given, the address must also be reachable while Tailscale is down. Raises `Refused`.
+    If `join` is given and has failover, the address must also be reachable while Tailscale is down. Raises `Refused`.
     """
     if not names.is_host(address):
         raise Refused(f"{address!r} is neither an address nor a host name")
-    if join is not None and (problem := endpoints.endpoint_error(f"{url_host(address)}:{join.port}", join)):
+    if (
+        join is not None
+        and not join.monitor_only
+        and (problem := endpoints.endpoint_error(f"{url_host(address)}:{join.port}", join))
+    ):
         raise Refused(f"{address}: {problem}. Give the machine's public name or address")
     return authority.canonical(address)
 

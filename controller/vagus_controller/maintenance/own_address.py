@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address, ip_network
@@ -57,7 +58,11 @@ def is_private(host: str) -> bool:
 def is_behind_nat(system: LocalSystem, host: str) -> bool:
     """Return whether connections to `host` reach this machine only if a router forwards them."""
     own = _own_addresses(system)
-    return host not in own if names.is_address(host) else not _first_public(own)
+    try:
+        resolved = {str(info[4][0]) for info in socket.getaddrinfo(host, None)}
+    except (OSError, UnicodeError):
+        return not _first_public(own)
+    return resolved.isdisjoint(own) and not any(address.startswith("127.") for address in resolved)
 
 
 def _is_cloud_machine(system: LocalSystem, lan: str) -> bool:

@@ -16,7 +16,7 @@ from vagus_controller.maintenance.fleet_settings import FleetOptions, changed_se
 from vagus_controller.settings.loader import load
 from vagus_install import consent, survey
 from vagus_install.apply import InstallRun
-from vagus_install.machine import InstallError
+from vagus_install.machine import AGENT_TOML, InstallError
 from vagus_install.system import LocalSystem
 from vagus_runtime.settings import read_text
 
@@ -82,7 +82,8 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
     echo("")
     if config.join is not None:
         is_behind_nat = own_address.is_behind_nat(system, config.join.address)
-        echo(setup_text.summary(config.fleet, config.join, first_node.own_entry(config), is_behind_nat=is_behind_nat))
+        own, is_node = first_node.own_entry(config), system.path(AGENT_TOML).exists()
+        echo(setup_text.summary(config.fleet, config.join, own, is_node=is_node, is_behind_nat=is_behind_nat))
     echo(setup_text.NODES_FOLLOW if answers.enable_failover else page_access.instructions(system, config))
 
 
@@ -134,7 +135,7 @@ def _plan_update(
     if has_moved and others and not answers.enable_failover:
         raise InstallError(
             f"nothing was changed: {settings} already exists, and node {others[0]} uses the address {join.address}. "
-            "To change it, see docs/maintenance.md#change-the-controllers-address"
+            "To change it, see docs/recipes/move-controller.md#change-the-controllers-address"
         )
     text = changed_settings(text, before, fleet, announce=bool(others))
     node = first_node.name_to_join(system, before, settings, answers.node, host_name) if answers.auto else failed

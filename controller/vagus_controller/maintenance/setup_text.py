@@ -39,8 +39,8 @@ def changes(before: Config | None, after: Config, node: str, stale_node: str) ->
     return line_text.listing("Setup will:", items)
 
 
-def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_behind_nat: bool) -> str:
-    """Describe the fleet, and how nodes reach this machine. `own` is the node on this machine, if there is one."""
+def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_node: bool, is_behind_nat: bool) -> str:
+    """Describe the fleet, and how nodes reach this machine. `own` is this machine's entry in the registry, if any."""
     addresses = (
         "keep their Tailscale addresses"
         if join.keep_addresses
@@ -52,7 +52,7 @@ def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_behin
     listed = f"{', '.join(ports[:-1])} and {ports[-1]}"
     lines = [
         f"Fleet {fleet} is running. Its nodes {addresses}.",
-        f"This machine is node {own.name}." if own else "This machine is not a node. You can add it like any other.",
+        "This machine is the controller" + (" and a node." if is_node else ", but not a node: add it like any other."),
         f"Nodes reach it at {join.address}, on {listed}.",
     ]
     if own_address.needs_tailscale(join.address):

@@ -117,7 +117,9 @@ def test_home_defaults_to_its_lan_address_and_a_cloud_machine_to_its_public_addr
 
 def test_summary_names_the_ports_that_setup_chose(settings: Path) -> None:
     settings.write_text(new_settings(FleetOptions("farm", PUBLIC), [], {8883, 8119}, "austin"))
-    text = setup_text.summary("farm", load(settings).join, replace(OWN, endpoint=f"{PUBLIC}:51822"), is_behind_nat=True)
+    text = setup_text.summary(
+        "farm", load(settings).join, replace(OWN, endpoint=f"{PUBLIC}:51822"), is_node=True, is_behind_nat=True
+    )
     assert "Forward TCP 8120, TCP 8884 and UDP 51822" in " ".join(text.split())
     assert "8883" not in text
 
