@@ -249,7 +249,8 @@ def only_path(config: Config, host: str) -> str:
 def _read_tunnel(interface: str) -> TunnelState | None:
     """Read a WireGuard interface. Return None if it is not WireGuard or cannot be queried."""
     try:
-        device = wireguard.read(interface)
+        with wireguard.peers_lock(interface):
+            device = wireguard.read(interface)
     except OSError:
         return None
     return None if device is None else to_tunnel_state(device)

@@ -10,6 +10,7 @@ import os
 import socket
 import struct
 import sys
+import threading
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
@@ -26,6 +27,7 @@ _TIMEOUT_S: Final = 5.0
 # These errors mean that the kernel has no WireGuard, or that the interface is missing or of another type.
 _NOT_WIREGUARD: Final = (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP)
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+_LOCKS: Final[dict[str, threading.Lock]] = {}
 
 
 class WireGuardDevice(NamedTuple):
@@ -39,6 +41,11 @@ class WireGuardDevice(NamedTuple):
     port: int
     mark: int
     peers: dict[str, PeerState]
+
+
+def peers_lock(interface: str) -> threading.Lock:
+    """Return the lock that hides a half-done change from other threads, such as a peer that is removed and re-added."""
+    return _LOCKS.setdefault(interface, threading.Lock())
 
 
 def read(interface: str, timeout_s: float = _TIMEOUT_S) -> WireGuardDevice | None:

@@ -352,12 +352,13 @@ def _apply_changes(interface: str, changes: Sequence[PeerChange]) -> None:
     raised at once.
     """
     failed = None
-    for change in changes:
-        try:
-            wireguard.apply(interface, change)
-        except TimeoutError:
-            raise
-        except OSError as error:
-            failed = error
+    with wireguard.peers_lock(interface):
+        for change in changes:
+            try:
+                wireguard.apply(interface, change)
+            except TimeoutError:
+                raise
+            except OSError as error:
+                failed = error
     if failed is not None:
         raise failed
