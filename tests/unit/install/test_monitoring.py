@@ -14,12 +14,16 @@ from unit.install.system_harness import FakeSystem
 from vagus_agent.settings.loader import load
 from vagus_agent.uplink.report import online_presence
 from vagus_controller.config import JoinConfig
+from vagus_controller.core.fleet.facts import JoinRecord
+from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_install import cluster, line, monitoring, node, remove
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, UNITS, InstallError, NodeSpec
 from vagus_inventory import settings as inventory_settings
+from vagus_protocol.messages import Card, Member, Tunnel
+from vagus_protocol.signing import open_roster, seal_card
 
 JOIN = JoinConfig(
     address="100.64.0.1",
@@ -76,6 +80,20 @@ def test_turning_failover_on_keeps_edits_and_resumes_after_a_failure(machine: Fa
     assert [broker.host for broker in config.mqtt.brokers] == ["10.88.0.1", "100.64.0.1"]
     assert {"vagus-tunnel", "vagus-address@100.64.0.2.service"} <= machine.active
     assert [name for name in (*machine.files(), *machine.enabled) if "failover" in name] == []
+
+
+@pytest.mark.parametrize("monitor_only", [True, False])
+def test_nodes_follow_only_after_the_controllers_node_has_its_backup(monitor_only: bool) -> None:
+    key = b"k" * 32
+    rosters = Rosters("home", (), lambda _: key, replace(JOIN, monitor_only=monitor_only))
+    rosters.set_records({entry.name: JoinRecord(entry.addresses, entry.inner) for entry in (AUSTIN, TOKYO)})
+    signals = []
+    for entry, tunnels in ((TOKYO, {}), (AUSTIN, {}), (AUSTIN, {"backup": Tunnel(key="A" * 43 + "=")})):
+        member = Member(name=entry.name, addresses=entry.addresses, paths={}, tunnels=tunnels)
+        rosters.on_card(entry.name, seal_card(Card(v=1, fleet="home", member=member), key))
+        assert list(rosters.process_cards()) == []
+        signals.append(open_roster(dict(rosters.due(1))["tokyo"], key, "home", "tokyo").failover)
+    assert signals == [False, False, not monitor_only]
 
 
 def test_agent_without_steering_offers_no_standby(tmp_path: Path) -> None:

@@ -40,7 +40,7 @@ class Rosters:
         self._key = key
         self._brokers = tuple(BrokerAddress(host=host, port=join.broker_port) for host in join.brokers) if join else ()
         self._former_brokers = join.former_brokers if join else ()
-        self._failover = join is not None and not join.monitor_only
+        self._join = join
         # The members, sorted by name.
         self.members: tuple[Member, ...] = ()
         # The latest card (signed list of addresses and keys) from each node, until `process_cards` handles it.
@@ -95,6 +95,17 @@ class Rosters:
             for member in self.members
             if member.name in records and set(member.addresses) <= set(records[member.name].addresses)
         )
+
+    def _is_ready_for_failover(self) -> bool:
+        """Return whether the nodes that joined for monitoring only should add their backup now.
+
+        The controller's own node goes first, because the others need it to find each other.
+        """
+        if self._join is None or self._join.monitor_only:
+            return False
+        own_addresses = {str(network.network_address + 1) for network in self._join.backup_networks}
+        own = {name for name, record in self._records.items() if own_addresses.intersection(record.backup_addresses)}
+        return own <= {member.name for member in self.members if member.tunnels}
 
     def on_card(self, node: str, text: str) -> Card | Rejected:
         card = open_card(text, self._key(node), self._fleet, node)
@@ -176,6 +187,7 @@ class Rosters:
         self._epoch = epoch
         waiting = sorted(self._recipients - self.sent.keys())
         joined = self._joined() if waiting else ()
+        failover = bool(waiting) and self._is_ready_for_failover()
         for node in waiting:
             self._generation += 1
             roster = Roster(
@@ -188,7 +200,7 @@ class Rosters:
                 brokers=self._brokers,
                 former_brokers=self._former_brokers,
                 joined=joined,
-                failover=self._failover,
+                failover=failover,
             )
             self.sent[node] = seal_roster(roster, self._key(node))
             yield node, self.sent[node]
