@@ -1,5 +1,5 @@
 # Prometheus alerts on the metrics in docs/interfaces.md, in addition to the controller's own notifications. Problems that
-# the controller solves itself, such as a dead overlay whose traffic has moved, cause no alert.
+# the controller solves itself, such as a Tailscale outage whose traffic has moved to the backup, cause no alert.
 groups:
   - name: vagus-controller
     rules:
@@ -66,21 +66,36 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} ({{ $labels.site }}) is down: no reports, and no peer can reach it"
+          summary: "{{ $labels.node }}{{ with $labels.site }} ({{ . }}){{ end }} is down: no reports, and no peer can reach it"
+          description: "vagusctl why {{ $labels.node }}"
+      - alert: VagusNodeOffline
+        expr: vagus_node_liveness{state="offline"} == 1
+        # Long enough for a reboot or an upgrade.
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} was shut down, or its agent was stopped"
+          description: "Start it again. If it is gone for good, run vagusctl nodes remove {{ $labels.node }}."
+      - alert: VagusNodeSilent
+        expr: vagus_node_liveness{state="unknown"} == 1 and on (instance) vagus_controller_state{state="connected"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} is not reporting, and no peer can tell whether it is up"
           description: "vagusctl why {{ $labels.node }}"
       - alert: VagusNodeCutOff
         expr: vagus_node_liveness{state="cut off"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} ({{ $labels.site }}) is up, but cannot reach the broker"
+          summary: "{{ $labels.node }}{{ with $labels.site }} ({{ . }}){{ end }} is up, but cannot reach the broker"
           description: "Its peers can reach it. Check its broker addresses and the broker's log."
       - alert: VagusLoadSpike
         expr: vagus_node_load_state{state="spike"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} ({{ $labels.site }}) is overloaded"
+          summary: "{{ $labels.node }}{{ with $labels.site }} ({{ . }}){{ end }} is overloaded"
           description: "vagusctl why {{ $labels.node }} names the cause."
       - alert: VagusDrift
         expr: vagus_node_drift > 0
@@ -127,11 +142,12 @@ groups:
           summary: "{{ $value }} pairs are waiting for approval to move"
           description: "Approve with vagusctl approve PAIR."
       - alert: VagusStandbyNotProven
-        expr: vagus_links_unproven > 0
+        # "overlay" is the path over Tailscale. If your first path has another name, write that here.
+        expr: vagus_links_unproven{path!="overlay"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.path }} is not proven for {{ $value }} pairs: they have no working standby"
+          summary: "{{ $labels.path }} is not proven for {{ $value }} pairs: they have no working backup"
           description: "vagusctl why PAIR names the host and setting responsible."
       - alert: VagusRelayBusy
         expr: vagus_relay_bytes_per_second > 1000000

@@ -18,6 +18,7 @@ SLOW_CONTRACTS: Final = (
     "agent/wireguard/test_relay.py",
     "ansible/",
     "controller/accounts/",
+    "controller/api/test_alert_rules.py",
     "controller/api/test_join_site.py",
     "controller/api/test_oidc.py",
     "controller/api/test_openapi.py",

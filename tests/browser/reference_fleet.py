@@ -46,6 +46,8 @@ def home_sites(**sizes: int) -> Sites:
 
 REFERENCE: Sites = {"cloud": ("vps",), **home_sites(austin=5, berlin=4, lima=4, tokyo=4)}
 THREE: Sites = home_sites(austin=1, berlin=1, tokyo=1)
+# Three Pis without etcd.
+ONE_HOME: Sites = {"berlin": ("pi-1", "pi-2", "pi-3")}
 HUNDRED: Sites = {"cloud": ("vps",), **home_sites(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")
 # The site behind carrier-grade NAT, whose pairs with other homes are relayed.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 
-from browser.reference_fleet import HUNDRED, REFERENCE, THREE, SimulatedFleet, Sites
+from browser.reference_fleet import HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
 
 _HOUR_S = 3600
 
@@ -37,6 +37,10 @@ FleetFactory = Callable[[Sites, float], SimulatedFleet]
 
 def healthy(make_fleet: FleetFactory = _quiet_day) -> SimulatedFleet:
     return make_fleet(REFERENCE, 0)
+
+
+def one_home() -> SimulatedFleet:
+    return _quiet_day(ONE_HOME, 0)
 
 
 def node_cut(make_fleet: FleetFactory = _quiet_day, sites: Sites = REFERENCE) -> SimulatedFleet:
@@ -78,6 +82,7 @@ SCENES: dict[str, Callable[[], SimulatedFleet]] = {
     "home-offline": lambda: site_offline(_after_a_day),
     "quorum-lost": lambda: quorum_lost(_after_a_day),
     "bad-day": bad_day,
+    "one-home": one_home,
     "three": lambda: node_cut(sites=THREE),
     "hundred": lambda: node_cut(sites=HUNDRED),
 }

@@ -2,6 +2,8 @@
 
 Normally each pair has its own time series. A fleet with more than `MAX_PAIRS` pairs would have too many series, so it
 gets only totals for each state.
+
+A node that has stopped reporting exports no measurements, because Prometheus would take the last ones for current.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from prometheus_client.registry import Collector
 
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import ChannelView, FleetView, NodeView, PathView
+from vagus_controller.models.views import ChannelView, FleetView, NodeView
+from vagus_protocol.messages import Link, LinkState
 from vagus_protocol.metrics import METRICS
 
 MAX_PAIRS: Final = 2000
@@ -85,7 +88,7 @@ class _FleetCollector(Collector):
         for node in self._fleet.nodes:
             label_values = [node.name, node.site]
             states.add_metric([*label_values, node.liveness.state], 1)
-            loads.add_metric([*label_values, node.load.state], 1)
+            loads.add_metric([*label_values, "unknown" if node.stale else node.load.state], 1)
             for name, value in _node_values(node).items():
                 if value is not None:
                     families[name].add_metric(label_values, value)
@@ -133,19 +136,21 @@ class _FleetCollector(Collector):
         obstacles = _gauge(
             "vagus_link_obstacle", "1 for what keeps a path from carrying traffic", *labels, "node", "code"
         )
+        stale = {node.name for node in self._fleet.nodes if node.stale}
         for pair in pairs:
             for link in pair.paths:
                 label_values = [pair.name, link.path]
-                for end in link.ends:
-                    for code in dict.fromkeys(end.link.obstacles if end.link is not None else ()):
-                        obstacles.add_metric([*label_values, end.node, code], 1)
+                ends = {end.node: end.link for end in link.ends if end.link is not None and end.node not in stale}
+                for node, end in ends.items():
+                    for code in dict.fromkeys(end.obstacles):
+                        obstacles.add_metric([*label_values, node, code], 1)
                 link_state.add_metric([*label_values, link.verdict.state], 1)
                 proven.add_metric(label_values, link.proven)
                 if link.transport:
                     transport.add_metric([*label_values, link.transport, link.relayed_by], 1)
                 assigned.add_metric(label_values, pair.assigned == link.path)
                 for family, field in ((rtt, "rtt_s"), (jitter, "jitter_s"), (loss, "loss_60s")):
-                    if (value := _worst_value(link, field)) is not None:
+                    if (value := _worst_value(ends.values(), field)) is not None:
                         family.add_metric(label_values, value)
         yield from (link_state, proven, assigned, rtt, jitter, loss, transport, obstacles)
 
@@ -222,10 +227,10 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
         "vagus_node_online": node.online,
         "vagus_node_report_age_seconds": node.report_age_s,
         "vagus_node_reports_lost": node.reports_lost,
-        "vagus_node_drift": len(node.drift),
+        "vagus_node_drift": None if node.stale else len(node.drift),
         "vagus_node_generation": node.generation,
     }
-    if node.report is None:
+    if node.report is None or node.stale:
         return values
     # Compute the values with the same functions as the charts, so that Prometheus and the charts agree.
     measured = scaled_values(node.report, None)
@@ -244,8 +249,9 @@ def _node_values(node: NodeView) -> dict[str, float | None]:
     return values
 
 
-def _worst_value(path: PathView, field: str) -> float | None:
-    values = [getattr(end.link, field) for end in path.ends if end.link is not None]
+def _worst_value(ends: Iterable[Link], field: str) -> float | None:
+    # An agent remembers the last round trip and jitter of a link that is down.
+    values = [getattr(end, field) for end in ends if end.state is not LinkState.DOWN or field == "loss_60s"]
     numbers = [float(value) for value in values if value is not None]
     return max(numbers) if numbers else None
 
