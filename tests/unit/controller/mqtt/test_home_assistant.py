@@ -7,6 +7,7 @@ import logging
 import re
 from typing import Any
 
+import jinja2
 import pytest
 from msgspec.structs import replace
 
@@ -14,6 +15,8 @@ from browser import samples
 from vagus_controller.config import HomeAssistantConfig
 from vagus_controller.mqtt.home_assistant import HomeAssistant
 from vagus_controller.mqtt.home_assistant_messages import MAX_PAIRS, _escape_id, owns_topic, retained
+from vagus_protocol.codec import encode
+from vagus_protocol.messages import ControllerPresence
 
 PREFIX = "homeassistant"
 # The discovery keys that Home Assistant's documentation lists for the components that vagus uses.
@@ -42,6 +45,22 @@ def test_every_entity_has_a_valid_home_assistant_discovery_config() -> None:
     unique = [config["unique_id"] for config in by_topic.values()]
     assert len(set(unique)) == len(unique) == 3 + 2 * len(view.nodes) + len(view.pairs)
     assert all(owns_topic(view.fleet, PREFIX, topic) for topic in messages)
+
+
+def render(template: str, payload: bytes) -> str:
+    """Render a template as Home Assistant does, but raise where it would log a warning."""
+    variables = {"value_json": json.loads(payload)} if payload else {}
+    return jinja2.Template(template, undefined=jinja2.StrictUndefined).render(variables)
+
+
+def test_templates_use_only_fields_that_the_messages_have() -> None:
+    messages = retained(samples.troubled(), PREFIX)
+    leader = ControllerPresence(v=1, controller="c", session="s", online=True, leader=True)
+    statuses = (*map(encode, (leader, replace(leader, leader=False), replace(leader, online=False))), b"")
+    for config in discovery_configs(messages).values():
+        assert [render(config["availability_template"], status) for status in statuses] == ["online", *["offline"] * 3]
+        for key in config.keys() & {"value_template", "json_attributes_template"}:
+            assert render(config[key], messages[config["state_topic"]])
 
 
 def test_home_assistant_states_match_the_fleet_view() -> None:
