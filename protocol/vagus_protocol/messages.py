@@ -577,6 +577,8 @@ class UnprotectedCode(StrEnum):
     TAILSCALE_SSH_ONLY = "tailscale-ssh-only"
     # tailscaled itself handles the connections to `ports`.
     TAILSCALE_SERVE = "tailscale-serve"
+    # This node hosts the Tailscale Services that `networks` names. Only Tailscale routes their addresses.
+    TAILSCALE_SERVICE = "tailscale-service"
     # This node has open connections to `ports` on `peer`. The peer's tailscaled itself handles these connections.
     TAILSCALE_SESSION = "tailscale-session"
     # The servers on `ports` are bound to the primary path's interface.

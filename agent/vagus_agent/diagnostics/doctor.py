@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -520,7 +521,7 @@ def _check_reverse_paths(config: Config, facts: HostFacts) -> Iterator[Finding]:
             for obstacle in check_link("reverse path", config, peer, path, facts):
                 dropped.setdefault(path.interface, obstacle)
     yield from _as_problems(dropped.values())
-    if facts.drops and not dropped:
+    if facts.drops and not any(facts.drops.values()):
         yield Finding("ok", "rp_filter", "rp_filter accepts the peers' IPv4 packets on every interface that is up")
 
 
@@ -611,7 +612,11 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
         return
     if facts.firewall is None:
         text = f"the doctor cannot read the firewall, to check whether Tailscale drops {CGNAT} on the backup"
-        yield Finding("problem", "cgnat", text, "run `apt install nftables`")
+        if shutil.which("nft") is None:
+            yield Finding("problem", "cgnat", text, "run `apt install nftables`")
+        else:
+            remedy = "try again when the node is less busy. If that does not help, check `nft list ruleset`"
+            yield Finding("note", "cgnat", f"{text}: nft took too long, or failed", remedy)
         return
     found = [
         obstacle

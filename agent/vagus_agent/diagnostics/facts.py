@@ -53,7 +53,9 @@ async def read(config: Config, kernel: Kernel, links: PeerPaths) -> HostFacts:
     devices: dict[str, DeviceState | None] = {}
     for path in config.paths:
         interface = await kernel.interface(path.interface)
-        devices[path.name] = None if interface is None else DeviceState(interface.up, read_mtu(path.interface))
+        devices[path.name] = (
+            None if interface is None else DeviceState(interface.up, read_mtu(path.interface), interface.addressed)
+        )
     present = {path.interface for path in config.paths if devices[path.name] is not None}
     cgnat = any_in_cgnat(peers.values())
     devices_by_address, tunnels, firewall = await threads.run(

@@ -23,6 +23,8 @@ class DeviceState:
 
     up: bool
     mtu: int | None = None
+    # Whether the interface has an IPv4 address.
+    addressed: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,8 @@ class TailscaleServices:
     served_ports: frozenset[int] = frozenset()
     # True if tailscaled applies SNAT to connections that it forwards to an advertised subnet.
     translates_subnets: bool = False
+    # The names of the Tailscale Services that this node hosts, such as "svc:web".
+    hosted: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,6 +94,8 @@ class _ServeConfig(Struct, rename="pascal"):
 
     tcp: dict[int, msgspec.Raw] | None = msgspec.field(name="TCP", default=None)
     foreground: dict[str, _ServeConfig] | None = None
+    # Tailscale Services by name. Their ports are on addresses of their own, and not on this node's.
+    services: dict[str, msgspec.Raw] | None = None
 
 
 class _PingResult(Struct, rename="pascal"):
@@ -195,7 +197,8 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     ports = {port for serve_config in configs for port in serve_config.tcp or () if 0 < port < 1 << 16}
     if prefs.run_web_client:
         ports.add(_WEB_CLIENT_PORT)
-    return TailscaleServices(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat)
+    hosted = frozenset(name[:_MAX_TEXT] for serve_config in configs for name in serve_config.services or ())
+    return TailscaleServices(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat, hosted=hosted)
 
 
 async def answers_ping(tailscale: config.TailscaleConfig, address: Address) -> bool:

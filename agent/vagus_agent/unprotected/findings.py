@@ -61,6 +61,10 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             subject = "tailscale"
             text = f"tailscaled serves TCP port {ports} itself (tailscale serve), and those connections cannot move"
             remedy = "for traffic between nodes, connect to the service's own port instead"
+        case Code.TAILSCALE_SERVICE:
+            subject = "tailscale"
+            text = f"this node hosts {networks}, and Tailscale Services cannot be reached over the backup"
+            remedy = "for traffic between nodes, connect to this node's address and the service's own port instead"
         case Code.TAILSCALE_SESSION:
             subject = f"peer {finding.peer}"
             text = f"a move would reset the open connection to port {ports} of {finding.peer}, which ends in tailscaled"

@@ -42,6 +42,8 @@ def findings(services: TailscaleServices, root: Path = Path("/")) -> Iterator[Un
         yield Unprotected(code=UnprotectedCode.TAILSCALE_SSH if has_other_login else UnprotectedCode.TAILSCALE_SSH_ONLY)
     if ports := sorted(services.served_ports)[:MAX_UNPROTECTED_ITEMS]:
         yield Unprotected(code=UnprotectedCode.TAILSCALE_SERVE, ports=tuple(ports))
+    if names := sorted(services.hosted)[:MAX_UNPROTECTED_ITEMS]:
+        yield Unprotected(code=UnprotectedCode.TAILSCALE_SERVICE, networks=tuple(names))
 
 
 def _ssh_ports(root: Path) -> set[int]:

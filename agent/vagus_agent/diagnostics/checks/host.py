@@ -11,6 +11,7 @@ from vagus_agent.diagnostics.checks.remedies import (
     interface_remedy,
     start_command,
 )
+from vagus_agent.diagnostics.checks.tailscale import check_tailscale
 from vagus_agent.diagnostics.model import (
     HostFacts,
     RouteLookup,
@@ -114,6 +115,10 @@ def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: Host
 
     Strict rp_filter drops a packet if the route back to the sender uses a different interface.
     """
+    device = facts.devices.get(path.name)
+    if device is not None and not device.addressed and any(check_tailscale(config, path, facts)):
+        # Tailscale removes its addresses when it stops or its key expires, and then even loose rp_filter drops packets.
+        return
     for address in peer.addresses:
         reason = facts.drops.get((str(address), path.interface))
         # If there is no route back at all, even loose rp_filter drops the packets, so strict mode is not the cause.
@@ -124,7 +129,10 @@ def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: Host
             # sysctl writes a dot in an interface's name as a slash.
             setting = f"net.ipv4.conf.{path.interface.replace('.', '/')}.rp_filter=2"
             remedy = f"run `sysctl -w {setting}`, and make it permanent in /etc/sysctl.d"
-            if "rp_filter" not in reason:
+            if device is not None and not device.addressed and "rp_filter" in reason:
+                reason = f"{path.interface} has no IPv4 address, so rp_filter drops the packets of {address} there"
+                remedy = f"give {path.interface} its address, for example by restarting the program that created it"
+            elif "rp_filter" not in reason:
                 remedy = f"check that this node's service address is on lo, and that {path.interface} is up"
             yield Obstacle("rp-filter", "rp_filter", reason, remedy)
             return

@@ -70,7 +70,8 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         text = f"Tailscale does not advertise {' and '.join(map(str, missing))}"
         remedy = (
             f"run `tailscale set --advertise-routes={routes}`, and approve the routes in Tailscale's admin console. "
-            "Note that k3s withdraws advertised routes in k3s-killall.sh, and at each start with --vpn-auth"
+            "Note that k3s withdraws advertised routes in k3s-killall.sh, as older releases do at each start with "
+            "--vpn-auth"
         )
         yield Obstacle("route-not-advertised", "tailscale", text, remedy)
     if pending := unapproved(status, networks):

@@ -38,6 +38,8 @@ def describe(located: UnprotectedAt) -> str:
             return f"{node} has no SSH server besides Tailscale SSH, so nobody can log in there without Tailscale."
         case Code.TAILSCALE_SERVE:
             return f"Connections to port {ports} of {node} end inside tailscaled (tailscale serve), and cannot move."
+        case Code.TAILSCALE_SERVICE:
+            return f"{node} hosts {networks}, and Tailscale Services cannot be reached over the backup."
         case Code.TAILSCALE_SESSION:
             return f"A move resets {session(located)}."
         case Code.BOUND_SERVICE:
@@ -85,6 +87,8 @@ def remedy(located: UnprotectedAt) -> str:
             return f"Install `openssh-server` on {node}, and add your key."
         case Code.TAILSCALE_SERVE:
             return "Between nodes, connect to the service's own port instead."
+        case Code.TAILSCALE_SERVICE:
+            return f"Between nodes, connect to the address of {node} and the service's own port instead."
         case Code.TAILSCALE_SESSION:
             return "Close it before a drill or switchover, or connect to a port that tailscaled does not serve."
         case _:

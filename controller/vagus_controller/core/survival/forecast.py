@@ -38,6 +38,7 @@ class Forecast:
         self._evidence = evidence.gather(engine, now, broker)
         self._blind = not fleet.connected or engine.observer.state != "connected"
         self._tailscale = any(each.report is not None and each.report.tailscale for each in fleet.nodes.values())
+        self._has_heartbeat = engine.config.heartbeat is not None
         self._monitors_etcd = bool(engine.quorum.findings.voters)
         self._quorum_lost = engine.quorum_verdict.state == "lost"
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
@@ -138,7 +139,9 @@ class Forecast:
             yield _risk("backup-lost", Severity.INFO, text.exposed(outcome.exposed), outcome.exposed)
         if not outcome.controlled:
             broker = self._evidence.broker in outcome.failure.nodes
-            yield _risk("controller-lost", Severity.INFO, text.uncontrolled(broker=broker))
+            yield _risk(
+                "controller-lost", Severity.INFO, text.uncontrolled(broker=broker, has_heartbeat=self._has_heartbeat)
+            )
 
     def _is_cut_off(self, pair: Pair) -> bool:
         connection = self._evidence.pairs[pair]

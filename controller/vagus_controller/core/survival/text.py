@@ -202,8 +202,10 @@ def no_api_server() -> Advice:
     return Advice(text, "Run servers in three different sites.")
 
 
-def uncontrolled(*, broker: bool) -> Advice:
+def uncontrolled(*, broker: bool, has_heartbeat: bool) -> Advice:
     """Describe the loss of all controllers. `broker` is whether the MQTT broker would fail too."""
     text = "There would be no controller: no page, notifications or failback."
+    if has_heartbeat:
+        text += " The heartbeat would stop, so that its monitor can notify you."
     heartbeat = "Set a heartbeat with `vagusctl heartbeat set URL`, so that you are notified from outside."
-    return Advice(text, heartbeat if broker else "Run a standby controller in another site.")
+    return Advice(text, heartbeat if broker and not has_heartbeat else "Run a standby controller in another site.")

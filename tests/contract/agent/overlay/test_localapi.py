@@ -225,9 +225,10 @@ def test_nodes_own_tailscale_state_is_unknown_if_its_preferences_cannot_be_read(
             '{"TCP": {"443": {"HTTPS": true}}, "Foreground": {"a1": {"TCP": {"80": {"HTTP": true}}}}}',
             TailscaleServices(served_ports=frozenset({80, 443, 5252})),
         ),
+        ({}, '{"Services": {"svc:web": {"TCP": {"443": {}}}}}', TailscaleServices(hosted=frozenset({"svc:web"}))),
         ({}, '{"TCP": {"https": {}}}', None),
     ],
-    ids=["nothing", "built-without-serve", "serve", "malformed"],
+    ids=["nothing", "built-without-serve", "serve", "services", "malformed"],
 )
 def test_agent_finds_the_ports_on_which_tailscaled_runs_its_own_services(socket_path, prefs, serve_config, expected):
     async def serve(reader, writer):

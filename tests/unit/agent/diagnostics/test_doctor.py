@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from ipaddress import ip_address, ip_network
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -159,3 +160,27 @@ def test_doctor_claims_tailscale_routes_only_if_they_exist() -> None:
     assert doctor.describe_tailscale_setup(node(PI), TailscaleSelf("Running")) == (
         "Tailscale is running, and has an approved route to 10.99.0.1. It accepts other nodes' routes"
     )
+
+
+def test_interface_without_an_address_is_not_reported_as_strict_rp_filter() -> None:
+    settings = replace(node(PI), tailscale=config.TailscaleConfig())
+    bare = HostFacts(
+        devices={"overlay": DeviceState(True, 1280, addressed=False)},
+        drops={("10.99.0.2", "tailscale0"): "strict rp_filter drops 10.99.0.2"},
+    )
+    [obstacle] = find_for_link(settings, PI, OVERLAY, bare)
+    assert "has no IPv4 address" in obstacle.text
+    expired = dataclasses.replace(bare, tailscale=TailscaleSelf("NeedsLogin", key_left_s=-5))
+    assert [each.code for each in find_for_link(settings, PI, OVERLAY, expired)] == ["tailscale-key-expired"]
+
+
+def test_doctor_advises_installing_nft_only_if_it_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    settings = node(replace(PI, addresses=(ip_address("100.64.0.2"),)))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    [missing] = doctor._check_cgnat(settings, HostFacts(firewall=None))
+    (tmp_path / "nft").symlink_to("/bin/false")
+    [unread] = doctor._check_cgnat(settings, HostFacts(firewall=None))
+    assert [(each.state, "install" in each.remedy) for each in (missing, unread)] == [
+        ("problem", True),
+        ("note", False),
+    ]

@@ -259,7 +259,7 @@ def _defect(link: LinkStatus, defect: Defect) -> tuple[str, str]:
             for a, b, end in _reporting_ends(link)
             if end.link.blocked_ports
         )
-        brief = f"a firewall blocks new connections {ports}"
+        brief = f"new connections are blocked {ports}"
         return brief, brief
     lasted = seconds((seen.link.large_lost_s or 0.0) + link.at - seen.at)
     return (

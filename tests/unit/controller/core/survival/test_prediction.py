@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from unit.controller.core.survival.survival_harness import RELAYED, SITES, SurvivalHarness, troubled_fleet
+from vagus_controller.config import HeartbeatConfig
 from vagus_controller.core.commands import Commands
 from vagus_controller.ctl import survival_tables
 from vagus_controller.views.snapshot import EngineSnapshot
@@ -40,6 +41,13 @@ def test_the_reference_fleet_survives_each_failure() -> None:
     ]
     assert risks(harness, "vps") == {"backup-lost": RELAYED, "controller-lost": ()}
     assert risks(harness, "overlay") == risks(harness, "a") == {}
+
+
+def test_heartbeat_is_suggested_only_until_one_is_set() -> None:
+    harness = SurvivalHarness().run()
+    assert "heartbeat" in harness.scenario("vps").risks[-1].remedy
+    harness.engine.reconfigure(replace(harness.engine.config, heartbeat=HeartbeatConfig(url="http://127.0.0.1:9")))
+    assert "standby controller" in harness.scenario("vps").risks[-1].remedy
 
 
 def test_pair_without_a_working_backup_is_lost_only_if_tailscale_fails() -> None:
