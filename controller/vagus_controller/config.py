@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from msgspec import Struct, defstruct
 
@@ -61,6 +61,13 @@ class PublicStatusConfig(Section, frozen=True, kw_only=True):
     incidents: bool = False
 
 
+class SshTunnel(NamedTuple):
+    """A way to the web page that needs no Tailscale: run `command` on another computer, and open `url` there."""
+
+    command: str
+    url: str
+
+
 class HttpConfig(Section, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     port: int = 8118
@@ -91,6 +98,18 @@ class HttpConfig(Section, frozen=True, kw_only=True):
         """Return the URL at which the API can be reached from the controller's own machine."""
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self.host, self.host)
         return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
+
+    def ssh_tunnel(self, join: JoinConfig | None) -> SshTunnel:
+        """Return the tunnel to the page. It has a placeholder if no address outside Tailscale is known."""
+        host = join.address if join is not None else ""
+        try:
+            needs_tailscale = any(ip_address(host) in network for network in TAILSCALE_RANGES)
+        except ValueError:
+            needs_tailscale = host.rstrip(".").endswith(".ts.net")
+        if needs_tailscale or not host:
+            host = "CONTROLLER_LAN_OR_PUBLIC_IP"
+        forward = f"{self.port}:{self.local_url.removeprefix('http://')}"
+        return SshTunnel(f"ssh -L {forward} {host}", f"http://127.0.0.1:{self.port}")
 
     @property
     def is_local_only(self) -> bool:

@@ -29,6 +29,8 @@ def test_page_reports_lost_connection_and_reconnects(page: Page, site: SiteHarne
         has_text=re.compile(r"No connection to the controller for \d+ s: this data")
     )
     expect(lost).to_be_visible()
+    expect(lost.locator("code")).to_contain_text(f"ssh -L {site.port}:127.0.0.1:{site.port} ")
+    expect(lost.get_by_role("link")).to_have_attribute("href", f"http://127.0.0.1:{site.port}/")
     expect(page.locator("body")).to_have_class("stale")
     expect(page).to_have_title(re.compile(r"^\(old\)"))
     site.operator.view = samples.troubled()

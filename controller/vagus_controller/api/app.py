@@ -112,7 +112,7 @@ def create_app(
             *login_routes(access, site, http.session_s, urlsplit(http.oidc.issuer).hostname or "" if http.oidc else ""),
             *oidc,
             *status_routes(http.public_status, operator, charts, clock),
-            *cast("Sequence[ControllerRouterHandler]", page_routes()),
+            *cast("Sequence[ControllerRouterHandler]", page_routes(http.ssh_tunnel(settings.config.join))),
         ],
         middleware=[AuthMiddleware(access, site)],
         lifespan=[access.running],

@@ -27,6 +27,7 @@ from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath
 from litestar.response import Response
 
+from vagus_controller.config import SshTunnel
 from vagus_protocol.metrics import LIMITS, SENSORS
 
 _PACKAGE_DIR: Final = Path(__file__).parent
@@ -112,8 +113,8 @@ def static(request: Request[object, object, State], version: FromPath[str], name
     return Response(file.content, media_type=file.media_type, headers=headers)
 
 
-def page_routes() -> tuple[HTTPRouteHandler, ...]:
-    return (static, *(_page_route(name, page) for name, page in PAGES.items()))
+def page_routes(tunnel: SshTunnel) -> tuple[HTTPRouteHandler, ...]:
+    return (static, *(_page_route(name, page, tunnel) for name, page in PAGES.items()))
 
 
 def _metrics_json() -> str:
@@ -122,8 +123,16 @@ def _metrics_json() -> str:
     return html.escape(json.dumps({"sensors": sensors, "limits": [entry._asdict() for entry in LIMITS]}))
 
 
-def _page_route(name: str, page: WebPage) -> HTTPRouteHandler:
-    text = render_template("base", page=name, title=page.title, main=render_template(name), metrics=_metrics_json())
+def _page_route(name: str, page: WebPage, tunnel: SshTunnel) -> HTTPRouteHandler:
+    text = render_template(
+        "base",
+        page=name,
+        title=page.title,
+        main=render_template(name),
+        metrics=_metrics_json(),
+        tunnel_command=html.escape(tunnel.command),
+        tunnel_url=html.escape(tunnel.url),
+    )
 
     @get(list(page.paths), include_in_schema=False, sync_to_thread=False, name=f"page {name}")
     def show() -> Response[str]:

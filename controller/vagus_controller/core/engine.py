@@ -199,7 +199,12 @@ class Engine:
             self._grace.covers,
         )
         notification_policy = NotificationPolicy(
-            config.notify, self.failover.windows, self.fleet.site_of, config.fleet, config.http.url
+            config.notify,
+            self.failover.windows,
+            self.fleet.site_of,
+            config.fleet,
+            config.http.url,
+            config.http.ssh_tunnel(config.join),
         )
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self._disk_verdict: Verdict | None = None

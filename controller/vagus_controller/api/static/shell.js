@@ -114,7 +114,7 @@ function drawBanners() {
   if (refusal) banners.push(banner('refused', 'critical', 'The controller refuses to send live data.', closed(refusal)));
   else if (stream.stale) {
     const lost = ['No connection to the controller', aside('for ', since(stream.silence, performance.now())), fleet ? ': this data is old.' : '.'];
-    banners.push(banner('stale', 'warning', lost, 'Reconnecting. Agents and controller work without this page.'));
+    banners.push(banner('stale', 'warning', lost, ['Reconnecting. Agents and controller work without this page. ', tunnelAdvice()]));
   } else if (fleet?.observer.state === 'blind') {
     const { observer } = fleet;
     const lost = fleet.broker
@@ -127,6 +127,13 @@ function drawBanners() {
   }
   document.body.classList.toggle('blind', fleet?.observer.state === 'blind');
   replaceChildren(place('banners'), ...banners);
+}
+
+// The tunnel comes with the page's HTML, because nothing can be fetched when it is needed.
+function tunnelAdvice() {
+  const { tunnelCommand, tunnelUrl } = place('banners').dataset;
+  const link = h('a', { href: tunnelUrl + location.pathname + location.search }, tunnelUrl);
+  return ['If Tailscale is down, run ', h('code', {}, tunnelCommand), ' and open ', link, '.'];
 }
 
 // Not read aloud again every second: it is hidden from screen readers, the words around it are not.

@@ -158,13 +158,20 @@ class NotificationPolicy:
     """Turns incident changes into notifications for each channel. `site_of` returns a node's site."""
 
     def __init__(
-        self, settings: config.NotifyConfig, windows: Windows, site_of: Callable[[str], str], fleet: str, url: str
+        self,
+        settings: config.NotifyConfig,
+        windows: Windows,
+        site_of: Callable[[str], str],
+        fleet: str,
+        url: str,
+        tunnel: config.SshTunnel | None = None,
     ) -> None:
         self.reconfigure(settings)
         self._windows = windows
         self._site_of = site_of
         self._fleet = fleet
         self._url = url.rstrip("/")
+        self._tunnel = tunnel
         # The open incidents, and the ended incidents whose "over" notification has not been sent yet.
         self._incidents: dict[int, IncidentReport] = {}
         self._sent: dict[tuple[str, int], _SentRecord] = {}
@@ -325,7 +332,7 @@ class NotificationPolicy:
         if not channel.recovery and ((kind == "over" and not missed) or (kind == "update" and not is_news)):
             return None
         title, body = text.describe(
-            view.aged(now), kind, new, recovered, self._url, more_severe=more_severe, missed=missed
+            view.aged(now), kind, new, recovered, self._url, more_severe=more_severe, missed=missed, tunnel=self._tunnel
         )
         notification = Notification(
             channel=channel.name,

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from vagus_controller.config import SshTunnel
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
 from vagus_controller.core.detect.verdict import LinkFacts, LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet import unprotected_text
@@ -54,11 +55,13 @@ def describe(
     *,
     more_severe: bool = True,
     missed: bool = False,
+    tunnel: SshTunnel | None = None,
 ) -> tuple[str, str]:
     """Return the title and body of a notification about an incident.
 
     `new` and `recovered` list the faults that appeared or cleared since the previous notification. `more_severe` is
     true if the severity has risen since then. `missed` is true if the incident ended before it could be reported.
+    `tunnel` is offered while Tailscale is down, because `url` is usually on the tailnet.
     """
     duration = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
     response = _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
@@ -93,7 +96,14 @@ def describe(
         lines.append(f"Incident {view.id}, open for {duration}")
     if url:
         lines.append(f"{url}/incidents/{view.id}")
+        if tunnel is not None and kind != "over" and _is_tailscale_down(view):
+            lines.append(f"Without Tailscale: run `{tunnel.command}`, then open {tunnel.url}/incidents/{view.id}")
     return title, "\n".join(lines)
+
+
+def _is_tailscale_down(view: IncidentReport) -> bool:
+    links = (fault for fault in view.faults.values() if fault.kind == "link" and not fault.implied)
+    return any(fault.state in UNUSABLE and parse_link(fault.subject)[1] == "overlay" for fault in links)
 
 
 def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
