@@ -175,7 +175,8 @@ def test_guide_disappears_when_its_steps_are_done(user: NewUser, page: Page) -> 
     page.get_by_role("button", name="Add channel").click()
     form = page.locator("#channel-form")
     form.get_by_label("Name").fill("phone")
-    form.get_by_label("URL").fill(f"json://{INTERNET}:8090")
+    form.get_by_label("Service").select_option("Webhook")
+    form.get_by_label("URL").fill(f"http://{INTERNET}:8090")
     form.get_by_role("button", name="Save and send a test").click()
     until(user.notifications.exists, "the test notification arrives")
 

@@ -1,6 +1,7 @@
 // Notification channels: what each gets, how it does, and the form that sets one up.
 
 import * as api from './api.js';
+import { serviceFields, SERVICES, serviceUrl } from './channelservices.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { ABSENT, closed, duration, sentence } from './format.js';
@@ -72,7 +73,7 @@ function check(field, values) {
 }
 
 function open(channel) {
-  const { name, url, repeat, recovery, hasQuiet, critical } = form.elements;
+  const { name, service, repeat, recovery, hasQuiet, critical } = form.elements;
   changed = channel;
   form.reset();
   delete form.dataset.otherHours;
@@ -80,8 +81,8 @@ function open(channel) {
   complain(form, '');
   name.value = channel?.name ?? '';
   name.disabled = channel !== null;
-  url.required = channel === null;
-  url.placeholder = channel ? 'unchanged' : 'tgram://BOT_TOKEN/CHAT_ID';
+  service.replaceChildren(...(channel ? [new Option('Unchanged')] : []), ...SERVICES.map(({ title }) => new Option(title)));
+  drawService();
   for (const field of FIELDS) check(field, channel?.[field] ?? (field === 'severities' ? ['critical', 'warning'] : []));
   const every = String(channel?.repeat_s ?? 14400);
   if (![...repeat.options].some((option) => option.value === every)) repeat.append(new Option(`every ${duration(Number(every))}`, every));
@@ -92,8 +93,17 @@ function open(channel) {
   for (const box of days.querySelectorAll('input')) box.checked = true;
   drawForm();
   drawSoon();
-  (channel ? url : name).focus();
+  (channel ? service : name).focus();
 }
+
+const chosenService = () => SERVICES.find(({ title }) => title === form.elements.service.value);
+
+function drawService() {
+  const service = chosenService();
+  place('service-fields').replaceChildren(...(service ? serviceFields(service) : []));
+}
+
+form.elements.service.addEventListener('change', drawService);
 
 // Hours that stand already are kept until others are chosen.
 const keepsQuiet = () => (changed?.quiet_hours.length ?? 0) > 0 && !form.dataset.otherHours;
@@ -116,9 +126,10 @@ form.querySelector('[data-cancel]').addEventListener('click', () => {
 });
 
 function settings() {
-  const { url, repeat, recovery, hasQuiet, from, to, zone, critical } = form.elements;
+  const { repeat, recovery, hasQuiet, from, to, zone, critical } = form.elements;
   const found = Object.fromEntries(FIELDS.map((field) => [field, checked(field)]));
-  if (url.value.trim()) found.url = url.value.trim();
+  const service = chosenService();
+  if (service) found.url = serviceUrl(service, place('service-fields'));
   if (!hasQuiet.checked) found.quiet = [];
   else if (!keepsQuiet()) found.quiet = [at(daysOf(days), from.value, to.value, zone.value)];
   return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: Number(repeat.value), recovery: recovery.checked };

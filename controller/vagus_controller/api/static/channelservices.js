@@ -1,0 +1,156 @@
+// The services that the channel form offers, and how each one's fields become an Apprise URL.
+
+import { h } from './dom.js';
+
+/**
+ * @typedef {{name: string, label: string, example?: string, value?: string, optional?: boolean, password?: boolean}} Field
+ * @typedef {Record<string, string>} Values
+ * @typedef {{title: string, help: string, fields: Field[], url: (values: Values) => string}} Service
+ */
+
+const encode = encodeURIComponent;
+const EMAIL = /^[^\s@,;<>]+@[^\s@,;<>]+$/;
+
+/** @type {Service[]} */
+export const SERVICES = [
+  {
+    title: 'ntfy',
+    help: 'Subscribe to the same topic in the ntfy app. Anyone who knows a public topic can read it, so make it hard to guess.',
+    fields: [
+      { name: 'topic', label: 'Topic' },
+      { name: 'server', label: 'Server', value: 'https://ntfy.sh' },
+      { name: 'token', label: 'Access token', optional: true },
+    ],
+    url({ topic, server, token }) {
+      match(topic, /^[\w-]{1,64}$/, 'Topic: use up to 64 letters, digits, hyphens and underscores.');
+      const address = webAddress(server, 'Server');
+      match(address.pathname, /^\/$/, 'Server: leave out the topic, as in https://ntfy.sh.');
+      // In its other mode, Apprise does not send the token.
+      return `${origin('ntfy', address)}/${topic}${query(Object.entries({ mode: 'private', ...(token && { token }) }))}`;
+    },
+  },
+  {
+    title: 'Telegram',
+    help: 'Create a bot with @BotFather, and send it a message. The chat ID then appears at api.telegram.org/botTOKEN/getUpdates.',
+    fields: [
+      { name: 'token', label: 'Bot token', example: '123456789:AAE…' },
+      { name: 'chat', label: 'Chat ID', example: '987654321' },
+    ],
+    url({ token, chat }) {
+      match(token, /^\d+:[\w-]+$/, 'Bot token: paste the whole token from @BotFather, including the digits and the colon.');
+      match(chat, /^(-?\d+|@\w+)$/, 'Chat ID: expected a number, or @name for a public channel.');
+      return `tgram://${token}/${encode(chat)}`;
+    },
+  },
+  {
+    title: 'Discord',
+    help: 'In the Discord channel’s settings, open Integrations, create a webhook and copy its URL.',
+    fields: [{ name: 'url', label: 'Webhook URL', example: 'https://discord.com/api/webhooks/…' }],
+    url({ url }) {
+      const address = webAddress(url, 'Webhook URL');
+      const pattern = /^(?:\w+\.)?discord(?:app)?\.com\/api\/(?:v\d+\/)?webhooks\/(\d+\/[\w-]+)\/?$/;
+      const [, webhook] = match(address.host + address.pathname, pattern, 'Webhook URL: expected https://discord.com/api/webhooks/ID/TOKEN.');
+      const thread = address.searchParams.get('thread_id');
+      return `discord://${webhook}${query(thread ? [['thread', thread]] : [])}`;
+    },
+  },
+  {
+    title: 'Email',
+    help: 'Port 465 uses TLS, and every other port uses STARTTLS. Many providers need an app password.',
+    fields: [
+      { name: 'to', label: 'Recipient', example: 'you@example.org' },
+      { name: 'server', label: 'SMTP server', example: 'smtp.example.org:587' },
+      { name: 'user', label: 'Login' },
+      { name: 'password', label: 'Password', password: true },
+      { name: 'sender', label: 'Sender', optional: true },
+    ],
+    url({ to, server, user, password, sender }) {
+      const [, host, port = '587'] = match(server, /^([\w.-]+)(?::(\d{1,5}))?$/, 'SMTP server: expected HOST or HOST:PORT, such as smtp.example.org:587.');
+      const from = sender || (EMAIL.test(user) ? user : to);
+      match(to, EMAIL, 'Recipient: expected one email address.');
+      match(from, EMAIL, 'Sender: expected one email address.');
+      const options = { smtp: host, from, mode: port === '465' ? 'ssl' : 'starttls' };
+      return `mailtos://${encode(user)}:${encode(password)}@${host}:${port}/${encode(to)}${query(Object.entries(options))}`;
+    },
+  },
+  {
+    title: 'Webhook',
+    help: 'vagus posts JSON with the fields title, message and type.',
+    fields: [{ name: 'url', label: 'Webhook URL', example: 'https://example.org/hook' }],
+    url({ url }) {
+      const address = webAddress(url, 'Webhook URL');
+      // Apprise passes on the parameters that start with a hyphen, and takes the others for its own options.
+      return origin('json', address) + address.pathname + query([...address.searchParams].map(([key, value]) => [`-${key}`, value]));
+    },
+  },
+  {
+    title: 'Other',
+    help: 'Slack, Matrix, Pushover, Gotify and many more. Apprise’s documentation has the URL for each.',
+    fields: [{ name: 'url', label: 'Apprise URL', example: 'pover://USER_KEY@TOKEN' }],
+    url: ({ url }) => url,
+  },
+];
+
+/**
+ * Return the form controls of a service.
+ * @param {Service} service
+ */
+export function serviceFields({ fields, help }) {
+  const controls = fields.map(({ name, label, example, value, optional, password }) => {
+    const kind = password ? { type: 'password', autocomplete: 'new-password' } : { autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' };
+    return h('label', {}, optional ? `${label}, optional ` : `${label} `, h('input', { 'data-name': name, placeholder: example, value, required: !optional, maxlength: 4000, ...kind }));
+  });
+  return [...controls, h('p.muted.grow', {}, `${help} These details are never shown again.`)];
+}
+
+/**
+ * Return the Apprise URL for the controls in `parent`. Throws an error that names the invalid field.
+ * @param {Service} service
+ * @param {HTMLElement} parent
+ */
+export function serviceUrl(service, parent) {
+  const inputs = [...parent.querySelectorAll('input')];
+  return service.url(Object.fromEntries(inputs.map(({ dataset, type, value }) => [dataset.name, type === 'password' ? value : value.trim()])));
+}
+
+/**
+ * @param {string} text
+ * @param {RegExp} pattern
+ * @param {string} message the error to throw if the text does not match
+ */
+function match(text, pattern, message) {
+  const found = pattern.exec(text);
+  if (!found) throw new Error(message);
+  return found;
+}
+
+/**
+ * @param {string} text
+ * @param {string} label
+ */
+function webAddress(text, label) {
+  const message = `${label}: expected a web address that starts with https:// or http://.`;
+  match(text, /^https?:\/\/\S+$/i, message);
+  try {
+    return new URL(text);
+  } catch (cause) {
+    throw new Error(message, { cause });
+  }
+}
+
+/**
+ * Return the start of an Apprise URL for a web address. Apprise marks HTTPS with an "s" after the scheme.
+ * @param {string} scheme
+ * @param {URL} address
+ */
+function origin(scheme, { protocol, username, password, host }) {
+  return `${scheme}${protocol === 'https:' ? 's' : ''}://${username && `${username}:${password}@`}${host}`;
+}
+
+/**
+ * Return a query string. Each part is encoded twice, because Apprise decodes it twice.
+ * @param {string[][]} parameters
+ */
+function query(parameters) {
+  return parameters.length ? `?${parameters.map((pair) => pair.map(encode).map(encode).join('=')).join('&')}` : '';
+}
