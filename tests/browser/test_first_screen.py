@@ -92,8 +92,8 @@ def test_tiles_are_not_green_while_a_site_is_down(page: Page, site: SiteHarness)
 def test_page_of_an_unreachable_node_does_not_show_its_last_report_as_current(page: Page, site: SiteHarness) -> None:
     site.load_fleet(run_scene(scenes.site_offline))
     site.open(page, "/nodes/tokyo-1")
-    expect(page.locator("#links")).to_contain_text("overlay is in an unknown state")
-    expect(page.locator("#links")).not_to_contain_text("overlay up")
+    expect(page.locator("#links")).to_contain_text("Tailscale is in an unknown state")
+    expect(page.locator("#links")).not_to_contain_text("Tailscale up")
     expect(page.locator("#overlay")).to_contain_text("the state of etcd and Tailscale on it is unknown")
 
 

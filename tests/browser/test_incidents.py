@@ -171,6 +171,7 @@ def test_incidents_are_marked_in_the_charts_of_the_affected_node(page: Page, sit
     )
     site.operator.incident_views = [incident_samples.past_spike_incident()]
     site.open(page, f"/nodes/{BERLIN}?range=24h")
-    expect(page.locator("#incidents")).to_contain_text("No incidents on this node in this period.")
+    expect(page.locator("#charts canvas").first).to_be_visible()
+    expect(page.locator("#incidents")).to_be_hidden()
     page.get_by_text("30 d", exact=True).click()
     expect(page.locator("#incidents")).to_contain_text("Load spike on pi-berlin.")

@@ -78,7 +78,7 @@ def test_node_page_shows_status_and_advice(osaka_page: Page, site: SiteHarness) 
     expect(osaka_page.locator("#who")).to_contain_text("3f1c9a52")
     site.publish("fleet", samples.healthy())
     expect(status.locator(".state-line")).to_have_text("All well")
-    expect(status).to_contain_text("Traffic to all 3 peers is on the primary path.")
+    expect(status).to_contain_text("Traffic to all 3 peers is on Tailscale.")
     expect(status).to_contain_text("What to do: nothing.")
 
 
@@ -94,6 +94,7 @@ def test_node_page_reports_read_only_disk_and_undervoltage(osaka_page: Page, sit
 
 
 def test_node_charts_are_drawn_and_match_api_values(osaka_page: Page, site: SiteHarness) -> None:
+    osaka_page.get_by_text("More charts").click()
     for title in CHARTS:
         expect(chart(osaka_page, title).locator("canvas")).to_be_visible()
     with osaka_page.expect_response(lambda response: "/history?" in response.url) as response_info:
@@ -147,10 +148,11 @@ def test_missing_data_is_drawn_as_gap_not_as_zero(osaka_page: Page) -> None:
 
 def test_node_page_explains_why_a_metric_is_missing(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/nodes/{VPS}")
-    expect(chart(page, "Temperature")).to_contain_text("This machine reports no temperature.")
-    expect(chart(page, "Temperature").locator("canvas")).to_have_count(0)
+    expect(chart(page, "Memory").locator("canvas")).to_be_visible()
+    expect(chart(page, "Temperature")).to_be_hidden()
     expect(page.locator("#machine")).to_contain_text("not reported: no sensor")
     site.open(page, f"/nodes/{LISBON}")
+    page.get_by_text("More charts").click()
     expect(chart(page, "Pressure (PSI)")).to_contain_text("psi=1")
     expect(page.locator("#machine")).to_contain_text("not reported by this kernel")
 
@@ -306,7 +308,7 @@ def test_node_page_shows_agent_settings_links_and_services(osaka_page: Page) -> 
     links = osaka_page.get_by_role("region", name="Links to peers")
     row = links.get_by_role("row", name=re.compile(f"^{VPS}"))
     expect(row).to_contain_text("backup")
-    expect(row).to_contain_text("overlay down")
+    expect(row).to_contain_text("Tailscale down")
     expect(row).to_contain_text("Verified on the backup.")
     expect(row.get_by_role("link", name="Details")).to_have_attribute("href", f"/pairs/{OSAKA}--{VPS}")
     expect(osaka_page.locator("#services")).to_contain_text(
@@ -341,6 +343,7 @@ def test_link_charts_show_the_worst_peers_until_the_user_selects_a_peer(page: Pa
     peers = parse_qs(urlsplit(request.value.url).query)["peer"]
     assert len(peers) == 4
     assert worst < set(peers)
+    page.get_by_text("More charts").click()
     rows = chart(page, "Round trip, by link").locator("tbody tr")
     expect(rows).to_have_count(8)
     peer = site.operator.view.nodes[7].name

@@ -80,7 +80,7 @@ def test_pair_charts_show_how_long_each_path_carried_the_traffic(page: Page, sit
 
 def test_pair_url_accepts_node_names_in_either_order(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/pairs/{OSAKA}--{BERLIN}")
-    expect(page.locator("#standing")).to_contain_text("On primary")
+    expect(page.locator("#standing")).to_contain_text("On Tailscale")
 
 
 def test_unknown_pair_shows_a_not_found_message(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
@@ -195,7 +195,7 @@ def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: SiteHar
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Drill").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("moves to its standby for about 5 s")
+    expect(dialog).to_contain_text("moves to the backup for about 5 s")
     dialog.get_by_label("Reason").fill("before the holidays")
     dialog.get_by_role("button", name="Start the drill").click()
     expect(dialog).to_be_hidden()

@@ -26,6 +26,9 @@ _MIN_REASON_WIDTH: Final = 30
 # The site-by-site matrix is shown only if the section has at least this many lines.
 _MIN_MATRIX_LINES: Final = 8
 _MAX_SITE_WIDTH: Final = 12
+# Up to this many nodes without a site are shown under their own names. More would crowd out the real sites.
+_MAX_UNGROUPED: Final = 3
+_OTHER_NODES: Final = "other nodes"
 
 
 def primary_path(pair: PairView) -> str:
@@ -187,10 +190,11 @@ def _site_summary(
     Each group shows its worst severity, and how many of its pairs are impaired or moved. The groups form a site-by-site
     matrix if there is room. Otherwise only the groups with the worst problems are listed.
     """
-    site_of = {node.name: node.site or "no site" for node in fleet.nodes}
+    few = sum(not node.site for node in fleet.nodes) <= _MAX_UNGROUPED
+    site_of = {node.name: node.site or (node.name if few else _OTHER_NODES) for node in fleet.nodes}
     between: dict[tuple[str, str], list[Severity]] = {}
     for pair in fleet.pairs:
-        site_a, site_b = sorted(site_of.get(node, "no site") for node in pair.nodes)
+        site_a, site_b = sorted(site_of.get(node, _OTHER_NODES) for node in pair.nodes)
         between.setdefault((site_a, site_b), []).append(severities[pair.name])
     cells = {
         sites: _SiteCell(worst(values), sum(severity is not Severity.OK for severity in values), len(values))

@@ -11,6 +11,7 @@ import { aboutFleet, foldedLedger, merged } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
 import { actualPath, matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
+import { primaryLabel } from './pathlabels.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
 import { page } from './shell.js';
@@ -137,7 +138,7 @@ function describePairs(pairs, lost) {
   const subject = (count) => (pairs.length === 1 ? 'The only pair is' : count === pairs.length ? `All ${count} pairs are` : `${count} of ${pairs.length} pairs ${count === 1 ? 'is' : 'are'}`);
   const away = pairs.filter(moved).length;
   if (lost) return `${subject(lost)} cut off`;
-  return away ? `${subject(away)} on the backup` : `${subject(pairs.length)} on the primary path`;
+  return away ? `${subject(away)} on the backup` : `${subject(pairs.length)} on ${primaryLabel()}`;
 }
 
 function askedLine(pair) {
@@ -210,7 +211,7 @@ place('drill').addEventListener('submit', (event) => {
   ask({
     title: `Drill ${scope === 'pair' ? target.replace('--', ' ↔ ') : where({ scope, target })}`,
     consequence: [
-      'One pair at a time moves to its standby for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
+      'One pair at a time moves to the backup for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
       ...moveWarnings(pairs),
     ],

@@ -11,11 +11,12 @@ import { Nodes } from './nodes.js';
 import { drawVitals, incidentsBody } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
 import { heldList, onPauseClick } from './pauses.js';
-import { drawQuorum } from './quorum.js';
+import { drawQuorum, hasEtcd } from './quorum.js';
 import { page } from './shell.js';
 import { drawMap } from './sitemap.js';
 import { drawNow, drawSoon, listen } from './store.js';
 import { Strip } from './strip.js';
+import { unreportedNodes } from './unreported.js';
 
 const LATEST = 8;
 // Enough for one fault of all pairs of 20 nodes.
@@ -23,6 +24,8 @@ const ENTRIES = 200;
 const MOST_ENTRIES = 1000;
 // From so many nodes on there is something to filter.
 const TOOLS_FROM = 8;
+// With fewer nodes, the map only repeats the table of links, so it appears only while traffic is cut off.
+const MAP_FROM = 4;
 
 const ui = { filter: '', sites: null, all: false };
 let ledger = [];
@@ -78,13 +81,23 @@ listen('ledger', (entry) => {
   if (aboutFleet(entry)) ledger = merged(ledger, [entry], ENTRIES);
 });
 
+function hideEmptyCards(fleet) {
+  const count = fleet.nodes.length + unreportedNodes(fleet).length;
+  place('map-card').hidden = count < MAP_FROM && !fleet.pairs.some((pair) => pair.cut_off);
+  place('strip-card').hidden = !fleet.nodes.length;
+  place('links-card').hidden = !fleet.pairs.length;
+  place('quorum-card').hidden = !hasEtcd(fleet);
+  place('incidents-card').hidden = !fleet.incidents.length;
+  place('ledger-card').hidden = !ledger.length && place('history-trouble').hidden;
+}
+
 function draw(fleet) {
+  hideEmptyCards(fleet);
   place('tools').hidden = fleet.nodes.length < TOOLS_FROM;
   place('add-node').classList.toggle('primary', !fleet.nodes.length);
   place('only-attention').hidden = fleet.pairs.length <= MANY_PAIRS;
   drawHeadline(place('headline'), fleet);
   drawVitals(place('vitals'), fleet, ledger);
-  place('incidents-card').hidden = fleet.incidents.length === 0;
   replaceChildren(place('incidents'), ...incidentsBody(fleet));
   drawQuorum(place('quorum'), fleet);
   drawLinks(place, fleet, ui);
@@ -93,7 +106,7 @@ function draw(fleet) {
   replaceChildren(place('pauses'), ...held);
   redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
   nodes.draw(fleet, ui.filter);
-  drawMap(place('map'), fleet, (width ||= mapWidth()));
+  if (!place('map-card').hidden) drawMap(place('map'), fleet, (width ||= mapWidth()));
   strip.follow(fleet);
 }
 

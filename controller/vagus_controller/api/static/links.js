@@ -6,6 +6,8 @@ import { h, icon, redraw, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
 import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
+import { pathLabel, primaryLabel } from './pathlabels.js';
+import { OTHER_NODES, siteNames } from './sites.js';
 import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
@@ -31,7 +33,7 @@ export function drawLinks(place, fleet, ui) {
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
       (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),
   );
-  const words = fleet.pairs.length ? counted(fleet.pairs, ui.filter || ui.sites ? wanted.length : 0) : 'There are no pairs yet. Links appear here once the fleet has two nodes.';
+  const words = counted(fleet.pairs, ui.filter || ui.sites ? wanted.length : 0);
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
   replaceChildren(place('links-transports'), transportLines(fleet));
   const cells = many ? siteCells(fleet.pairs) : null;
@@ -59,14 +61,14 @@ const sites = new Map();
 const sitesOfPairs = new Map();
 
 function learnSites(nodes) {
-  for (const { name, site } of nodes) {
+  for (const [name, site] of siteNames(nodes)) {
     if (sites.get(name) === site) continue;
     sites.set(name, site);
     sitesOfPairs.clear();
   }
 }
 
-const siteOf = (name) => sites.get(name) || 'no site';
+const siteOf = (name) => sites.get(name) ?? OTHER_NODES;
 
 // "site\nsite", the lesser first.
 function sitesOf(pair) {
@@ -94,7 +96,7 @@ function counted(pairs, shown) {
   }
   const parts = [plural(pairs.length, 'pair')];
   parts.push(troubled ? `${troubled} ${troubled === 1 ? 'needs' : 'need'} attention` : 'none needs attention');
-  if (away || !troubled) parts.push(away ? `${away} on the backup` : 'all on the primary path');
+  if (away || !troubled) parts.push(away ? `${away} on the backup` : `all on ${primaryLabel()}`);
   if (shown && shown < pairs.length) parts.push(`${shown} selected`);
   return parts.join(' · ');
 }
@@ -109,7 +111,7 @@ function pairTable(pairs) {
   return h(
     'table.pairs',
     { role: 'table', 'aria-label': 'Pairs and their paths', 'data-key': 'pairs' },
-    h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, heading('Pair'), paths.map((path) => heading(path)), heading('Traffic'))),
+    h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, heading('Pair'), paths.map((path) => heading(pathLabel(path))), heading('Traffic'))),
     h('tbody', { role: 'rowgroup' }, pairs.map((pair) => pairRow(pair, paths))),
   );
 }
@@ -126,7 +128,7 @@ function pairRow(pair, paths) {
 }
 
 function pathCell(pair, path, name) {
-  if (!path) return h('td', { role: 'cell', 'data-label': name }, h('span.muted', {}, 'none'));
+  if (!path) return h('td', { role: 'cell', 'data-label': pathLabel(name) }, h('span.muted', {}, 'none'));
   const { rtt, loss } = figures(path);
   const severity = path.severity;
   const carriers = senders(pair, path.path);
@@ -134,14 +136,14 @@ function pathCell(pair, path, name) {
   const facts = path.verdict.state === 'unknown' ? [] : [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
   return h(
     'td',
-    { role: 'cell', 'data-label': name, 'data-path': name, 'data-carries': carries ? 'yes' : 'no' },
+    { role: 'cell', 'data-label': pathLabel(name), 'data-path': name, 'data-carries': carries ? 'yes' : 'no' },
     h(
       `span.path.${severity}`,
       {},
       h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
       carries
         ? h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `${carriers[0]} sends here`)
-        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ usable as a fallback' : severity === 'unknown' ? 'state unknown' : 'not usable as a fallback'),
+        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ ready for traffic' : severity === 'unknown' ? 'state unknown' : 'not ready for traffic'),
     ),
   );
 }

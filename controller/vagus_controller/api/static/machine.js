@@ -121,7 +121,6 @@ function assignments(node, { state, reason }) {
 
 export function servicesBody(node) {
   const services = node.report?.services ?? [];
-  if (!services.length) return [none('No service checks are set up. To have vagus test your services after each move, add [[checks]] to agent.toml.')];
   return [
     h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'warning', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${one.peer}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
   ];
@@ -130,11 +129,11 @@ export function servicesBody(node) {
 export function overlayBody(fleet, node) {
   if (node.stale) return [none('The node is not reporting, so the state of etcd and Tailscale on it is unknown.')];
   const { etcd, tailscale } = node.report ?? {};
+  if (!etcd) return tailscaleBody(tailscale, node);
   return [h('h3', {}, 'etcd'), ...etcdBody(fleet, node, etcd), h('h3', {}, 'Tailscale'), ...tailscaleBody(tailscale, node)];
 }
 
 function etcdBody(fleet, node, etcd) {
-  if (!etcd) return [none('The agent monitors no etcd member on this node.')];
   if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, 'The state of the etcd member is unknown. ', closed(sentence(etcd.reason ?? ''))))];
   const severity = known(fleet.quorum.members.find((member) => member.node === node.name)?.severity);
   if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, 'The etcd member does not answer. ', closed(sentence(etcd.reason ?? ''))))];

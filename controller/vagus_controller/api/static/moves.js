@@ -75,7 +75,7 @@ export function askDrill(name) {
   ask({
     title: `Drill ${pair.nodes.join(' ↔ ')}`,
     consequence: [
-      'This pair moves to its standby for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
+      'This pair moves to the backup for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
       ...moveWarnings([pair]),
     ],

@@ -6,13 +6,14 @@ import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { covers, isLinkFault } from './faults.js';
-import { closed, duration, known, plural, text, worst } from './format.js';
+import { bytes, closed, duration, known, plural, text, worst } from './format.js';
 import { incidentList } from './incidentlines.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { linksBody } from './nodelinks.js';
 import { OverTime, beside, ofNode } from './overtime.js';
 import { moved, needsAttention, sitesOf } from './pairs.js';
+import { primaryLabel } from './pathlabels.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
@@ -33,7 +34,7 @@ let askedFor = '';
 let watching = false;
 
 const time = new OverTime(place('range'), { load, subject: () => name, file: api.nodeFile(name) });
-const charts = new NodeCharts(place('charts'), time);
+const charts = new NodeCharts({ main: place('main-charts'), more: place('more-charts'), compared: place('compared') }, time);
 const timeline = new Timeline(place('past'), () => ({ subject: name, limit: TIMELINE_ENTRIES, since: time.shown[0], until: time.zoomed ? time.shown[1] : undefined }));
 // The charts' history when the timeline was last loaded. Both cover the same period, and change together.
 let timelineFor = time.past;
@@ -65,7 +66,7 @@ function draw(fleet) {
   const node = named(fleet.nodes, name);
   place('missing').hidden = Boolean(node);
   place('known').hidden = !node;
-  document.querySelector('.jumps').hidden = !node;
+  replaceChildren(place('brief'), node && brief(node));
   place('name').textContent = name;
   if (!node) {
     replaceChildren(place('actions'));
@@ -92,7 +93,9 @@ function draw(fleet) {
   place('relay-card').hidden = !node.relaying.length;
   replaceChildren(place('relay'), ...relayBody(node));
   replaceChildren(place('machine'), ...machineBody(node));
+  place('services-card').hidden = !node.report?.services?.length;
   replaceChildren(place('services'), ...servicesBody(node));
+  say('overlay-title', node.report?.etcd ? 'etcd and Tailscale' : 'Tailscale');
   replaceChildren(place('overlay'), ...overlayBody(fleet, node));
   say('agent-trouble', trouble);
   replaceChildren(place('agent'), ...agentBody(node, agent));
@@ -149,7 +152,14 @@ function describeTraffic(pairs) {
   const lost = pairs.filter((pair) => pair.cut_off).length;
   if (lost) return `Traffic to ${peers(lost)} is down.`;
   const away = pairs.filter(moved).length;
-  return away ? `Traffic to ${peers(away)} is on the backup.` : `Traffic to ${peers(pairs.length)} is on the primary path.`;
+  return away ? `Traffic to ${peers(away)} is on the backup.` : `Traffic to ${peers(pairs.length)} is on ${primaryLabel()}.`;
+}
+
+// The line below the node's name.
+function brief(node) {
+  const system = node.report?.system;
+  const facts = [node.addresses[0], system && plural(system.cores, 'core'), system?.memory_bytes && bytes(system.memory_bytes)];
+  return h('span', {}, facts.filter(Boolean).join(' · '), !node.stale && system?.uptime_s != null && [' · up ', since(system.uptime_s, node.heard)]);
 }
 
 function who(node) {
@@ -181,7 +191,8 @@ function drawTime(node) {
     timelineFor = time.past;
     timeline.load();
   }
-  replaceChildren(place('incidents'), incidentList(time.past.incidents, 'No incidents on this node in this period.', time.pastHeard));
+  place('incidents-card').hidden = !time.past.incidents.length;
+  replaceChildren(place('incidents'), incidentList(time.past.incidents, '', time.pastHeard));
   timeline.draw('Nothing happened in this period.');
   place('all').href = `/events?${new URLSearchParams({ subject: name })}`;
 }

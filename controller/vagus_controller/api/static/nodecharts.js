@@ -19,11 +19,14 @@ const MACHINE = [
   ['Memory', { ...SHARE, top: 1 }, [['memory_used', 'memory in use'], ['swap_used', 'swap in use']], 'The agent reports no memory.'],
   ['Disks', { ...SHARE, top: 1 }, [['disk_used', 'space used'], ['disk_busy', 'busy']], 'The agent reports no disk.'],
   ['Network traffic per second', { unit: 'B/s', format: (value) => (value == null ? bytes(value) : `${bytes(value)}/s`) }, [['net_received', 'received'], ['net_sent', 'sent']], 'The agent reports no network traffic.'],
-  ['Temperature', { unit: '°C', format: celsius, floor: null }, [['temperature', 'processor']], 'This machine reports no temperature.'],
+  ['Temperature', { unit: '°C', format: celsius, floor: null }, [['temperature', 'processor']], ''],
   ...SENSORS.map((sensor) => [sensor.title, { unit: sensor.symbol, format: (value) => reading(sensor, value), floor: null }, [[sensor.name, sensor.title]], '']),
   ['etcd read latency', { unit: 's', format: duration }, [['etcd_read', 'etcd read']], ''],
   ['CPU cores used, by program', { format: (value) => number(value, 2) }, [['process', 'cores']], ''],
 ];
+
+// These charts are always shown. The others are folded.
+const MAIN = ['Load per core', 'CPU by state', 'Memory', 'Disks', 'Network traffic per second', 'Temperature', ...SENSORS.map(({ title }) => title)];
 
 // Nodes beside this one: more lines than these nobody tells apart.
 const MOST_OTHERS = 3;
@@ -38,8 +41,7 @@ export class NodeCharts {
   #known = null;
   #asked = null;
 
-  constructor(root, time) {
-    this.root = root;
+  constructor({ main, more, compared }, time) {
     this.time = time;
     this.choice = h('div.peers-choice', { hidden: true });
     this.choice.addEventListener('change', (event) => {
@@ -48,17 +50,16 @@ export class NodeCharts {
       if (this.#asked) this.time.anew();
       else this.draw(this.node);
     });
-    this.compared = h('div.peers-choice');
+    this.compared = compared;
     this.compared.addEventListener('change', (event) => this.#compare([...this.others, event.target.value]));
     this.compared.addEventListener('click', (event) => {
       const gone = event.target.closest('button')?.dataset.other;
       if (gone) this.#compare(this.others.filter((other) => other !== gone));
     });
-    root.append(this.compared);
-    for (const [title, how, , absent] of MACHINE) this.#add(title, { ...how, absent });
-    root.append(this.choice);
-    this.#add('Round trip, by link', { unit: 's', format: duration, absent: 'No link was measured in this period.' });
-    this.#add('Loss, by link', { ...SHARE, absent: 'No link was measured in this period.' });
+    for (const [title, how, , absent] of MACHINE) this.#add(MAIN.includes(title) ? main : more, title, { ...how, absent });
+    more.append(this.choice);
+    this.#add(more, 'Round trip, by link', { unit: 's', format: duration, absent: 'No link was measured in this period.' });
+    this.#add(more, 'Loss, by link', { ...SHARE, absent: 'No link was measured in this period.' });
   }
 
   // Whose links to ask for; null: everybody's. Of many, the worst ones now, or the one that is chosen, as long as what is
@@ -89,10 +90,10 @@ export class NodeCharts {
     );
   }
 
-  #add(title, how) {
+  #add(parent, title, how) {
     const chart = new Chart({ ...how, title, chosen: this.time.zoom });
     this.#charts.set(title, chart);
-    this.root.append(chart.element);
+    parent.append(chart.element);
   }
 
   draw(node) {

@@ -4,6 +4,7 @@ import { h, icon, withCode } from './dom.js';
 import { ABSENT, closed, duration, pathName, rank, sentence, share, stateLabel } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl, roundTrip, standing } from './pairs.js';
+import { pathLabel } from './pathlabels.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
@@ -39,8 +40,8 @@ function row(node, pair, agent) {
     'tr',
     { role: 'row', 'data-key': pair.name },
     h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, peer)),
-    cell(1, observed ? observed : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
-    cell(2, h('span.status-line', {}, icon(shape, severity, 14), pair.assigned), pair.status !== 'settled' && h('span.muted.below', {}, words)),
+    cell(1, observed ? pathLabel(observed) : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
+    cell(2, h('span.status-line', {}, icon(shape, severity, 14), pathLabel(pair.assigned)), pair.status !== 'settled' && h('span.muted.below', {}, words)),
     cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(node, path, end)))),
     cell(4, trial ? trialWords(trial) : ABSENT, h('a.below', { href: pairUrl(pair) }, 'Details')),
   );
@@ -54,7 +55,7 @@ function pathLine(node, path, end) {
     'li',
     { 'data-key': path.path },
     icon(link?.state ?? 'unknown', severity, 14),
-    h('span', {}, h('strong', {}, path.path), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, withCode(closed(sentence(link.obstacle))))),
+    h('span', {}, h('strong', {}, pathLabel(path.path)), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, withCode(closed(sentence(link.obstacle))))),
   );
 }
 

@@ -6,7 +6,7 @@ import { isGone } from './faults.js';
 import { closed, joinAnd, known, plural, rank, sentence, worst } from './format.js';
 import { when } from './history.js';
 import { covered, dead, moved } from './pairs.js';
-import { margin } from './quorum.js';
+import { hasEtcd, margin } from './quorum.js';
 import { named } from './store.js';
 import { unreportedNodes } from './unreported.js';
 
@@ -37,9 +37,9 @@ function incidentLine(one, fleet) {
   );
 }
 
-// Four answers, each with a sign, a word and a reason.
+// Up to four answers, each with a sign, a word and a reason.
 export function drawVitals(target, fleet, ledger) {
-  const answers = [observer(fleet), ...[network(fleet), quorum(fleet)].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
+  const answers = [observer(fleet), ...[network(fleet), ...(hasEtcd(fleet) ? [quorum(fleet)] : [])].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
   const moving = fleet.pairs.filter((pair) => pair.status === 'moving');
   const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name))));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
@@ -98,7 +98,7 @@ function network({ nodes, pairs: all }) {
 }
 
 function quorum({ quorum: view }) {
-  if (!view.members.length && !view.voters) return ['quorum', 'Quorum', 'unknown', 'No etcd', closed(sentence(view.verdict.reason))];
+  if (!view.members.length && !view.voters) return ['quorum', 'etcd quorum', 'unknown', 'Unknown', closed(sentence(view.verdict.reason))];
   return ['quorum', 'etcd quorum', known(view.severity), sentence(view.verdict.state.replaceAll('-', ' ')), margin(view)];
 }
 

@@ -28,7 +28,7 @@ const STATE_LABELS = {
   __proto__: null,
   waits: 'waiting',
   'on trial': 'testing the new path',
-  out: 'on the standby',
+  out: 'on the backup',
   back: 'moving back',
   ok: 'passed',
   'not begun': 'not started',
@@ -112,7 +112,7 @@ function drillBody(drill) {
       {},
       drill.pairs.map((one) => {
         const [shape, severity] = STATES[one.state] ?? ['unknown', 'unknown'];
-        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${withPairs(one.pair)} via ${one.path ? pathName(one.path) : 'its standby'}: ${label(one.state)}.${describeGaps(one)}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
+        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${withPairs(one.pair)} via ${one.path ? pathName(one.path) : 'the backup'}: ${label(one.state)}.${describeGaps(one)}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
       }),
     ),
   );

@@ -25,7 +25,7 @@ export function drawQuorum(target, fleet) {
 function card(fleet, slow) {
   const { quorum } = fleet;
   if (!quorum.members.length && !quorum.voters) {
-    return [h('p.state-line', {}, icon('unknown', 'unknown', 20), 'No etcd'), h('p.muted', {}, closed(sentence(quorum.verdict.reason)))];
+    return [h('p.state-line', {}, icon('unknown', 'unknown', 20), 'Unknown'), h('p.muted', {}, closed(sentence(quorum.verdict.reason)))];
   }
   const severity = known(quorum.severity);
   return [
@@ -99,3 +99,6 @@ export function evidence(verdict) {
   if (!verdict.evidence?.length || known(verdict.severity) === 'ok') return null;
   return h('ul.evidence', {}, verdict.evidence.map((line) => h('li', {}, line)));
 }
+
+/** @param {Api.FleetView} fleet */
+export const hasEtcd = ({ quorum }) => quorum.members.length > 0 || quorum.voters > 0 || quorum.verdict.state !== 'none';

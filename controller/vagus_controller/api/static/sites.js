@@ -16,7 +16,9 @@ import { figures, moved } from './pairs.js';
 const WORST_FIRST = ['dead', 'backup', 'impaired', 'relayed', 'direct', 'unknown'];
 // Maximum number of sites for which the map draws lines. More lines would be unreadable.
 export const MOST_LINKED = 8;
-const NO_SITE = 'no site';
+// Up to this many nodes without a site are shown under their own names. More would crowd out the real sites.
+const MOST_UNGROUPED = 3;
+export const OTHER_NODES = 'other nodes';
 // Below this width in pixels, the map uses its phone layout.
 export const NARROW = 480;
 
@@ -45,6 +47,15 @@ function stateOf(pair) {
 }
 
 /**
+ * Map each node's name to the site under which it is shown.
+ * @param {Api.NodeView[]} nodes
+ */
+export function siteNames(nodes) {
+  const few = nodes.filter(({ site }) => !site).length <= MOST_UNGROUPED;
+  return new Map(nodes.map(({ name, site }) => [name, site || (few ? name : OTHER_NODES)]));
+}
+
+/**
  * Group nodes into sites, sorted by name. If a small fleet has only one site, or none, each node becomes its own site
  * so that the links between nodes are visible.
  * @param {Api.NodeView[]} reported
@@ -54,10 +65,11 @@ function stateOf(pair) {
 export function sitesOf(reported, unreported) {
   const nodes = [...reported, ...unreported];
   const single = nodes.length <= MOST_LINKED && new Set(reported.map(({ site }) => site)).size === 1;
+  const names = siteNames(reported);
   /** @type {Map<string, Site>} */
   const found = new Map();
   for (const node of nodes) {
-    const name = single ? node.name : node.site || NO_SITE;
+    const name = single ? node.name : names.get(node.name) ?? OTHER_NODES;
     const site = found.get(name) ?? { name, nodes: [] };
     site.nodes.push(node);
     found.set(name, site);
