@@ -86,6 +86,9 @@ async def run_checks(config: Config) -> list[Finding]:
     if unprivileged := list(_check_privilege()):
         # The other checks would blame the node for everything that this user may not read.
         return unprivileged
+    if not config.steering.enabled:
+        # A node that only monitors has no routes over its other paths, so they cannot work.
+        config = msgspec.structs.replace(config, paths=config.paths[:1])
     agent = await _query_agent(config)
     address_devices = await threads.run("facts", partial(host.address_devices, config))
     findings = [
@@ -93,7 +96,7 @@ async def run_checks(config: Config) -> list[Finding]:
         *_check_addresses(config, address_devices),
         *check_claims(config),
         *_check_pressure(),
-        *_check_networkd(),
+        *(_check_networkd() if config.steering.enabled else ()),
         *check_saved_ruleset(),
         _estimate_volume(config),
     ]
@@ -195,7 +198,7 @@ def check_claims(config: Config) -> Iterator[Finding]:
 
 
 def check_pods(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
-    for network in agent.pods if agent is not None else ():
+    for network in agent.pods if agent is not None and config.steering.enabled else ():
         yield from _as_problems(pod_findings.find_problems(config, network))
         for obstacle in pod_findings.find_notes(network):
             yield Finding.of("note", obstacle)
@@ -252,6 +255,8 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
         yield Finding("note", "standby", "this node has no peers yet", remedy)
     yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
     yield from (Finding.of("note", obstacle) for obstacle in agent.port_notes)
+    if not config.steering.enabled:
+        return
     hidden = {link.peer for link in agent.links if link.hidden}
     yield from (_check_standby(config, peer, agent) for peer in peers.values() if peer.name not in hidden)
 
@@ -331,7 +336,7 @@ def _check_addresses(config: Config, address_devices: Mapping[str, frozenset[str
         obstacle = check_address_placement(address, address_devices[str(address)], units.get(str(address), ""))
         if obstacle is None:
             yield Finding("ok", "service address", f"the service address {address} is on lo")
-        else:
+        elif config.steering.enabled or obstacle.code != "address-misplaced":
             yield from _as_problems([obstacle])
 
 
@@ -396,7 +401,7 @@ def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
     own_member = next(
         (member for member in observation.members if member.id == observation.member_id), EtcdMember(id="", name="")
     )
-    if own_member.path and len(observation.members) > 1:
+    if config.steering.enabled and own_member.path and len(observation.members) > 1:
         address = own_member.peer_urls[0]
         text = f"etcd's peer address {address} is on path {own_member.path} only, and cannot fail over"
         return [
@@ -608,7 +613,7 @@ def _check_path_separation(config: Config, facts: HostFacts) -> Iterator[Finding
 
 
 def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
-    if not any_in_cgnat(config.peers):
+    if not config.steering.enabled or not any_in_cgnat(config.peers):
         return
     if facts.firewall is None:
         text = f"the doctor cannot read the firewall, to check whether Tailscale drops {CGNAT} on the backup"

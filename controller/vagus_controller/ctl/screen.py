@@ -82,7 +82,8 @@ def _title_line(state: WatchState, width: int, now: float, at: float, symbols: S
 
 
 def _role_label(fleet: FleetView) -> str:
-    return f"mode {fleet.mode}" if fleet.leads else f"standby: {fleet.standing}"
+    mode = "monitoring only" if fleet.monitor_only else f"mode {fleet.mode}"
+    return mode if fleet.leads else f"standby: {fleet.standing}"
 
 
 # --- summary at the top ----------------------------------------------------------------------------------------------

@@ -32,6 +32,8 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
             f"The controller '{fleet.controller}' of fleet '{fleet.fleet}' runs vagus {fleet.version}. It has run for "
             f"{duration(fleet.uptime_s)} in mode {fleet.mode}, and is in epoch {fleet.epoch}. {broker}",
         )
+    elif fleet.monitor_only:
+        hint(console, "Monitoring only: no traffic fails over. `vagusctl survival` shows how to turn failover on.")
     elif fleet.mode == "recommend":
         hint(console, "Moves need your approval, because the failover mode is 'recommend'.")
 

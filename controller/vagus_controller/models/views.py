@@ -527,6 +527,8 @@ class FleetView(View, frozen=True, kw_only=True):
     # Rates whether this controller is free to move traffic: info on a standby, and a warning during a pause or a
     # maintenance window. Controllers before release 0.4 leave this None.
     failover_severity: Severity | None = None
+    # Whether every node only monitors, so that no traffic fails over.
+    monitor_only: bool = False
 
 
 class FleetChange(View, frozen=True, kw_only=True):

@@ -23,7 +23,7 @@ from vagus_controller.core.detect.quorum.facts import VoterStatus
 from vagus_controller.core.detect.verdict import LinkFacts, Lockout, QuorumFacts, Verdict, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
-from vagus_controller.core.fleet import access, access_text
+from vagus_controller.core.fleet import access, access_text, monitoring
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
 from vagus_controller.core.incidents import advice_text
@@ -318,7 +318,8 @@ class _LinkFaults:
             yield self._fault("move", severity, wording, group)._replace(started_at=started_at, path=primary)
         for group in groups(list(filter(self._is_unexplained, engine.failover.recommended()))):
             yield self._fault("approval", Severity.WARNING, text.approval(group.scope, group.targets), group)
-        for group in groups([pair for pair in engine.fleet.pairs() if len(engine.fleet.paths_of(pair)) < 2]):
+        single = (pair for pair in engine.fleet.pairs() if len(engine.fleet.paths_of(pair)) < 2)
+        for group in groups([pair for pair in single if not monitoring.covers_pair(engine.fleet, pair)]):
             yield self._fault("single-path", Severity.INFO, text.single_path(group.scope, group.targets), group)
         if self._hidden:
             group = pair_by_pair(self._hidden)

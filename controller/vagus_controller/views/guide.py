@@ -12,12 +12,15 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.core.engine import Engine
-from vagus_controller.models.guide import GuideView, StepCode
+from vagus_controller.core.fleet import monitoring
+from vagus_controller.models.guide import GuideStep, GuideView, StepCode
 from vagus_controller.models.views import ChannelView, HeartbeatView
 from vagus_controller.views.guide_text import STEPS
 from vagus_protocol.json_text import from_json
 
 _MIN_NODES: Final = 2
+# A fleet that only monitors gets these steps when its failover is turned on.
+_FAILOVER_STEPS: Final = ("drill", "survival")
 
 
 class _GuideProgress(msgspec.Struct, frozen=True):
@@ -33,6 +36,7 @@ class Guide:
         self._progress = _GuideProgress(closed=True)
         self._leads = False
         self._has_nodes = False
+        self._steps: tuple[GuideStep, ...] = STEPS
 
     def restore(self, saved: bytes | None, *, first_start: bool) -> None:
         """Continue from the `saved` progress. Without one, open the guide only on the controller's first start."""
@@ -49,6 +53,8 @@ class Guide:
         if self._progress.closed:
             return
         self._leads = engine.leadership.leads
+        skipped = _FAILOVER_STEPS if monitoring.covers_fleet(engine.fleet) else ()
+        self._steps = tuple(step for step in STEPS if step.code not in skipped)
         self._has_nodes = sum(node.report_at is not None for node in engine.fleet.nodes.values()) >= _MIN_NODES
         if self._has_nodes:
             self._complete("nodes")
@@ -68,8 +74,8 @@ class Guide:
         self._set(replace(self._progress, closed=True))
 
     def view(self) -> GuideView:
-        steps = tuple(replace(step, done=step.code in self._progress.done) for step in STEPS)
-        active = self._leads and not self._progress.closed
+        steps = tuple(replace(step, done=step.code in self._progress.done) for step in self._steps)
+        active = self._leads and not self._progress.closed and not all(step.done for step in steps)
         return GuideView(active=active, steps=steps, next=next((s for s in steps if active and not s.done), None))
 
     def _complete(self, code: StepCode) -> None:

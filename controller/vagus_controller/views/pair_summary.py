@@ -10,6 +10,7 @@ from vagus_controller.core.detect.link.status import UNUSABLE, Condition, LinkSt
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Intent, Situation
 from vagus_controller.core.failover.policy import Paths, preferred_paths
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.phrases import sentence
 from vagus_controller.models.records import Severity
@@ -58,6 +59,8 @@ def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate]) -> Su
     standby = next(filter(_is_working, others), None)
     if current.link.severity in (Severity.WARNING, Severity.CRITICAL):
         return text.degraded(current.link, standby, _advice(fleet, current.link) if standby is None else "")
+    if monitoring.covers_pair(fleet, current.link.pair):
+        return text.monitored(current.link)
     if standby is None:
         return text.unprotected(current.link, others, _advice(fleet, others[0].link) if others else "")
     return text.healthy(current.link, standby.link, _probe_rule(fleet, current.link))

@@ -164,6 +164,10 @@ def healthy(current: LinkStatus, standby: LinkStatus, advice: str = "") -> Summa
     return SummaryView(state="ok", text=f"{_is_on(current)}, and {path_name(standby.path)} is ready.", advice=advice)
 
 
+def monitored(current: LinkStatus) -> SummaryView:
+    return SummaryView(state="ok", text=f"Traffic {_between(current.pair)} flows. vagus only monitors this pair.")
+
+
 def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -> SummaryView:
     return SummaryView(
         state="unprotected",

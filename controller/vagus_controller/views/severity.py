@@ -96,6 +96,8 @@ def _network_severity(pair: PairView, overall: Severity) -> Severity:
     """Return `PairView.network_severity` for a pair that is not cut off. `overall` is the pair's own severity."""
     if rank(overall) > rank(Severity.INFO):
         return Severity.WARNING
+    if len(pair.paths) == 1 and pair.summary is not None and pair.summary.state == "ok":
+        return Severity.OK  # The pair is only monitored, and needs no backup.
     if len(pair.paths) < 2 or {pair.assigned, *pair.observed} != {pair.paths[0].path}:
         return Severity.INFO
     return Severity.OK if any(path.proven for path in pair.paths[1:]) else Severity.WARNING

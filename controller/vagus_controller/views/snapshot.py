@@ -14,7 +14,7 @@ from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.policy import Pair
 from vagus_controller.core.failover.policy_text import unproven
-from vagus_controller.core.fleet import unprotected
+from vagus_controller.core.fleet import monitoring, unprotected
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.unprotected_text import describe
 from vagus_controller.models.records import IncidentBrief, Severity
@@ -90,6 +90,7 @@ class EngineSnapshot:
             version=engine.version,
             epoch=engine.leadership.epoch,
             mode=engine.config.failover.mode,
+            monitor_only=monitoring.covers_fleet(engine.fleet),
             summary=text,
             severity=severity,
             observer=verdict_view(engine.observer, now),

@@ -69,6 +69,7 @@ setInterval(() => {
 const MODES = {
   __proto__: null,
   auto: 'Automatic failover is on. You can also move any pair yourself.',
+  monitor: 'Monitoring only: no traffic fails over. The Survival page shows how to turn failover on.',
   recommend: 'vagus only recommends moves. Each one waits for an operator’s approval.',
 };
 
@@ -106,7 +107,7 @@ function draw(fleet) {
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
   const held = [...fleet.pauses, ...(fleet.windows ?? [])].some(({ scope }) => scope === 'fleet');
-  place('mode').textContent = held ? 'Automatic failover is paused. You can still move any pair yourself.' : MODES[fleet.mode] ?? fleet.mode;
+  place('mode').textContent = held ? 'Automatic failover is paused. You can still move any pair yourself.' : MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? fleet.mode;
   replaceChildren(place('standing'), ...standingBody(fleet));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
   place('waiting-for-you').hidden = asked.length === 0;

@@ -43,7 +43,7 @@ export function drawVitals(target, fleet, ledger) {
   const moving = fleet.pairs.filter((pair) => pair.status === 'moving');
   const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name))));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
-  redraw(target, [answers.join('\n'), asked.length, worstStatus(asked), moving.length, blocked.length, worstStatus(moving), worstStatus(blocked), fleet.failover_severity, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode], () => [
+  redraw(target, [answers.join('\n'), asked.length, worstStatus(asked), moving.length, blocked.length, worstStatus(moving), worstStatus(blocked), fleet.failover_severity, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode, fleet.monitor_only], () => [
     ...answers.map((answer) => vital(...answer)),
     vital(...deeds(fleet, ledger, moving, blocked, asked)),
   ]);
@@ -68,7 +68,7 @@ function observer(fleet) {
   return ['observer', 'Controller', known(seen.severity), word, seen.state === 'connected' ? 'Connected to its MQTT broker.' : closed(sentence(seen.reason))];
 }
 
-function network({ nodes, pairs: all }) {
+function network({ nodes, pairs: all, monitor_only: monitorOnly }) {
   // The pairs of a node that is gone are counted separately, because their links say nothing about the network.
   const gone = new Set(nodes.filter(isGone).map(({ name }) => name));
   const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
@@ -87,9 +87,9 @@ function network({ nodes, pairs: all }) {
   if (away) parts.push(`${plural(away, 'pair is', 'pairs are')} on the backup.`);
   if (ill) parts.push(`${plural(ill, 'pair needs', 'pairs need')} attention.`);
   if (bare) parts.push(`${plural(bare, 'pair has', 'pairs have')} no working backup.`);
-  if (single) parts.push(`${plural(single, 'pair has', 'pairs have')} no backup path.`);
+  if (single && !monitorOnly) parts.push(`${plural(single, 'pair has', 'pairs have')} no backup path.`);
   if (absent) parts.push(`${lost ? 'Another ' : ''}${plural(absent, 'pair has', 'pairs have')} ${unreachable ? 'an unreachable node' : 'a stopped agent'}.`);
-  const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : 'Each one has a working backup.';
+  const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : monitorOnly ? 'Each one answers probes.' : 'Each one has a working backup.';
   // A stopped agent answers no probes, but its routes may still carry traffic.
   const absentSeverity = !absent ? 'ok' : unreachable ? 'critical' : 'unknown';
   const severity = worst([absentSeverity, ...pairs.map((pair) => pair.network_severity)]);
@@ -114,6 +114,7 @@ function deeds(fleet, ledger, moving, blocked, asked) {
   const severity = known(fleet.failover_severity);
   if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];
   if (!fleet.leads) return ['deeds', 'Failover', severity, 'On standby', `${closed(sentence(fleet.standing))}${paused}`];
+  if (fleet.monitor_only) return ['deeds', 'Failover', severity, 'Off: monitoring only', h('a', { href: '/survival' }, 'How to turn it on'), '.'];
   if (off) return ['deeds', 'Failover', worst([severity, worstStatus(blocked)]), 'Paused', 'Traffic stays where it is, even if a path goes down.'];
   if (fleet.observer.state === 'blind') return ['deeds', 'Failover', 'unknown', 'Left to the agents', 'They still fail over on their own.'];
   if (blocked.length) return ['deeds', 'Failover', worstStatus(blocked), `${plural(blocked.length, 'pair')} cannot move`, h('a', { href: '/failover' }, 'See why on the Failover page'), '.', paused];

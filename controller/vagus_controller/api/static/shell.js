@@ -19,6 +19,7 @@ export const MOODS = {
 const MODES = {
   __proto__: null,
   auto: ['automatic failover', 'Automatic failover is on'],
+  monitor: ['monitoring only', 'No traffic fails over'],
   recommend: ['moves need approval', 'Each move waits for an operator’s approval'],
 };
 
@@ -94,13 +95,13 @@ function drawTop() {
   document.body.classList.toggle('stale', stream.stale);
   if (!fleet) return;
   drawBadges(fleet);
-  redraw(place('identity'), [fleet.fleet, fleet.mode, fleet.severity, fleet.summary, fleet.pauses.length, fleet.windows], () => identity(fleet));
+  redraw(place('identity'), [fleet.fleet, fleet.mode, fleet.monitor_only, fleet.severity, fleet.summary, fleet.pauses.length, fleet.windows], () => identity(fleet));
 }
 
 function identity(fleet) {
   const severity = known(fleet.severity);
   const held = [...fleet.pauses, ...(fleet.windows ?? [])].some((one) => one.scope === 'fleet');
-  const [mode, meaning] = held ? ['failover paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off'] : MODES[fleet.mode] ?? [fleet.mode, ''];
+  const [mode, meaning] = held ? ['failover paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off'] : MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? [fleet.mode, ''];
   return [
     h('span.fleet-name', {}, fleet.fleet),
     h('span.chip', { title: meaning }, mode),

@@ -8,7 +8,7 @@ from typing import Final
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.policy_text import unproven
-from vagus_controller.core.fleet import access, access_text, unprotected_text
+from vagus_controller.core.fleet import access, access_text, monitoring, unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
 from vagus_controller.core.survival import evidence, prediction, text
@@ -39,6 +39,7 @@ class Forecast:
         self._blind = not fleet.connected or engine.observer.state != "connected"
         self._tailscale = any(each.report is not None and each.report.tailscale for each in fleet.nodes.values())
         self._has_heartbeat = engine.config.heartbeat is not None
+        self._only_monitored = {pair for pair in self._evidence.pairs if monitoring.covers_pair(fleet, pair)}
         self._monitors_etcd = bool(engine.quorum.findings.voters)
         self._quorum_lost = engine.quorum_verdict.state == "lost"
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
@@ -130,6 +131,8 @@ class Forecast:
         for (loss, already), pairs in by_loss.items():
             detail, node = self._details.get((pairs[0], loss), ""), self._node_with_risk(pairs[0], loss.subject)
             advice = text.loss(loss, pairs, detail, node, self._blockers.get(pairs[0], ""), already=already)
+            if loss.cause is LossCause.NO_BACKUP and self._only_monitored.issuperset(pairs):
+                advice = text.only_monitored(pairs)
             yield _risk(loss.cause, Severity.WARNING, advice, pairs)
         if reset := outcome.pods_reset:
             node = self._node_with_risk(reset[0], prediction.RESETS_PODS)

@@ -193,6 +193,14 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
     return Advice(text, f"Run `vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
 
 
+def only_monitored(pairs: Sequence[Pair]) -> Advice:
+    remedy = (
+        "To turn failover on, run `sudo vagus-controller setup --enable-failover`. With Ansible, set "
+        "`vagus_monitor_only: false`. If you wrote agent.toml yourself, set `steering.enabled = true`."
+    )
+    return Advice(f"{_names(pairs)} would be cut off, because vagus is set to monitoring only.", remedy)
+
+
 def no_nodes() -> Advice:
     return Advice("Every node would be down.", "Run nodes in another site too, or give each node its real `site`.")
 

@@ -184,3 +184,10 @@ def test_doctor_advises_installing_nft_only_if_it_is_missing(tmp_path: Path, mon
         ("problem", True),
         ("note", False),
     ]
+
+
+def test_node_that_only_monitors_needs_no_backup_and_no_address_on_lo() -> None:
+    settings = replace(node(PI), paths=(OVERLAY,), steering=config.SteeringConfig(enabled=False))
+    assert not list(doctor.check_standbys(settings, AgentStatus(links=(link("pi", "overlay"),))))
+    assert not list(doctor._check_addresses(settings, {"10.99.0.1": frozenset({"tailscale0"})}))
+    assert [each.code for each in doctor._check_addresses(settings, {"10.99.0.1": frozenset()})] == ["address-missing"]

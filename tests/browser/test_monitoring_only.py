@@ -1,0 +1,35 @@
+"""Tests that a fleet that only monitors is shown as healthy, with the way to turn failover on."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from playwright.sync_api import Page, expect
+
+from browser.reference_fleet import ONE_HOME, SimulatedFleet
+from browser.site_harness import SiteHarness
+from vagus_agent.config import Config, SteeringConfig
+from vagus_controller.core.survival.forecast import Forecast
+from vagus_controller.models.views import HeartbeatView
+
+
+class MonitoredFleet(SimulatedFleet):
+    def _agent_config(self, node: str) -> Config:
+        return replace(super()._agent_config(node), steering=SteeringConfig(enabled=False))
+
+
+def test_missing_backup_is_no_fault(page: Page, site: SiteHarness) -> None:
+    fleet = MonitoredFleet(ONE_HOME)
+    engine = fleet.controller.engine
+    assert fleet.view().faults == ()
+    assert {(pair.severity, pair.network_severity) for pair in fleet.view().pairs} == {("ok", "ok")}
+    [risk] = Forecast(engine, fleet.controller.process.now).view().scenarios[0].risks
+    assert "--enable-failover" in risk.remedy
+
+    site.load_fleet(fleet)
+    site.guide.restore(None, first_start=True)
+    site.guide.observe(engine, [], HeartbeatView())
+    site.open(page, "/")
+    expect(page.locator("#identity .chip")).to_have_text("monitoring only")
+    expect(page.locator("#guide li")).to_have_count(3)
+    expect(page.locator("#vitals .icon.ok")).to_have_count(3)
+    expect(page.locator("main")).not_to_contain_text("backup", use_inner_text=True)
