@@ -40,7 +40,7 @@ def test_fleet_page_shows_the_nodes_their_links_and_recent_decisions(page: Page)
     for expected in ("Healthy", "Survives the loss of 1 member.", "3 of 3", "0 in the last hour"):
         expect(quorum).to_contain_text(expected)
     expect(page.locator("#links tbody tr")).to_have_count(6)
-    for path in ("overlay", "backup"):
+    for path in ("Tailscale", "backup"):
         expect(page.get_by_role("columnheader", name=path)).to_be_visible()
     nodes = page.get_by_role("table", name="Nodes")
     for name in (BERLIN, LISBON, OSAKA, VPS):

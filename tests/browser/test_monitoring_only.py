@@ -8,6 +8,8 @@ from playwright.sync_api import Page, expect
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from browser.site_harness import SiteHarness
 from vagus_agent.config import Config, SteeringConfig
+from vagus_agent.kernel.entries import Route
+from vagus_agent.routing.layout import MAIN_TABLE
 from vagus_controller.core.survival.forecast import Forecast
 from vagus_controller.models.views import HeartbeatView
 
@@ -15,6 +17,13 @@ from vagus_controller.models.views import HeartbeatView
 class MonitoredFleet(SimulatedFleet):
     def _agent_config(self, node: str) -> Config:
         return replace(super()._agent_config(node), steering=SteeringConfig(enabled=False))
+
+    def _start_agents(self) -> None:
+        # Without vagus' routes, the traffic follows Tailscale's.
+        route = Route(family=4, destination="10.99.0.0/24", metric=0, device="tailscale0")
+        for agent in self.agents.values():
+            agent.kernel.put_route(route, protocol=0, table=MAIN_TABLE)
+        super()._start_agents()
 
 
 def test_missing_backup_is_no_fault(page: Page, site: SiteHarness) -> None:
