@@ -13,7 +13,7 @@ def test_node_page_shows_only_the_sensors_the_node_has(page: Page, site: SiteHar
     site.publish("fleet", with_sensors(OSAKA, nvme_temperature=41.85, fan_speed=2940.0))
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#machine")).to_contain_text("NVMe temperature42 °CFan speed2900 rpm")
-    fan = page.locator("#charts > *", has_text="Fan speed")
+    fan = page.locator("#charts .chart", has_text="Fan speed")
     expect(fan.locator("canvas")).to_be_visible()
     site.open(page, f"/nodes/{BERLIN}")
     expect(page.locator("#charts canvas").first).to_be_visible()

@@ -36,7 +36,7 @@ def test_page_links_to_a_relay_node_and_from_there_to_the_relayed_pairs(page: Pa
 def test_page_of_a_large_fleet_counts_how_many_links_of_each_site_are_relayed(page: Page, site: SiteHarness) -> None:
     site.open(page, "/")
     expect(page.locator("#links-transports")).to_contain_text(
-        "Tailscale is up for 153 pairs: 28 over a LAN, 73 over a direct connection and 52 through a relay."
+        "The overlay is up for 153 pairs: 28 over a LAN, 73 over a direct connection and 52 through a relay."
     )
     expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")
     page.locator('#links-sites button[data-a="lima"][data-b="tokyo"]').click()
