@@ -105,8 +105,8 @@ def describe_commands(tree: Path) -> dict[str, Any]:
             options |= _describe_argparse(parser, name)
     programs = {"install-release": tree / "packaging/release/install_release.py"}
     for script in sorted((tree / "scripts").iterdir()):
-        # These are not commands for users: a shell library, and a launcher for a part of the tests.
-        if script.name in ("lib", "gallery"):
+        # These are not commands for users: a shell library, and two launchers for code in tests/.
+        if script.name in ("lib", "gallery", "update-reference"):
             continue
         text = script.read_text()
         if match := re.search(r'"\$ROOT/(\S+\.py)" "\$@"', text):
