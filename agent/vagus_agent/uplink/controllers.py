@@ -29,7 +29,8 @@ class ControllerTracker:
         A `retained` message was stored by the broker and may be stale. It does not prove that the controller still
         leads.
         """
-        self.changes += 1
+        # The leader repeats its presence whenever any agent connects. That is no reason for the whole fleet to report.
+        self.changes += presence != self._leaders.get(name)
         leader = presence if presence is not None and presence.leader and presence.online else None
         if leader is not None and not leader.paced:
             self._unpaced.add(name)

@@ -73,6 +73,16 @@ def test_batches_need_the_consent_of_every_live_leader() -> None:
     assert tracker.calm_load() is None
 
 
+def test_new_controller_gets_fresh_reports_but_a_repeated_announcement_causes_none() -> None:
+    tracker = ControllerTracker()
+    leader = ControllerPresence(v=1, controller="c", session="s", online=True, leader=True)
+    counts = []
+    for presence in (leader, leader, replace(leader, session="new"), replace(leader, controller="d", leader=False)):
+        tracker.on_presence(presence.controller, presence, retained=False)
+        counts.append(tracker.changes)
+    assert counts == [1, 1, 2, 3]
+
+
 def test_controller_announces_its_lowest_load_threshold() -> None:
     config = replace(build.config(), thresholds=(Threshold(load_per_core=0.3),))
     assert LoadDetector(config).calm_load == 0.3
