@@ -85,7 +85,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _build_parser() -> argparse.ArgumentParser:
     shared = argparse.ArgumentParser(add_help=False)
-    shared.add_argument("--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help=DEFAULT_CONFIG)
+    shared.add_argument(
+        "--config", type=Path, default=Path(DEFAULT_CONFIG), metavar="FILE", help="the settings (default: %(default)s)"
+    )
     parser = argparse.ArgumentParser(
         prog="vagus-controller", description="Monitors the fleet and fails its traffic over between paths."
     )
@@ -99,13 +101,13 @@ def _build_parser() -> argparse.ArgumentParser:
         help="do not open the referenced files (to check another machine's configuration)",
     )
     example = commands.add_parser("example", help="print example settings or a unit; without NAME, list them")
-    example.add_argument("name", nargs="?", metavar="NAME")
+    example.add_argument("name", nargs="?", metavar="NAME", help="omit it to list the examples")
     new_key = commands.add_parser("new-key", help="generate a fleet key; never overwrites an existing file")
-    new_key.add_argument("file", type=Path, metavar="FILE")
+    new_key.add_argument("file", type=Path, metavar="FILE", help="where to write the key")
     node_keys = commands.add_parser(
         "node-keys", parents=[shared], help="derive each node's keys file from the fleet key"
     )
-    node_keys.add_argument("nodes", nargs="+", metavar="NODE")
+    node_keys.add_argument("nodes", nargs="+", metavar="NODE", help="the nodes' names")
     node_keys.add_argument(
         "--key-file", type=Path, metavar="FILE", help="use this fleet key instead of the configured one"
     )
@@ -153,7 +155,9 @@ def _build_parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="release directory for nodes to install (default: this one)",
     )
-    setup_parser.add_argument("--backup-network", default="", metavar="NETWORK", help="instead of 10.87.0.0/24")
+    setup_parser.add_argument(
+        "--backup-network", default="", metavar="NETWORK", help="use this instead of 10.87.0.0/24"
+    )
     setup_parser.add_argument(
         "--broker",
         action="append",
@@ -177,7 +181,9 @@ def _build_parser() -> argparse.ArgumentParser:
     provision_parser.add_argument(
         "addresses", nargs="*", metavar="ADDRESS", help="address at which nodes reach the broker"
     )
-    provision_parser.add_argument("--out", type=Path, default=Path("/etc/vagus"), metavar="DIR", help="/etc/vagus")
+    provision_parser.add_argument(
+        "--out", type=Path, default=Path("/etc/vagus"), metavar="DIR", help="where to write (default: %(default)s)"
+    )
     maintenance.add_commands(commands, shared)
     users = commands.add_parser("users", help="manage the web page's users; works while the controller runs")
     console.add_commands(users, shared)

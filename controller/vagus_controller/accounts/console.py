@@ -34,11 +34,11 @@ def add_commands(users: argparse.ArgumentParser, shared: argparse.ArgumentParser
         ("remove", "remove a user, including sessions and API tokens"),
     ):
         command = commands.add_parser(command_name, parents=[shared], help=help_text)
-        command.add_argument("name", metavar="NAME")
+        command.add_argument("name", metavar="NAME", help="the username")
         if command_name in ("add", "set-role"):
-            command.add_argument("--role", choices=["viewer", "operator"], required=True)
+            command.add_argument("--role", choices=["viewer", "operator"], required=True, help="a viewer can only read")
     revoke = commands.add_parser("revoke-token", parents=[shared], help="revoke an API token; `list` shows their ids")
-    revoke.add_argument("name", metavar="ID")
+    revoke.add_argument("name", metavar="ID", help="the token's ID")
 
 
 def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], None]) -> None:

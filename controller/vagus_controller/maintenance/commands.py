@@ -22,7 +22,9 @@ def add_commands(commands: Any, shared: argparse.ArgumentParser) -> None:
     restore = commands.add_parser("restore", help="make this machine the controller of a backup")
     restore.add_argument("file", type=Path, metavar="FILE", help="what `backup` or `standby add` wrote")
     restore.add_argument("--address", default="", help="where nodes reach this machine, if that has changed")
-    restore.add_argument("--release", type=Path, default=Path(), metavar="DIR", help="what nodes install; this folder")
+    restore.add_argument(
+        "--release", type=Path, default=Path(), metavar="DIR", help="the release for nodes (default: this folder)"
+    )
     restore.add_argument("--force", action="store_true", help="replace another fleet's controller, or other keys")
 
     keys = commands.add_parser("rotate-keys", parents=[shared], help="change all keys, on every node too")
@@ -41,16 +43,25 @@ def add_commands(commands: Any, shared: argparse.ArgumentParser) -> None:
     add_parser.add_argument("address", metavar="ADDRESS", help="where nodes reach that machine: a name or an address")
     add_parser.add_argument("file", type=Path, metavar="FILE", help="such as standby.tar.gz")
     remove_parser = actions.add_parser("remove", parents=[shared], help="stop using the controller at this address")
-    remove_parser.add_argument("address", metavar="ADDRESS")
+    remove_parser.add_argument("address", metavar="ADDRESS", help="that controller's address")
 
     report = commands.add_parser("report", parents=[shared], help="show or change what all agents report")
     report.add_argument("--mounts", nargs="*", metavar="PATH", help="file systems whose usage is reported")
     report.add_argument("--processes", nargs="*", metavar="NAME", help="processes whose CPU and memory are reported")
-    report.add_argument("--interval", dest="interval_s", type=float, metavar="SECONDS", help="between two readings")
+    report.add_argument(
+        "--interval", dest="interval_s", type=float, metavar="SECONDS", help="time between two readings"
+    )
     report.add_argument("--reset", action="store_true", help="first go back to the agents' defaults")
 
     bug = commands.add_parser("bug-report", parents=[shared], help="collect settings, state and logs, without secrets")
-    bug.add_argument("file", type=Path, nargs="?", default=Path("vagus-controller-report.txt"), metavar="FILE")
+    bug.add_argument(
+        "file",
+        type=Path,
+        nargs="?",
+        default=Path("vagus-controller-report.txt"),
+        metavar="FILE",
+        help="default: %(default)s",
+    )
 
 
 def run(options: argparse.Namespace) -> bool:
