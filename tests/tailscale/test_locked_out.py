@@ -116,8 +116,10 @@ def assert_fails_over_and_is_named(lab: JoinedLab, cause: str) -> None:
     until_settled(lab, "backup", PAIRS_OF_PI1)
     assert connects(lab["pi1"], lab["vps"].service)
     fault = until(lambda: next((each for each in fleet(lab)["faults"] if cause in each["text"]), None), cause)
+    # The summary that a controller sends five minutes after its start names the cause too, but gives no advice.
     notification = until(
-        lambda: next((text for text in notifications(lab) if cause in text), None), lambda: str(notifications(lab))
+        lambda: next((text for text in notifications(lab) if cause in text and "] summary:" not in text), None),
+        lambda: str(notifications(lab)),
     )
     for text in (fault["advice"], notification):
         assert "still has access" in text
