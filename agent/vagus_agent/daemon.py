@@ -341,6 +341,7 @@ class Agent:
         self._wireguard = WireGuardService(
             config,
             self._keys.probe,
+            self._prober.budget,
             self._health.on_restored,
             lambda peer: self._tailscale.public_address(peer),
             self._restorer.wake,

@@ -29,6 +29,9 @@ A wide probe tests whether full-size packets pass in one direction. It has paddi
 normal size. An agent shows that it answers wide probes by setting `hold_us` to at least `ANSWERS_WIDE` in its own
 probes. A wide probe without views may carry a message in place of the padding (see `ports.py`).
 
+A probe whose `hold_us` is `ASKS_FOR_BURST` asks the peer to test the path that carries the pair's traffic at once.
+Release 0.4 treats it as an ordinary probe. Older releases accept no packet copies, and so are never asked.
+
 A beat is a probe that gets no echo. Only release 0.3 sends beats, and only to a peer whose `boot` field starts with
 0xBEA703. A few can still arrive just after an upgrade, until the peer has learned the new `boot`.
 """
@@ -54,6 +57,7 @@ MAX_PACKET: Final = _HEAD.size + MAX_VIEWS * _VIEW.size + TAG
 # The largest UDP payload that fits into an Ethernet frame, in bytes.
 MAX_WIDE: Final = 1472
 ANSWERS_WIDE: Final = 1
+ASKS_FOR_BURST: Final = 0xFFFFFFFF
 # A node that checks the copies of packets that it receives puts this 24-bit marker at the start of the `boot` field.
 # Its peers may then send copies. Other nodes put zeros there. The remaining 40 bits are random.
 _COPIES_MARKER, _RANDOM_BITS = 0xC0B1E5, 40

@@ -18,6 +18,7 @@ from sim.network import SimNetwork
 from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.config import Config
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
+from vagus_agent.links.pace import MAX_WATCHED
 from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
@@ -364,7 +365,7 @@ class ProbedLinks:
         period = int(self._scheduler.now / _TRAFFIC_S)
         peers = [peer.name for peer in owner.config.peers]
         in_use = [peer for peer in peers if has_traffic(*sorted((node, peer)), period)]
-        watched, busy = ([], in_use) if is_crowded(node, period) else (in_use, [])
+        watched, busy = ([], in_use) if is_crowded(node, period) else (in_use[:MAX_WATCHED], in_use[MAX_WATCHED:])
         protected = [peer for peer in peers if self._is_protected(node, peer)]
         self._probers[node].set_pace(watched, owner.paths(), owner.process.now, busy, protected)
         self._wake(node)
@@ -378,8 +379,8 @@ class ProbedLinks:
         if not owner.may_copy(peer) or not can_copy(node, int(self._scheduler.now / _TRAFFIC_S)):
             return False
         standbys = {path.name for path in owner.config.paths if not path.metered} - {owner.paths()[peer]}
-        links = self._probers[node].links
-        return any(link.peer == peer and link.path in standbys and link.state in (*ALIVE, SUSPECT) for link in links)
+        links = self._probers[node]._peers[peer].links.values()
+        return any(link.path in standbys and link.state in (*ALIVE, SUSPECT) for link in links)
 
     def _is_silent(self, node: str, peer: str) -> bool:
         """Return whether the node has traffic for `peer`, but can receive nothing over their current path."""

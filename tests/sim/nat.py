@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.kernel.entries import PeerState
+from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.wireguard.replay import Freshness
@@ -159,7 +160,8 @@ class NatNode:
             self.powered, self.flows, self.peers = True, {}, {node.name: PeerState() for node in others}
         self.agent.start()
         cached = self.mesh.last_direct if self.mesh else {}
-        self.mesh, self.timer = self.mesh_class(self.name, "backup", KEY, self.world.rng.getrandbits(63), cached), inf
+        nonce, budget = self.world.rng.getrandbits(63), ProbeBudget(len(others))
+        self.mesh, self.timer = self.mesh_class(self.name, "backup", KEY, nonce, cached, budget), inf
         self.mesh.configure(
             MeshHost(self.port, self.local, relays=bool(self.aliases)), [node.member for node in others], self.world.now
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from vagus_agent.config import Config, Peer, ReportConfig
 from vagus_agent.links import pace
+from vagus_agent.links.link import LISTENER_FACTOR
 from vagus_agent.schedule import periods
 from vagus_agent.uplink import report
 
@@ -51,6 +52,8 @@ def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False, 
         )
         if protected:
             interval_s = pace.protected_interval(interval_s, config.probe.quiet_interval_s)
-        # Both ends send a probe, and each probe gets an echo.
-        total += 4 * _PROBE_BYTES * _DAY_S / interval_s
+        # Both ends send a probe unless one of them listens, and each probe gets an echo.
+        listens = index == 0 and not (watched or busy) and interval_s >= pace.LISTENS_FROM_S
+        probes = 1 + 1 / LISTENER_FACTOR if listens else 2
+        total += 2 * probes * _PROBE_BYTES * _DAY_S / interval_s
     return total / _MB

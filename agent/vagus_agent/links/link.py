@@ -33,6 +33,8 @@ from typing import Final
 from msgspec import Struct
 
 from vagus_agent.config import ProbeConfig
+from vagus_agent.links.budget import Priority
+from vagus_agent.links.early_burst import MIN_RTT_S, EarlyBurst
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
@@ -82,6 +84,8 @@ _ALPHA: Final = 1 / 8
 _BETA: Final = 1 / 4
 _K: Final = 4
 _INITIAL_TIMEOUT_S: Final = 1.0
+# The weight of a higher sample in `rtt_floor`.
+_FLOOR_ALPHA: Final = 1 / 32
 # Seconds before a link that has never answered may be declared down. If both ends of a WireGuard tunnel start a
 # handshake at once, both may fail, and they retry after 5 s (REKEY_TIMEOUT) plus up to a third of a second.
 _FIRST_WAIT_S: Final = 5.5
@@ -114,6 +118,8 @@ _MAX_RISE_S: Final = 0.3
 _SILENCE_S: Final = 3.0
 # The minimum number of probes needed to judge packet loss.
 _MIN_LOSS_SAMPLES: Final = 50
+# While the budget rations a link's probes, fewer losses than this in the small sample can be chance.
+_MIN_RATIONED_LOSSES: Final = 6
 _WINDOW_S: Final = 60
 # A link counts as steady only this many seconds after it came up or was last suspect. That is long enough to learn a
 # new round trip time, and to know whether a missed probe was lost or only late.
@@ -121,6 +127,15 @@ _STEADY_AFTER_S: Final = 8.0
 # A link counts as steady again this many seconds after a lost probe. Serious loss takes another probe within that time.
 # With a longer time, the extra probes would keep finding the occasional loss of an ordinary line, and never slow down.
 _STEADY_AFTER_LOSS_S: Final = 20.0
+# Each lost routine probe adds `_LOSS_WEIGHT` to a score, and each answered one subtracts 1, so the score grows if more
+# than one probe in 12 is lost. The loss counts as heavy from `_HEAVY_SCORE` until the score is back at 0.
+_LOSS_WEIGHT, _HEAVY_SCORE, _MAX_SCORE = 11, 36, 80
+# A report of unanswered traffic is recent for this many seconds.
+_DOUBT_S: Final = 2.0
+# The end of a quiet pair that listens to the peer's probes sends only one in `LISTENER_FACTOR` of its own. It also
+# probes when the peer's probe is `_OVERDUE_S` seconds late.
+LISTENER_FACTOR: Final = 3
+_OVERDUE_S: Final = 0.25
 # A routine probe that is sent less than this many seconds before a scheduled probe replaces that probe.
 _EARLY_S: Final = 0.01
 # Full-size ("wide") probes test whether large packets pass. The first one is sent when a link comes up, and then one
@@ -156,12 +171,16 @@ class LinkMonitor:
         "_endpoint",
         "_endpoint_since",
         "_handshakes",
+        "_loses_heavily",
+        "_loss_score",
         "_lost_at",
         "_overtaken",
         "_peer_seen",
         "_previous_reason",
         "_previous_state",
         "_relearn_from",
+        "_routine_at",
+        "_scheduled_slot",
         "_sendable",
         "_settings",
         "_settle_paid_at",
@@ -169,14 +188,17 @@ class LinkMonitor:
         "_streak",
         "_transport",
         "_up_since",
+        "_vouched_at",
         "black_hole",
         "blocked_ports",
-        "burst_budget_charged",
+        "calm_interval",
         "carries",
         "changes",
         "doubted_at",
+        "early",
         "heard",
         "heard_seq",
+        "hurried",
         "idle_interval",
         "in_use",
         "last_reply",
@@ -193,12 +215,15 @@ class LinkMonitor:
         "phase",
         "pings",
         "plain_interval",
+        "rationed_at",
         "reason",
         "reordered",
         "rtt",
+        "rtt_floor",
         "rttvar",
         "sent",
         "since",
+        "slight_loss",
         "state",
         "wants_s",
         "wide_bytes",
@@ -217,6 +242,22 @@ class LinkMonitor:
         # `idle_interval` is the seconds between routine probes. `plain_interval` is what it would be if no packet
         # copies protected the pair; see links/pace.py.
         self.idle_interval = self.plain_interval = idle_interval
+        # What `idle_interval` would be if the link were steady. The budget always covers one probe in each such
+        # interval, and `_scheduled_slot` numbers the last interval that has had its probe.
+        self.calm_interval = idle_interval
+        self._scheduled_slot: float | None = None
+        # True if the link is probed more often than that only to measure slight loss.
+        self.slight_loss = False
+        # When the budget last slowed down the measuring of this link.
+        self.rationed_at = -inf
+        self._loss_score, self._loses_heavily = 0, False
+        # True if an event has asked for the next probe.
+        self.hurried = False
+        # Equal to `next_send` unless something has changed the time of the next routine probe.
+        self._routine_at = inf
+        # When a probe from the peer last replaced one of this node's; see `listen`.
+        self._vouched_at = -inf
+        self.early = EarlyBurst()
         # The two ends of a link agree on how often to probe it; see links/pace.py. `wants_s` is the interval that this
         # node proposes, or None to propose `idle_interval`. `peer_wants_s` is the interval that the peer proposes, or
         # None until the peer has reported one.
@@ -229,6 +270,8 @@ class LinkMonitor:
         self.reason = "not probed yet"
         self.rtt: float | None = None
         self.rttvar = 0.0
+        # The round trip without queues. It follows a lower sample at once, and a higher one slowly.
+        self.rtt_floor = inf
         self.last_reply: float | None = None
         self.last_sent = start
         self.next_send = start
@@ -260,9 +303,6 @@ class LinkMonitor:
         self._relearn_from = inf
         # True if the peer's last probe arrived out of order.
         self._overtaken = False
-        # The node has a rate limit for bursts (the quick probes that confirm a failure). This is True if the link's
-        # next probe has already been counted against that limit.
-        self.burst_budget_charged = False
         self._settings = settings
         self._previous_state = UP
         self._previous_reason = ""
@@ -327,7 +367,7 @@ class LinkMonitor:
         """
         if self._burst_deadline is not None and not self._burst_left and now >= self._verdict_at:
             self._end_burst()
-            if self.state is SUSPECT and self._counts_from is None:
+            if self.all_silent and self.early.lost_at == inf:
                 self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
             elif self.state in (SUSPECT, UNKNOWN):
                 unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
@@ -337,16 +377,21 @@ class LinkMonitor:
                     else ""
                 )
                 self._apply(LinkSignal.LOST, now, unanswered + detail)
-        if now < (self.next_send if self._burst_left else self.next_send - early):
+        if not self.is_due(now, early):
             return False
         self._count_skipped_probes(now)
-        self.last_sent = now
+        self.last_sent, self.hurried = now, False
         if self._burst_left:
             self._burst_left -= 1
             self.next_send = now + self._settings.burst_interval_s if self._burst_left else self._next_idle(now)
             self._burst_deadline = max(self._confirm_deadline, now + self._last_wait - self._head_start)
         else:
-            self.next_send = self._next_idle(now + _EARLY_S)
+            self.next_send = self._routine_at = self._next_idle(now + _EARLY_S)
+        if self.early.probes_left:
+            self.early.probes_left -= 1
+            self.early.last_sent = now
+            if self.early.probes_left:
+                self.next_send, self.hurried = now + self._settings.burst_interval_s, True
         if self.state is UNKNOWN:
             self.next_send = min(self.next_send, now + FIRST_PROBE_WITHIN_S)
         return True
@@ -358,6 +403,7 @@ class LinkMonitor:
         deadline = self._burst_deadline
         if self.state is SUSPECT:
             deadline = max(deadline, self.since + _SILENCE_S if self._counts_from is None else self._counts_from)
+            deadline = min(deadline, max(self.early.lost_at, self.early.last_sent + self._last_wait, self.since))
         elif self.state is UNKNOWN and self.peer_state is not DOWN:
             wait = _INITIAL_TIMEOUT_S + self._handshakes * _FIRST_WAIT_S if self._delays_failover else _STARTUP_S
             deadline = max(deadline, (self.since if self._peer_seen is None else self._peer_seen) + wait)
@@ -403,11 +449,6 @@ class LinkMonitor:
     @property
     def in_burst(self) -> bool:
         return self._burst_deadline is not None
-
-    @property
-    def wants_burst_probe(self) -> bool:
-        """Return whether the next probe is part of a burst (the quick series of probes that confirms a failure)."""
-        return self._burst_left > 0
 
     @property
     def burst_just_started(self) -> bool:
@@ -468,6 +509,7 @@ class LinkMonitor:
     def probe_soon(self, now: float) -> None:
         """Probe at once because the link may have changed, unless a probe is due soon anyway."""
         can_send = self.heard and not self._burst_left if self.state is UNKNOWN else not self.in_burst
+        self.hurried = True
         if can_send and self.next_send > now + _REPROBE_WITHIN_S:
             self.next_send = now
 
@@ -475,17 +517,74 @@ class LinkMonitor:
         """Send the next routine probe of a working link as soon as the previous probe is `gap_s` seconds old."""
         if self.state in ALIVE:
             self.next_send = min(self.next_send, max(self.last_sent + gap_s, now))
+            self.hurried = True
+
+    def start_early_burst(self, now: float, *, asked: bool) -> bool:
+        """Start an early burst if it is worthwhile, and return whether it is. `asked` means that the peer began."""
+        if self.state not in ALIVE or self._loses_heavily or self.rtt is None or self.rtt < MIN_RTT_S:
+            return False
+        if not self.early.start(self._settings.burst, self.rtt / 2 if asked else 0.0, now):
+            return False
+        self.next_send, self.hurried = now, True
+        return True
+
+    def listen(self, now: float) -> None:
+        """Let the probe that has just arrived from the peer replace this node's next routine probe.
+
+        If the link fails in either direction, the peer misses its next echo and warns this node. If the peer itself
+        fails, its next probe is overdue.
+        """
+        healthy = self.is_steady(now) and self.peer_state is UP
+        if healthy and self.peer_every_s <= self.idle_interval and self.next_send == self._routine_at:
+            own_turn = self._next_slot(self.last_sent + _EARLY_S, LISTENER_FACTOR * self.idle_interval)
+            self.next_send = self._routine_at = max(min(now + self.idle_interval + _OVERDUE_S, own_turn), now)
+            self._vouched_at = now
+
+    @property
+    def proven_at(self) -> float | None:
+        """Return when the link was last known to work, or None if it has never answered."""
+        return None if self.last_reply is None else max(self.last_reply, self._vouched_at)
+
+    def is_due(self, now: float, early: float) -> bool:
+        return now >= (self.next_send if self._burst_left else self.next_send - early)
+
+    def claim_scheduled_probe(self, now: float) -> bool:
+        """Return whether a probe that is sent now is a scheduled one, which needs no token from the budget."""
+        previous, self._scheduled_slot = self._scheduled_slot, (now + _EARLY_S - self.phase) // self.calm_interval
+        return self._scheduled_slot != previous
+
+    def postpone(self, until: float, now: float) -> None:
+        """Delay the probe that is due, but not beyond the next scheduled probe."""
+        self.next_send = min(until, self._next_slot(now + _EARLY_S, self.calm_interval))
+        if self._burst_left == self._settings.burst:
+            self._burst_started_at = self.next_send
+
+    def priority(self, now: float) -> Priority:
+        """Return the importance of the next probe."""
+        if self.in_use and (self._burst_left or self.hurried):
+            # A lossy link needs bursts all the time, and must not use up the tokens that other pairs rely on.
+            urgent = not self._loses_heavily or now - self.doubted_at < _DOUBT_S
+            return Priority.URGENT if urgent else Priority.NORMAL
+        only_refines = self.state in ALIVE and self.idle_interval == self.calm_interval and now < self.wide_due
+        return Priority.LOW if only_refines and not self.hurried else Priority.NORMAL
+
+    def may_retry(self, now: float) -> bool:
+        """Return whether a missed routine probe can be repeated before a burst, without delaying a failover."""
+        guards_traffic = self.in_use and self.carries and self.calm_interval == self.plain_interval
+        rare = self.calm_interval > _SETTLE_S
+        return rare and self.state in ALIVE and not guards_traffic and now - self.doubted_at >= _DOUBT_S
 
     def retune(
         self, idle_interval: float, settings: ProbeConfig, now: float, *, plain_interval: float | None = None
     ) -> None:
         """Apply new probe intervals and new settings. The link keeps its state and any running burst of probes."""
         self._settings, self.plain_interval = settings, plain_interval or idle_interval
+        self.calm_interval = max(self.calm_interval, idle_interval) if plain_interval else idle_interval
         self.wide_due = min(self.wide_due, self.last_sent + _WIDE_EVERY * self.plain_interval)
         if idle_interval == self.idle_interval:
             return
         slower, self.idle_interval = idle_interval > self.idle_interval, idle_interval
-        if not self.in_burst and slower and self.state is not UNKNOWN:
+        if not self.in_burst and slower and self.state is not UNKNOWN and not self.hurried:
             self.next_send = self._next_idle(now)
         elif not self._burst_left:
             # Never schedule the probe in the past. `Prober` would conclude that the event loop is running late.
@@ -506,11 +605,14 @@ class LinkMonitor:
             self.rttvar += _BETA * (abs(self.rtt - rtt) - self.rttvar)
             self.rtt += _ALPHA * (rtt - self.rtt)
         if sent >= self._relearn_from:
-            self._relearn_from = inf
+            self._relearn_from = self.rtt_floor = inf
+        self.rtt_floor = min(rtt, (1 - _FLOOR_ALPHA) * self.rtt_floor + _FLOOR_ALPHA * rtt)
         self.last_reply = now if self.last_reply is None else max(self.last_reply, now)
         self._sendable = True
         if idle:
             self._count_probe(sent, lost=False)
+            self._score_loss(-1)
+        self.early.end(now, needless=True)
         self._streak += 1
         if self._silent:
             self._apply(LinkSignal.BACK, now, f"{self.peer} answers again")
@@ -535,6 +637,11 @@ class LinkMonitor:
         self.probe_soon(now)
         return True
 
+    def on_doubt(self, gap_s: float, now: float) -> None:
+        """Record that traffic gets no answer. The probe that this causes replaces a scheduled one that copies save."""
+        self.doubted_at, self.in_use, self._scheduled_slot = now, True, None
+        self.probe_after(gap_s, now)
+
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> None:
         """Record that a probe got no reply in time.
 
@@ -558,6 +665,13 @@ class LinkMonitor:
         if self.state is UNKNOWN and self._peer_seen is None:
             self._peer_seen = sent
             return True
+        early = self.early
+        if early.lost_at == inf and early.started_at <= sent <= early.last_sent:
+            rtt = self.rtt or 0.0
+            own_wait = early.started_at + rtt + min(rtt, _MAX_RISE_S)
+            early.lost_at = max(own_wait, now + min(now - sent, self._confirm_wait)) - early.head_start
+            if sent < self._burst_started_at:
+                return True
         if self._silent:
             self._apply(LinkSignal.BACK, now, f"{self.peer} answers on another path")
             self._start_burst(now)
@@ -577,6 +691,7 @@ class LinkMonitor:
         self._count_probe(sent, lost=True)
         if self.state is not DOWN and sent >= self._up_since:
             self._lost_at = max(self._lost_at, sent)
+            self._score_loss(_LOSS_WEIGHT)
 
     def on_alarm(self, now: float) -> None:
         """Start probing quickly to confirm a failure, because the peer suspects this link."""
@@ -598,11 +713,16 @@ class LinkMonitor:
 
     def evaluate_loss(self, now: float) -> None:
         """Enter or leave the `degraded` state according to the packet loss in the last minute."""
+        clean = now - self._lost_at > _WINDOW_S
+        if clean and self.state is not DEGRADED:
+            return
         total, lost = self._loss_counts(now, _WINDOW_S)
-        if total < _MIN_LOSS_SAMPLES:
+        # A rarely probed link never has enough samples, but must not stay degraded for good.
+        if total < (1 if clean else _MIN_LOSS_SAMPLES):
             return
         share = lost / total
-        if share >= self._settings.degraded_enter_loss:
+        by_chance = lost < _MIN_RATIONED_LOSSES and now - self.rationed_at < 2 * _WINDOW_S
+        if share >= self._settings.degraded_enter_loss and not by_chance:
             self._apply(LinkSignal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
         elif share <= self._settings.degraded_exit_loss:
             self._apply(LinkSignal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
@@ -616,6 +736,11 @@ class LinkMonitor:
         """Return whether the link has been up for a while, and has not lost a probe recently."""
         settled = self.state is UP and now - self.since >= _STEADY_AFTER_S
         return settled and now - self._lost_at >= _STEADY_AFTER_LOSS_S and not self.wide_lost
+
+    def is_troubled(self, now: float) -> bool:
+        """Return whether the link has a worse problem than slight loss, or has only just come up."""
+        heavy = self._loses_heavily and now - self._lost_at < _STEADY_AFTER_LOSS_S
+        return heavy or self.state not in ALIVE or now - self._up_since < _STEADY_AFTER_S
 
     def loss(self, now: float, window: int) -> float | None:
         """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.
@@ -720,6 +845,10 @@ class LinkMonitor:
 
     # --- internals ---------------------------------------------------------------------------------------------------
 
+    def _score_loss(self, points: int) -> None:
+        self._loss_score = min(max(self._loss_score + points, 0), _MAX_SCORE)
+        self._loses_heavily = self._loss_score >= (1 if self._loses_heavily else _HEAVY_SCORE)
+
     def _settle(self, now: float) -> None:
         allowed = self.idle_interval > _SETTLE_S and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S
         jittery = self.state in (UP, DEGRADED) and self.rttvar > _JITTER_S
@@ -746,6 +875,8 @@ class LinkMonitor:
             self._up_since = self.wide_due = now
             if new is UP:
                 self.next_send = min(self.next_send, now + _REPROBE_WITHIN_S)
+        if new is DOWN:
+            self.early.end(now, needless=False)
         self._silent = signal is LinkSignal.SILENCE
         if new is not SUSPECT:
             self._previous_state = new if new in (UP, DEGRADED) else UP
@@ -774,7 +905,10 @@ class LinkMonitor:
         The result is at most one interval after `now`. Links with the same `phase` send together, so the node wakes
         up less often.
         """
-        return self.phase + (now + self.idle_interval - self.phase) // self.idle_interval * self.idle_interval
+        return self._next_slot(now, self.idle_interval)
+
+    def _next_slot(self, now: float, interval: float) -> float:
+        return self.phase + (now + interval - self.phase) // interval * interval
 
     def _end_burst_if_unknown(self) -> None:
         if self.state is UNKNOWN:
@@ -784,9 +918,11 @@ class LinkMonitor:
         """Count the probes that were saved since the last probe as answered, if copies protect the pair.
 
         The first lost probe restores the plain interval. Without the saved probes, it would be one of only 15 in that
-        minute, and would look like 7% loss.
+        minute, and would look like 7% loss. Probes that a lossy link could not afford do not count, because that would
+        hide its loss.
         """
-        if self.idle_interval > self.plain_interval and self.state is UP:
+        rationed = now - min(self.rationed_at, self._lost_at) < _WINDOW_S
+        if self.idle_interval > self.plain_interval and self.state is UP and not rationed:
             skipped = round(min(now - self.last_sent, self.idle_interval) / self.plain_interval) - 1
             self._count_probe(now, lost=False, count=max(skipped, 0))
 

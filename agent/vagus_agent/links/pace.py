@@ -22,6 +22,10 @@ return to the plain intervals while they are not steady, because measuring loss 
 decides this by itself, and its echoes always carry the plain interval. An end that sends no copies thus keeps probing
 quickly, and warns the other end of a failure.
 
+One end of a quiet pair mostly listens to the other end's probes on the current path; see `LinkMonitor.listen`.
+
+The node's budget (see `budget.py`) pays for the faster probes of a link that is not steady, and may slow them down.
+
 Slow probing does little harm, because a failure triggers extra probes. A node that suspects the current path probes the
 peer's standby paths at once. When a link goes down, `Prober` also probes all other peers on that path at once. A node's
 probe rate therefore grows only with its traffic, and not with the size of the fleet.
@@ -32,7 +36,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from vagus_agent.config import IDLE_INTERVAL_S
+from vagus_agent.config import IDLE_INTERVAL_S, ProbeConfig
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import LinkState
 
@@ -57,6 +61,8 @@ QUIET_STANDBY_FACTOR: Final = 3
 _MAX_INTERVAL_S: Final = 60.0
 # A pair counts as in use for this many seconds after its last traffic.
 IN_USE_S: Final = 60.0
+# If the user has set a shorter `quiet_interval_s` than the default, both ends of a quiet pair send all their probes.
+LISTENS_FROM_S: Final = ProbeConfig().quiet_interval_s
 
 
 def probe_interval(
@@ -83,6 +89,11 @@ def protected_interval(plain_s: float, quiet_s: float) -> float:
     An interval below the default is kept, because the user has then asked for especially fast detection.
     """
     return plain_s if plain_s < IDLE_INTERVAL_S else max(plain_s, min(PROTECTED_S, quiet_s))
+
+
+def is_listener(own_hash: int, peer_hash: int) -> bool:
+    """Return whether this node is the end that listens while the pair is quiet. It is for about half of its peers."""
+    return (own_hash > peer_hash) == bool((own_hash ^ peer_hash) & 1)
 
 
 def is_busy_at_peer(carrier: LinkMonitor, base_s: float, quiet_s: float) -> bool:

@@ -15,7 +15,7 @@ With the default settings and a short round trip, the result is 385 ms. With a l
 2.5 round trips instead.
 
 A pair that packet copies protect is probed rarely. Step 1 then begins when the kernel reports that traffic gets no
-answer; see `Prober.on_doubt`.
+answer; see `Prober.on_doubt` and `early_burst.py`. `budget.py` limits the number of probes.
 """
 
 from __future__ import annotations
@@ -28,15 +28,18 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from vagus_agent.config import Config, PathConfig, Peer
+from vagus_agent.config import IDLE_INTERVAL_S, Config, PathConfig, Peer
 from vagus_agent.links import pace
-from vagus_agent.links.link import DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
+from vagus_agent.links.budget import Priority, ProbeBudget
+from vagus_agent.links.early_burst import FIRST_REPORT_AFTER_S
+from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
 from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
 from vagus_protocol.probe import (
     ANSWERS_WIDE,
+    ASKS_FOR_BURST,
     MAX_WIDE,
     Kind,
     Packet,
@@ -57,6 +60,12 @@ _NO_LAG_S: Final = 0.001
 # Routine probes that are due within this many seconds are sent early with the others, because waking up the process
 # costs more CPU than sending a probe.
 _COALESCE_S: Final = 0.002
+# Peers are probed in groups of this size, this many seconds apart. Probing all at once would fill the queue of a narrow
+# line, and probing each by itself would wake the process more often.
+_GROUP_PEERS, _GROUP_GAP_S = 6, 1.5
+# A routine probe on which no failover waits gets this many extra seconds for its echo, and is repeated once before a
+# burst starts. The first value is for a link with traffic, where a rise of the round trip must be noticed.
+_PATIENCE_S, _IDLE_PATIENCE_S = 0.05, 0.3
 # When the event loop has been late, the agent waits longer for replies. The extra wait shrinks over time, with a
 # half-life of this many seconds.
 _LAG_HALF_LIFE_S: Final = 2.0
@@ -81,15 +90,14 @@ _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 _IPV4_EXTRA_BYTES: Final = 20
 # A reply that arrives this many seconds later than usual counts as delayed. Anything less is ordinary jitter.
 _DELAYED_S: Final = 0.1
+# An echo that takes this many seconds longer than the link's shortest round trip has probably waited in a queue.
+_QUEUED_S: Final = 0.04
 _STALL_WINDOW_S: Final = 60.0
-# The rate limit for bursts (the quick probes that confirm a failure). A node may send `_BURST_PROBES` such probes at
-# once, and then `_BURST_PROBES_PER_S` per second. The first number is enough for 18 peers with 5 probes each, which a
-# failure of the overlay needs. Without a limit, bursts on every link would make a CPU overload of the whole fleet
-# worse. The limit does not apply to peers that are probed at full rate.
-_BURST_PROBES, _BURST_PROBES_PER_S = 90, 20
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
-_LOSS_CHECK_S: Final = 2.0
+# Each link's loss and probe interval are reviewed at most every `_REVIEW_S` seconds. While nothing changes, the review
+# waits for the next probe, or for `_CALM_REVIEW_S`, so that it does not wake the process.
+_REVIEW_S, _CALM_REVIEW_S = 1.0, 60.0
 # A move is verified with this many probes. They are spread over the first half of `_VERIFY_S`, so that one lost packet
 # or a brief stall of the tunnel does not fail the move.
 _VERIFY_PROBES: Final = 5
@@ -122,8 +130,10 @@ class _Outstanding(Struct):
     deadline: float
     idle: bool
     alarm: bool
+    # True if this probe is repeated once before its loss starts a burst.
+    patient: bool
     missed: bool = False
-    # True once the timeout has been extended because this node's event loop was late.
+    # True once the timeout has been extended because this node's event loop was late, or its line was congested.
     extended: bool = False
 
 
@@ -282,11 +292,13 @@ class Prober:
         self._worst_lag = 0.0
         self._starved = False
         self._due = now
-        self._loss_check = now + _LOSS_CHECK_S
+        self._reviewed_at, self._review_due = now, now + _REVIEW_S
+        # The arguments of the last call of `set_pace`.
         self._watched: Collection[str] | None = None
-        # For the rate limit on the probes that confirm a failure: the time at which the node may again send
-        # `_BURST_PROBES` probes at once.
-        self._bursts_until = now
+        self._carriers: Mapping[str, str] = {}
+        self._busy: Collection[str] = ()
+        self._protected: Collection[str] = ()
+        self.budget = ProbeBudget(len(config.peers))
         # Maps each path to its configured `idle_interval_s`.
         self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
         self._path_hashes = {path.name: path_hash(path.name) for path in config.paths}
@@ -308,7 +320,8 @@ class Prober:
             if link is None:
                 start = now + phase * min(path.idle_interval_s, FIRST_PROBE_WITHIN_S)
                 link = LinkMonitor(peer.name, path.name, path.idle_interval_s, self._settings, start, self.changes)
-                link.carries, link.phase = path is paths[0], self._phase
+                link.carries = path is paths[0]
+                link.phase = self._phase + len(self._peers) // _GROUP_PEERS * _GROUP_GAP_S
             else:
                 link.retune(path.idle_interval_s, self._settings, now)
             entry.links[path.name] = link
@@ -322,6 +335,7 @@ class Prober:
         """
         self._settings = config.probe
         self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
+        self.budget.resize(len(config.peers))
         previous_peers, self._peers, self._by_hash = self._peers, {}, {}
         old = set(self.links)
         self.links.clear()
@@ -384,40 +398,71 @@ class Prober:
         all links are probed at full rate, as they are before the first call. `carriers` maps each peer to its current
         path. `protected` names the peers whose packets are copied while that path does not answer.
         """
-        self._watched = watched
-        quiet = self._settings.quiet_interval_s
+        self._watched, self._carriers, self._busy, self._protected = watched, carriers, busy, protected
         for link in self.links:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
                 link.carries = not link.carries
                 if link.carries:
                     link.probe_wide_soon(now)
                 self.stale = True
-            doubted = now - link.doubted_at < pace.IN_USE_S
-            link.in_use = watched is None or link.peer in watched or link.peer in busy or doubted
-            interval = plain = self._base_intervals[link.path]
-            link.wants_s = None
-            if watched is not None:
-                carrier = self._peers[link.peer].links.get(carriers.get(link.peer, ""), link)
-                plain = link.wants_s = self._interval(link, carrier, link.peer in watched, link.peer in busy)
-                if link.peer in watched and pace.is_busy_at_peer(carrier, self._base_intervals[carrier.path], quiet):
-                    plain = self._interval(link, carrier, watched=False, busy=True)
-                relaxed = link.peer in protected and link.is_steady(now) and carrier.is_steady(now)
-                interval = pace.protected_interval(plain, quiet) if relaxed else plain
-            if interval != link.idle_interval or plain != link.plain_interval:
-                link.retune(interval, self._settings, now, plain_interval=plain)
-                self.stale = True
+            self._retune(link, now)
+
+    def _retune(self, link: LinkMonitor, now: float) -> None:
+        watched, quiet = self._watched, self._settings.quiet_interval_s
+        busy, doubted = link.peer in self._busy, now - link.doubted_at < pace.IN_USE_S
+        link.in_use = watched is None or link.peer in watched or busy or doubted
+        interval = calm = plain = self._base_intervals[link.path]
+        link.wants_s, link.slight_loss = None, False
+        if watched is not None:
+            carrier = self._peers[link.peer].links.get(self._carriers.get(link.peer, ""), link)
+            plain = link.wants_s = self._interval(link, carrier, link.peer in watched, busy)
+            if link.peer in watched and pace.is_busy_at_peer(carrier, self._base_intervals[carrier.path], quiet):
+                plain = self._interval(link, carrier, watched=False, busy=True)
+            # Fast probes are scheduled only where they speed up a failover. All others depend on the budget.
+            stranded = self._has_only_dead_standbys(carrier)
+            optional = stranded or link.peer in self._protected or (link is not carrier and carrier.state is DEGRADED)
+            interval = calm = pace.protected_interval(plain, quiet) if optional else plain
+            if plain < calm and (stranded or not (link.is_steady(now) and carrier.is_steady(now))):
+                link.slight_loss = not (stranded or link.is_troubled(now) or carrier.is_troubled(now))
+                interval = min(self._measuring_interval(link, plain, now), calm)
+        link.calm_interval = calm
+        if interval != link.idle_interval or plain != link.plain_interval:
+            link.retune(interval, self._settings, now, plain_interval=plain)
+            self.stale = True
+
+    def _has_only_dead_standbys(self, carrier: LinkMonitor) -> bool:
+        return {link.state for link in self._peers[carrier.peer].links.values() if link is not carrier} == {DOWN}
+
+    def _measuring_interval(self, link: LinkMonitor, plain: float, now: float) -> float:
+        """Return the shortest probe interval that the budget allows for a link that is not steady."""
+        if link.state is SUSPECT:
+            return plain
+        factor = self.budget.slowdown(now, slight=link.slight_loss, running=link.idle_interval < link.calm_interval)
+        if factor > 1:
+            link.rationed_at = now
+        return factor * plain
 
     def on_doubt(self, peer: str, path: str, now: float) -> None:
         """Probe a link ahead of its schedule, because the kernel reports that traffic over it gets no answer.
 
         The report does not make the link suspect, because one-way traffic gets no answer on a healthy link either.
-        However many reports arrive, probes stay at least the path's `idle_interval_s` apart.
+        The first report may start an early burst. However many follow, their probes stay at least the path's
+        `idle_interval_s` apart.
         """
         if self._has_path(peer, path):
             link = self._peers[peer].links[path]
-            link.doubted_at, link.in_use = now, True
-            link.probe_after(self._base_intervals[path], now)
+            if now - link.doubted_at >= FIRST_REPORT_AFTER_S:
+                self._start_early_burst(link, now, asked=False)
+            link.on_doubt(self._base_intervals[path], now)
             self.stale = True
+
+    def _start_early_burst(self, link: LinkMonitor, now: float, *, asked: bool) -> None:
+        if link.carries and self._is_cheap(link) and self.budget.allows(Priority.NORMAL, now):
+            self.stale |= link.start_early_burst(now, asked=asked)
+
+    def _is_cheap(self, link: LinkMonitor) -> bool:
+        """Return False if the link's path is metered, or the user has asked for fewer probes on it."""
+        return self._base_intervals[link.path] <= IDLE_INTERVAL_S
 
     def _interval(self, link: LinkMonitor, carrier: LinkMonitor, watched: bool, busy: bool) -> float:
         return pace.probe_interval(
@@ -457,7 +502,7 @@ class Prober:
         This is a linear scan, because a node has only tens of links and a heap proved slower.
         """
         self.stale = False
-        earliest = self._loss_check
+        earliest = self._review_due
         for waiting in (
             self.links,
             self._outstanding.values(),
@@ -482,52 +527,68 @@ class Prober:
         if self._lag or now - self._due > _ORDINARY_LAG_S:
             self._track_lag(now)
         sends: list[ProbeDatagram] = []
+        if self._lag or self.changes:
+            self._review_soon(now)
         if self.deadline > now + _COALESCE_S:
             return sends
         for seq in [seq for seq, probe in self._outstanding.items() if probe.deadline <= now]:
             self._expire(seq, now)
+        if now >= min(self._reviewed_at + _REVIEW_S, self._review_due):
+            self._review(now)
         for link in self.links:
-            if (
-                link.deadline <= now + _COALESCE_S
-                and self._within_burst_budget(link, now)
-                and link.poll(now, _COALESCE_S)
-            ):
-                sends.append(self._probe(link, now))
-                if link.burst_just_started:
-                    sends += self._notify_peer(link, now)
-                if now >= link.wide_due and link.state in ALIVE:
-                    sends += self._wide_probe(link, now)
+            if link.deadline <= now + _COALESCE_S:
+                sends += self._poll_link(link, now)
         for verification in tuple(self._verifications.values()):
             sends += self._poll_verification(verification, now)
         for measurement in tuple(self._measurements.values()):
             sends += self._poll_measurement(measurement, now)
-        if now >= self._loss_check:
-            self._loss_check = now + _LOSS_CHECK_S
-            for link in self.links:
-                link.evaluate_loss(now)
         for change in self.changes:
+            self._review_soon(now)
             if change.new is DOWN and change.at == now:
                 sends += self._notify_peer(change.link, now)
                 if change.new is DOWN:
                     self._probe_same_path(change.link, now)
+        # The review or the budget may have moved a deadline, although nothing is sent.
+        self._due = self._due if sends else self.deadline
         return sends
 
-    def _within_burst_budget(self, link: LinkMonitor, now: float) -> bool:
-        """Return whether the link may send its next probe now, under the rate limit for probes that confirm a failure.
+    def _review(self, now: float) -> None:
+        self._reviewed_at, self._review_due = now, now + _CALM_REVIEW_S
+        for link in self.links:
+            link.evaluate_loss(now)
+            self._retune(link, now)
+            if self._lag or link.state is SUSPECT:
+                self._review_soon(now)
 
-        If the limit is reached, this also postpones the probe.
-        """
-        if self._watched is None or link.peer in self._watched or not link.wants_burst_probe or now < link.next_send:
-            return True
-        if link.burst_budget_charged:
-            link.burst_budget_charged = False
-            return True
-        next_slot = self._bursts_until - _BURST_PROBES / _BURST_PROBES_PER_S
-        self._bursts_until = max(self._bursts_until, now) + 1 / _BURST_PROBES_PER_S
-        if next_slot <= now:
-            return True
-        link.burst_budget_charged, link.next_send = True, next_slot
-        return False
+    def _review_soon(self, now: float) -> None:
+        self._review_due = min(self._review_due, now + _REVIEW_S)
+
+    def _poll_link(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
+        if link.is_due(now, _COALESCE_S):
+            self._pay_or_postpone(link, now)
+        hurried, early_left = link.hurried, link.early.probes_left
+        if not link.poll(now, _COALESCE_S):
+            return []
+        # Only the first probe of an early burst counts as a routine probe.
+        starts_early = early_left == self._settings.burst
+        sends = [self._probe(link, now, hurried=hurried, routine=starts_early or not early_left)]
+        if link.burst_just_started:
+            sends += self._notify_peer(link, now)
+        elif starts_early:
+            sends += self._announce_early_burst(link, now)
+        if now >= link.wide_due and link.state in ALIVE:
+            sends += self._wide_probe(link, now)
+        return sends
+
+    def _pay_or_postpone(self, link: LinkMonitor, now: float) -> None:
+        if link.claim_scheduled_probe(now):
+            if link.calm_interval <= pace.BUSY_S:
+                # A pair without copies misses more probes because it sends more, and none of its bursts can wait.
+                self.budget.earn(now)
+        elif self.budget.allows(priority := link.priority(now), now):
+            self.budget.spend(now, on_slight_loss=link.slight_loss and link.idle_interval < link.calm_interval)
+        else:
+            link.postpone(self.budget.next_turn(priority, now), now)
 
     def _expire(self, seq: int, now: float) -> None:
         probe = self._outstanding[seq]
@@ -535,9 +596,14 @@ class Prober:
             del self._outstanding[seq]
             if probe.idle:
                 probe.link.on_lost(probe.sent)
+        elif self.budget.is_congested(now) and not probe.extended and not (probe.link.in_use and probe.link.carries):
+            probe.deadline, probe.extended = now + _IDLE_PATIENCE_S, True
         else:
             probe.missed, probe.deadline = True, probe.sent + _FORGET_S
-            probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm)
+            if probe.patient and probe.link.may_retry(now):
+                probe.link.probe_after(0.0, now)
+            else:
+                probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm)
 
     def _track_lag(self, now: float) -> None:
         # Measure how late the event loop is. The timer was set for `_due`, but `deadline` may have become earlier since
@@ -608,6 +674,7 @@ class Prober:
         if not verification.remaining or now < verification.next_send:
             return []
         verification.remaining -= 1
+        self.budget.spend(now)
         verification.next_send = now + verification.interval
         return [self._unpinned_probe(link.peer, link.path, verification.sent, now)]
 
@@ -667,7 +734,12 @@ class Prober:
         These probes do not affect the links' statistics.
         """
         sends, sent_us = [], int(now * 1e6)
-        for check in self.routes.poll(carriers, now):
+        checks = list(self.routes.poll(carriers, now))
+        # Send all or none, because a pinned probe without its unpinned twin would make the route look broken.
+        if not self.budget.allows(Priority.NORMAL, now):
+            return []
+        self.budget.spend(now, len(checks))
+        for check in checks:
             self._seq = (self._seq + 1) & 0xFFFFFFFF
             self.routes.record_sent(check, (self._seq, sent_us))
             send = self._packet(Kind.PROBE, check.link.peer, check.link.path, self._seq, sent_us, ANSWERS_WIDE, 0.0)
@@ -734,8 +806,10 @@ class Prober:
                 if same_boot and not late:
                     link.peer_every_s = packet.interval_ms / 1000
                 if link.state in (DOWN, UNKNOWN):
-                    link.probe_soon(now)
-                    self.stale |= link.state is UNKNOWN
+                    # If only this direction works, each of the peer's probes arrives here. Do not match its rate.
+                    if link.state is UNKNOWN or now - link.last_sent >= _REVIEW_S:
+                        link.probe_soon(now)
+                        self.stale = True
                 elif not same_boot:
                     # The peer has restarted, or now announces something else about copies. Its probes are ignored
                     # until an echo confirms the new `boot`, so do not wait for the next routine probe.
@@ -743,12 +817,13 @@ class Prober:
                     self.stale = True
             answers_wide = packet.hold_us >= ANSWERS_WIDE
             if answers_wide and not peer.answers_wide:
-                peer.answers_wide = True
+                peer.answers_wide = self.stale = True
                 for link in peer.links.values():
                     link.probe_soon(now)
             if same_boot and _is_newer(packet.seq, peer.last_seq):
                 peer.answers_wide, peer.last_seq = answers_wide, packet.seq
                 self._apply_peer_views(peer, packet, now)
+                self._on_fresh_probe(peer, peer.links[path], packet, now)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
         # Avoid recomputing the next deadline for every echo. If this echo changed nothing and more echoes are expected,
@@ -756,6 +831,22 @@ class Prober:
         settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
+
+    def _on_fresh_probe(self, peer: _ProbedPeer, link: LinkMonitor, packet: Packet, now: float) -> None:
+        """Act on a probe from the peer that cannot be a replay."""
+        if packet.hold_us == ASKS_FOR_BURST:
+            for other in peer.links.values():
+                if other is not link:
+                    self._start_early_burst(other, now, asked=True)
+        elif (
+            packet.interval_ms
+            and link.carries
+            and not link.in_use
+            and link.idle_interval >= pace.LISTENS_FROM_S
+            and pace.is_listener(self._own_hash, peer.hash)
+        ):
+            link.listen(now)
+            self.stale = True
 
     def enclose(self, peer: str, path: str, message: bytes) -> list[ProbeDatagram]:
         """Return a packet that carries `message` to the peer's agent.
@@ -818,6 +909,8 @@ class Prober:
         self._record_stall(peer, probe.link, rtt, packet.lag_ms / 1000, now)
         probe.link.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
+        if rtt > probe.link.rtt_floor + _QUEUED_S:
+            self.budget.on_late_echo(peer.name, now)
         for link in peer.links.values():
             if link is not probe.link:
                 self.stale |= link.on_other_path_reply(probe.sent, now)
@@ -875,12 +968,24 @@ class Prober:
             viewed_link.peer_state = state
             self.peer_changed = self.stale = True
 
-    def _probe(self, link: LinkMonitor, now: float, *, alarm: bool = False) -> ProbeDatagram:
+    def _probe(
+        self,
+        link: LinkMonitor,
+        now: float,
+        *,
+        alarm: bool = False,
+        hurried: bool = False,
+        routine: bool = True,
+        flags: int = ANSWERS_WIDE,
+    ) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
-        sent_us = int(now * 1e6)
-        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, now + link.timeout, not link.in_burst, alarm)
+        sent_us, idle = int(now * 1e6), routine and not link.in_burst
+        deadline = now + link.timeout
+        if patient := idle and not (alarm or hurried) and link.may_retry(now):
+            deadline += _PATIENCE_S if link.in_use and link.carries else _IDLE_PATIENCE_S
+        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, deadline, idle, alarm, patient)
         link.sent += 1
-        return self._packet(Kind.PROBE, link.peer, link.path, self._seq, sent_us, ANSWERS_WIDE, link.idle_interval)
+        return self._packet(Kind.PROBE, link.peer, link.path, self._seq, sent_us, flags, link.idle_interval)
 
     def _wide_probe(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a full-size probe to send along with an ordinary probe.
@@ -900,6 +1005,7 @@ class Prober:
         sent_us = int(now * 1e6)
         self._wide[key] = self._seq, sent_us
         link.wide_bytes += size
+        self.budget.spend(now)
         return [self._packet(Kind.WIDE, link.peer, link.path, self._seq, sent_us, 0, link.idle_interval, 8, size)]
 
     def _echo(self, peer: _ProbedPeer, path: str, probe: Packet, hold: float) -> ProbeDatagram:
@@ -939,7 +1045,17 @@ class Prober:
     def _notify_peer(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a probe for every other path to the peer, to report this link's state and test those paths."""
         others = self._peers[link.peer].links.values()
+        self.budget.spend(now, len(others) - 1)
         return [self._probe(other, now, alarm=True) for other in others if other is not link]
+
+    def _announce_early_burst(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
+        """Return probes that test the other paths, and ask the peer for an early burst unless it has asked first."""
+        flags = ANSWERS_WIDE if link.early.head_start else ASKS_FOR_BURST
+        others = [
+            other for other in self._peers[link.peer].links.values() if other is not link and self._is_cheap(other)
+        ]
+        self.budget.spend(now, len(others))
+        return [self._probe(other, now, flags=flags) for other in others]
 
 
 def _is_newer(seq: int, last: int | None) -> bool:

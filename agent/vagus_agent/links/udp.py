@@ -44,8 +44,11 @@ _TIMESPECS: Final = {16: struct.Struct("@qq"), 8: struct.Struct("@ii")}
 _PKTINFO4: Final = struct.Struct("@i4s4s")
 _PKTINFO6: Final = struct.Struct("@16sI")
 _ANCILLARY: Final = socket.CMSG_SPACE(max(_TIMESPECS)) + socket.CMSG_SPACE(max(_PKTINFO4.size, _PKTINFO6.size))
-# Maximum datagrams to read at once. The rest wait for the next iteration of the event loop.
-_BATCH: Final = 256
+# A socket is read for at most this many seconds at a time. On a slow machine, probes can arrive as fast as they are
+# answered, and the agent's other tasks and its watchdog must still get their turn.
+_READ_FOR_S: Final = 0.02
+# Timeouts are not checked while echoes may be waiting unread, but at least once in this many seconds.
+_BACKLOG_WAIT_S: Final = 0.5
 _SIOCGIFMTU: Final = 0x8921
 _IFREQ: Final = struct.Struct("@16si20x")
 # The bytes of the IPv6 and UDP headers. For a peer that is probed over IPv4, `Prober` allows for the shorter header.
@@ -107,6 +110,8 @@ class ProbeSockets:
         self._path_of: dict[int, str] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
+        # Maps the IP version of each socket that has unread datagrams to the time until which timeouts wait for them.
+        self._backlog: dict[int, float] = {}
 
     def open(self) -> None:
         """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""
@@ -273,24 +278,31 @@ class ProbeSockets:
     def _on_timer(self) -> None:
         self._timer = None
         self._on_wake(self._now())
-        if self._prober.awaits_echoes:
+        if self._prober.awaits_echoes or self._backlog:
             self._drain_all()
         self._poll()
 
     def _drain_all(self) -> None:
-        """Read all queued datagrams. Call this before checking timeouts, so that a late read never counts as loss."""
+        """Read the queued datagrams. Call this before checking timeouts, so that a late read never counts as loss."""
         for version, sock in self._sockets.items():
             self._drain(version, sock)
 
     def _poll(self) -> None:
-        prober = self._prober
-        datagrams = prober.poll(self._now())
+        prober, now = self._prober, self._now()
+        if self._backlog and now < min(self._backlog.values()):
+            self._set_timer(now)
+            return
+        self._backlog.clear()
+        datagrams = prober.poll(now)
         if datagrams or prober.changes or prober.peer_changed or prober.proofs or prober.gaps:
             self._send(datagrams)
             self._dispatch_results()
             due = prober.deadline
         else:
             due = prober.due
+        self._set_timer(due)
+
+    def _set_timer(self, due: float) -> None:
         if self._timer is not None:
             if due == self._due:
                 return
@@ -312,10 +324,13 @@ class ProbeSockets:
             self._on_gap(gap)
 
     def _drain(self, version: int, sock: socket.socket) -> None:
-        for _ in range(_BATCH):
+        until = self._now() + _READ_FOR_S
+        self._backlog.setdefault(version, until + _BACKLOG_WAIT_S)
+        while self._now() < until:
             try:
                 data, ancillary, _flags, source = sock.recvmsg(MAX_WIDE + 1, _ANCILLARY)
             except BlockingIOError:
+                self._backlog.pop(version, None)
                 return
             except OSError:
                 # This is an ICMP error for an earlier send. The probe's timeout will register the loss.

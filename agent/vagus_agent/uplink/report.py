@@ -127,7 +127,7 @@ def describe_link(
         jitter_s=_rounded(link.rttvar, 6) if link.rtt is not None else None,
         loss_10s=_rounded(link.loss(now, 10)),
         loss_60s=_rounded(link.loss(now, 60)),
-        proven_s=_rounded(max(now - link.last_reply, 0.0)) if link.last_reply is not None else None,
+        proven_s=_rounded(max(now - link.proven_at, 0.0)) if link.proven_at is not None else None,
         peer_state=link.peer_state,
         relay=connection.relay,
         transport=connection.transport,

@@ -46,6 +46,7 @@ from typing import Final, NamedTuple
 
 from vagus_agent.config import Address, Network
 from vagus_agent.kernel.entries import PeerState
+from vagus_agent.links.budget import Priority, ProbeBudget
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.endpoints import Aliases, LocalAddress, Rank
 from vagus_agent.wireguard.replay import Freshness, PingWindow
@@ -56,6 +57,8 @@ from vagus_protocol.probe import name_hash
 # Seconds between pings of the endpoint in use. A peer is busy if its traffic uses this path, and idle otherwise.
 # `_IDLE_S` must stay below 30 s, because routers forget an idle UDP flow after that time.
 _IDLE_S, _BUSY_S = 20.0, 1.0
+# The pings to idle peers are sent together, at multiples of this many seconds, so that the process wakes up less often.
+_ALIGN_S: Final = 10.0
 # When a node receives a keepalive ping, the node delays its own next ping to this multiple of the ping interval. The
 # peer's next ping then arrives first, so only one of the two nodes keeps pinging.
 _BACKOFF_FACTOR: Final = 1.15
@@ -167,6 +170,7 @@ class _MeshPeer:
     answered_at: float = -inf
     rtt: float = 0.0
     next_ping: float = -inf
+    pinged_at: float = -inf
     # The endpoints at which the peer may be reachable. `offered` holds the endpoints that the peer sent to us.
     # `ping_sources` maps the source of each recent ping to its arrival time. `last_direct` is the last endpoint that
     # answered without a relay.
@@ -218,6 +222,12 @@ class _MeshPeer:
         return self.current is not None and endpoints.is_alias(self.current.address)
 
     @property
+    def priority(self) -> Priority:
+        """Return the importance of searching for this peer. Other peers may depend on a relay."""
+        needed = self.busy or self.member.aliases is not None
+        return Priority.NORMAL if needed or self.unanswered <= _MAX_MISSES else Priority.LOW
+
+    @property
     def interval(self) -> float:
         return _BUSY_S if self.busy else _IDLE_S
 
@@ -239,10 +249,13 @@ class _MeshPeer:
 
 
 class Mesh:
-    def __init__(self, node: str, path: str, key: bytes, nonce: int, cached: Mapping[str, Endpoint]) -> None:
+    def __init__(
+        self, node: str, path: str, key: bytes, nonce: int, cached: Mapping[str, Endpoint], budget: ProbeBudget
+    ) -> None:
         """`nonce` must be 63 random bits. It is the starting point for numbering our pings; see `replay.py`.
 
         `cached` holds the endpoint at which each peer was last reached without a relay, before the agent restarted.
+        `budget` is shared with the node's probes.
         """
         self.sends: list[MeshDatagram] = []
         # The new endpoint to set on the device for each peer.
@@ -254,6 +267,8 @@ class Mesh:
         # MTU.
         self.fragments_relayed = False
         self._node, self._path, self._key, self._nonce, self._cached = node, path, key, nonce, cached
+        self._budget = budget
+        self._phase = nonce % 1000 / 1000 * _ALIGN_S
         self._host = MeshHost(0)
         self._peers: dict[str, _MeshPeer] = {}
         self._by_hash: dict[int, _MeshPeer] = {}
@@ -404,8 +419,13 @@ class Mesh:
     # --- the endpoint in use ---------------------------------------------------------------------------------------
 
     def _ping_current(self, peer: _MeshPeer, now: float) -> None:
+        searching = peer.unanswered or peer.current is None
+        if searching and now - peer.pinged_at < _IDLE_S and not self._budget.allows(peer.priority, now):
+            peer.next_ping = self._budget.next_turn(peer.priority, now)
+            return
+        peer.pinged_at = now
         self._ping(peer, [peer.current], now, keepalive=not peer.unanswered and peer.answered_at >= peer.since)
-        if peer.unanswered or peer.current is None:
+        if searching:
             self._ping(peer, (candidate for candidate in self._fallbacks(peer) if candidate != peer.current), now)
         if peer.unanswered == 1:
             # The endpoint may have stopped answering because our public address changed. Ping the relays, because their
@@ -496,6 +516,8 @@ class Mesh:
     def _record_pong(self, peer: _MeshPeer, rtt: float, now: float) -> None:
         recovered = peer.failed
         peer.unanswered, peer.answered_at, peer.rtt, peer.next_ping = 0, now, rtt, now + peer.interval
+        if not peer.busy:
+            peer.next_ping -= (peer.next_ping - self._phase) % _ALIGN_S
         if not peer.relayed:
             peer.last_direct, peer.direct_since = peer.current, min(peer.direct_since, now)
         if recovered:
@@ -600,6 +622,9 @@ class Mesh:
     # --- discovery rounds: searching for a better endpoint -----------------------------------------------------------
 
     def _start_round(self, peer: _MeshPeer, now: float) -> None:
+        if not self._budget.allows(Priority.NORMAL, now):
+            peer.next_round = self._budget.next_turn(Priority.NORMAL, now)
+            return
         self._count_round(peer, now)
         if peer.current is not None and self._rank(peer.current) is not Rank.LAN:
             self._ping(peer, [peer.current], now, candidates=self._own_candidates())
@@ -752,6 +777,8 @@ class Mesh:
     ) -> None:
         for target in dict.fromkeys(targets):
             if target is not None and peer.member.port and self._can_use(peer, target, now):
+                if not keepalive:
+                    self._budget.spend(now)
                 ping = Ping(name_hash(self._node), self._next_nonce(), keepalive=keepalive, candidates=candidates)
                 self._pending[ping.nonce] = _PendingPing(
                     peer.member.name, target, now, confirms, candidates is not None

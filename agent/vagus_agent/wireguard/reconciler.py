@@ -23,6 +23,7 @@ from vagus_agent.kernel import wireguard
 from vagus_agent.kernel.entries import PeerChange
 from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.kernel.wireguard import WireGuardDevice
+from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
@@ -61,6 +62,7 @@ class TunnelReconciler:
         config: Config,
         path: PathConfig,
         probe_key: bytes,
+        budget: ProbeBudget,
         files: TunnelFiles,
         on_restored: Callable[[list[str]], None],
         public_address: Callable[[str], Address | None],
@@ -79,7 +81,7 @@ class TunnelReconciler:
         self._config, self._path, self._files = config, path, files
         self._in_file: Collection[str] = ()
         self._cached: dict[str, Endpoint] = {}
-        self._mesh = Mesh(config.node, path.name, probe_key, secrets.randbits(63), self._cached)
+        self._mesh = Mesh(config.node, path.name, probe_key, secrets.randbits(63), self._cached, budget)
         self._resolver = EndpointResolver(self.survey_now)
         self._device: WireGuardDevice | None = None
         self._discovery = DiscoveryDriver(self._mesh, self._on_mesh_step, self._on_ping_source)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from vagus_agent.config import Address, Config
+from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.wireguard import peers
@@ -19,6 +20,7 @@ class WireGuardService:
         self,
         config: Config,
         probe_key: bytes,
+        budget: ProbeBudget,
         on_restored: Callable[[list[str]], None] = lambda _: None,
         public_address: Callable[[str], Address | None] = lambda _: None,
         on_identity: Callable[[], None] = lambda: None,
@@ -29,7 +31,9 @@ class WireGuardService:
         """
         self._files = TunnelFiles(config.state_dir)
         self._paths = {
-            path.name: TunnelReconciler(config, path, probe_key, self._files, on_restored, public_address, on_identity)
+            path.name: TunnelReconciler(
+                config, path, probe_key, budget, self._files, on_restored, public_address, on_identity
+            )
             for path in peers.wireguard_paths(config)
         }
 

@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vagus_agent.kernel.entries import PeerState
+from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_protocol import discovery
@@ -73,7 +74,11 @@ def test_ping_encoding_and_stand_in_addresses_for_relayed_peers_stay_the_same_ac
     ],
 )
 def test_only_one_end_resets_a_tunnel_whose_wireguard_handshake_is_stuck(peer, handshake, answers, times):
-    endpoint, mesh, resets = Endpoint(ip_address("192.0.2.1"), 51820), Mesh("tokyo", "backup", KEY, 0, {}), []
+    endpoint, mesh, resets = (
+        Endpoint(ip_address("192.0.2.1"), 51820),
+        Mesh("tokyo", "backup", KEY, 0, {}, ProbeBudget()),
+        [],
+    )
     mesh.configure(MeshHost(51820), [MeshMember(peer, None, 51820, (endpoint,))], 0.0)
     for now in range(250):
         mesh.observe({peer: PeerState(endpoint=endpoint, handshake=handshake(now))}, (), now)
@@ -88,7 +93,7 @@ def test_only_one_end_resets_a_tunnel_whose_wireguard_handshake_is_stuck(peer, h
 
 def test_new_endpoint_of_a_peer_is_used_only_after_it_has_replied_twice():
     endpoint, other_endpoint = (Endpoint(ip_address(f"192.0.2.{last}"), 51820) for last in (1, 2))
-    mesh = Mesh("tokyo", "backup", KEY, 0, {})
+    mesh = Mesh("tokyo", "backup", KEY, 0, {}, ProbeBudget())
     mesh.configure(MeshHost(51820), [MeshMember("oslo", None, 51820, (endpoint,))], 0.0)
     mesh.poll(0.0)
 

@@ -10,10 +10,11 @@ from contextlib import closing
 from ipaddress import ip_address
 
 import pytest
+from msgspec.structs import replace
 
 import wording
 from contract.netns import Netns
-from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, TailscaleConfig
 from vagus_agent.links import udp
 from vagus_agent.links.prober import Prober
 
@@ -91,6 +92,26 @@ def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
     )
     sockets._on_timer()
     assert wakeups == [(5.0, 0)]
+    assert prober.links[0].sent > 0
+
+
+def test_slow_agent_that_never_empties_its_socket_still_runs_other_tasks_and_sends_probes() -> None:
+    config = replace(loopback_config(), probe=ProbeConfig(port=0))
+    prober = Prober(config, b"k" * 32, 1, 0.0, 0.5)
+    # On this clock, handling one datagram takes 0.1 s.
+    sockets = udp.ProbeSockets(config, prober, lambda _: None, lambda _: None, now=lambda: prober.rejected / 10)
+
+    async def read_backlog() -> None:
+        with closing(sockets), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+            sockets.open()
+            for _ in range(100):
+                other.sendto(b"datagram", sockets._sockets[4].getsockname())
+            while prober.rejected < 50:
+                before = prober.rejected
+                await asyncio.sleep(0)
+                assert prober.rejected - before <= 2
+
+    asyncio.run(asyncio.wait_for(read_backlog(), 60))
     assert prober.links[0].sent > 0
 
 

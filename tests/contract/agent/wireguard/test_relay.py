@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from contract.netns import Netns
 from vagus_agent.config import Peer, PeerTunnel
 from vagus_agent.kernel import wireguard
+from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.service import WireGuardService
@@ -93,7 +94,9 @@ class MeshNode:
             assert task.cancel(), task.exception()
 
         self.stop()
-        self.wireguard = WireGuardService(replace(load(self.directory / "agent.toml"), peers=peers), bytes(32))
+        self.wireguard = WireGuardService(
+            replace(load(self.directory / "agent.toml"), peers=peers), bytes(32), ProbeBudget()
+        )
         self._thread, self._stop = threading.Thread(target=asyncio.run, args=(serve(),)), threading.Event()
         with self.netns.inside():
             self._thread.start()

@@ -20,6 +20,7 @@ from contract.netns import Netns
 from vagus_agent import config
 from vagus_agent.kernel import wireguard
 from vagus_agent.kernel.entries import PeerChange
+from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.settings.loader import load
 from vagus_agent.wireguard import relay_upkeep
@@ -138,7 +139,7 @@ def test_new_peer_is_added_even_if_disk_is_unwritable(
         return list(state.peers) if state is not None else []
 
     async def run_service() -> None:
-        task = asyncio.ensure_future(WireGuardService(settings, bytes(32)).run())
+        task = asyncio.ensure_future(WireGuardService(settings, bytes(32), ProbeBudget()).run())
         await eventually(lambda: peers() == [PEER])
         disk.unlink()
         await eventually((disk / "tunnel-peers.json").exists)

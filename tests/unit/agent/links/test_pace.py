@@ -249,3 +249,21 @@ def test_sustained_jitter_adds_few_probes_to_an_idle_link() -> None:
     network.run(3600)
     assert link.rttvar > 0.025
     assert link.sent - before < 3 * 3600 / 18
+
+
+@pytest.mark.parametrize("wait_s", range(0, 54, 7))
+@pytest.mark.parametrize("sender", NAMES[:2])
+@pytest.mark.parametrize(("paths", "bound_s"), [("overlay", 18.5), ("overlay backup", 22)])
+def test_both_ends_of_an_idle_pair_notice_a_failure_in_time_although_one_mostly_listens(
+    paths: str, bound_s: float, sender: str, wait_s: int
+) -> None:
+    network = running_network(names=NAMES[:2])
+    network.run(54 + wait_s)
+    links = [prober.links[0] for prober in network.probers.values()]
+    before = [link.sent for link in links]
+    network.run(108)
+    assert sorted(link.sent - sent for link, sent in zip(links, before, strict=True)) == [2, 6]
+    assert all(network.now - link.proven_at <= 18 for link in links)
+    network.lost = lambda source, to, path: source == sender and path in paths
+    network.run(bound_s)
+    assert [link.state for link in links] == [LinkState.DOWN] * 2

@@ -8,8 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from seed_share import share
-from unit.agent.links.network_harness import DEGRADED, KEY, SUSPECT, ProbeNetwork, config
+from unit.agent.links.network_harness import DEGRADED, KEY, ProbeNetwork, config
 from vagus_agent.failover import reflex
+from vagus_agent.links.budget import Priority
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.probe import MAX_PACKET
@@ -202,7 +203,7 @@ def test_only_serious_loss_marks_a_protected_link_degraded(seed: int, loss: floa
     pair = ProtectedPair(seed).settle()
     pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < loss
     pair.run(180 if degraded else 3600)
-    assert any(change.new is SUSPECT for _, change in pair.changes)
+    assert sum(pair.overlay(node).sent - pair.overlay(node).heard for node in "ab") > 2, "probes were lost"
     assert {node for node, change in pair.changes if change.new is DEGRADED} == degraded
 
 
@@ -237,3 +238,39 @@ def test_warning_is_heeded_right_after_the_peer_has_changed_what_it_announces_ab
     pair.run(1)
     assert pair.probers["b"].peer_accepts_copies("a")
     assert pair.detection_s(cut_at) < 0.7
+
+
+def test_lasting_slight_loss_is_still_reported_while_its_probes_are_rationed() -> None:
+    pair = ProtectedPair().settle()
+    pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < 0.02
+    before, reported = pair.sent, []
+    for _ in range(60):
+        pair.run(60)
+        reported.append(pair.overlay("a").loss(pair.now, 60))
+    assert (pair.sent - before) / 3600 < 2 * 2.8
+    assert 0.02 < sum(reported) / len(reported) < 0.06
+
+
+def test_heavy_loss_is_measured_at_the_full_rate_for_as_long_as_it_lasts() -> None:
+    pair = ProtectedPair().settle()
+    pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < 0.1
+    pair.run(300)
+    assert [link.idle_interval for link in pair.probers["a"].links] == [0.25, 0.25]
+    pair.cut("")
+    pair.run(60)
+    assert pair.intervals() == [4.0, 4.0]
+
+
+def test_spent_budget_keeps_the_configured_interval_and_the_failover_time_of_a_pair_with_traffic() -> None:
+    pair = ProtectedPair()
+    pair.copying = ""
+    before = pair.settle().overlay("a").sent
+    for step in range(1040):
+        for prober in pair.probers.values():
+            while prober.budget.allows(Priority.NORMAL, pair.now):
+                prober.budget.spend(pair.now, 10)
+        if step == 1000:
+            assert pair.overlay("a").sent - before == pytest.approx(40, abs=1)
+            cut_at = pair.cut()
+        pair.run(0.01)
+    assert pair.detection_s(cut_at) <= 0.385
