@@ -7,10 +7,12 @@ import json
 import shutil
 import sys
 from collections.abc import Collection
+from contextlib import suppress
+from importlib.util import cache_from_source
 from pathlib import Path
 from typing import Final
 
-from install_release import DEFAULT_ROOT, NEXT_PYTHON, NodePlatform, Refused, Tree, this_node
+from install_release import DEFAULT_ROOT, NEXT_PYTHON, NodePlatform, Refused, Tree, link_identical, this_node
 from wheelhouse import default_cache
 
 _DEFAULT_PLATFORMS: Final = frozenset({"x86_64", "aarch64"})
@@ -57,6 +59,30 @@ def remove_unused_pythons(tree: Tree, node: NodePlatform) -> None:
                 shutil.rmtree(tree.path(version) / f"lib/python{python}", ignore_errors=True)
 
 
+def shrink_old_release(tree: Tree, python: str) -> None:
+    """Let release 0.3, which is kept for a rollback, share its packages as later releases do.
+
+    Its bytecode contains timestamps and paths, so it differs from the active release's even if the source is the same.
+    The active release's bytecode is valid wherever that source is.
+    """
+    active = tree.active
+    if active is None or active.startswith("0.3."):
+        return
+    for old in tree.root.glob("releases/0.3.*/lib"):
+        # The old release also has its own database wheels. To make up for them, each build fetches its tools again.
+        for tools in tree.root.glob("cache/tools-*/bin"):
+            shutil.rmtree(tools.parent)
+        sources = sorted(old.glob(f"python{python}/**/*.py"))
+        link_identical(set(old.rglob("*.py")).difference(sources), sources)
+        for source in sources:
+            twin = tree.path(active) / "lib" / source.relative_to(old)
+            own, shared = (Path(cache_from_source(str(file))) for file in (source, twin))
+            with suppress(FileNotFoundError):
+                if source.read_bytes() == twin.read_bytes() and not own.samefile(shared):
+                    own.unlink()
+                    own.hardlink_to(shared)
+
+
 def report(output: str) -> list[str]:
     """Turn the JSON `output` of install-release into lines for the user. It is empty if the installer failed."""
     if not output:
@@ -68,14 +94,17 @@ def report(output: str) -> list[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("step", choices=("platforms", "reclaim-space", "report"))
+    parser.add_argument("step", choices=("platforms", "reclaim-space", "shrink", "report"))
     parser.add_argument("platforms", nargs="*", help="the platforms that the user asked for")
     options, root = parser.parse_args(), Path(DEFAULT_ROOT)
     if options.step == "platforms":
         lines = [" ".join(platforms(options.platforms, root / "offered", this_node().platform))]
     elif options.step == "reclaim-space":
-        remove_unused_pythons(Tree(root), this_node())
         lines = adopt_old_cache(default_cache(), root / "cache") + remove_old_builds(Path("dist").absolute(), root)
+    elif options.step == "shrink":
+        remove_unused_pythons(Tree(root), this_node())
+        shrink_old_release(Tree(root), this_node().python)
+        lines = []
     else:
         lines = report(sys.stdin.read())
     sys.stdout.writelines(f"{line}\n" for line in lines)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from importlib.util import cache_from_source
 from pathlib import Path
 
 import pytest
@@ -44,3 +45,16 @@ def test_old_release_stays_prepared_for_the_next_debian(
     controller_host.remove_unused_pythons(tree, node._replace(python=running))
     assert sorted(path.name.removeprefix("python") for path in tree.path("0.3.0").glob("lib/*")) == ["3.11", *kept]
     assert list(tree.record("0.3.0")["newer"]) == kept
+
+
+def test_old_release_shares_bytecode_only_where_the_source_is_the_same(tmp_path: Path) -> None:
+    tree, same, changed = Tree(tmp_path), "lib/python3.11/same.py", "lib/python3.11/changed.py"
+    for version in ("0.3.0", "0.5.0"):
+        create(tree.path(version), same)
+        create(tree.path(version), changed, cache_from_source(same), cache_from_source(changed), text=version)
+    old = tree.path("0.3.0")
+    create(old, "lib/python3.11/removed.py", "lib/python3.13/same.py")
+    tree.activate("0.5.0")
+    controller_host.shrink_old_release(tree, "3.11")
+    assert [(old / cache_from_source(name)).read_text() for name in (same, changed)] == ["0.5.0", "0.3.0"]
+    assert (old / "lib/python3.13/same.py").samefile(old / same)
