@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from unit.agent.links.test_prober_doubts import PEER_OF, ProtectedPair
+from unit.agent.links.protected_pair import PEER_OF, ProtectedPair
 
 RTT_S = 0.16
 # The kernel's first report comes this long after the last answer.
