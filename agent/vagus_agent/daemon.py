@@ -471,7 +471,8 @@ class Agent:
             events=self._events,
             obstacles=lambda link: [*self._ports.obstacles(link), *self._obstacles.for_link(link)],
             refused=lambda: self._access.refused_links,
-            on_down=self._uplink.path_down,
+            # Without vagus's routes, probes fail on a backup that works, so they say nothing about the broker.
+            on_down=self._uplink.path_down if config.steering.enabled else lambda _peer, _path: None,
             on_published=self._on_link_changes,
         )
         sources = ReportSources(
