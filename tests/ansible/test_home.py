@@ -113,6 +113,19 @@ def test_one_command_turns_failover_on_everywhere_and_keeps_history_and_edits(ho
     assert (warnings_in_logs(home.hosts), past_incidents(home.hosts[CONTROLLER])) == ([], [])
 
 
+def test_node_with_a_backup_but_without_steering_causes_no_incident(home: Home) -> None:
+    home.run_on(
+        "pi2", "cp /etc/vagus/agent.toml . && printf '[steering]\\nenabled = false\\n' >> /etc/vagus/agent.toml"
+    )
+    home.run_on("pi2", "systemctl restart vagus-agent")
+    home.wait_until_proven(4)
+    doctor = home.run_on("pi2", "vagus-agent doctor || true")
+    home.run_on("pi2", "cp agent.toml /etc/vagus && systemctl restart vagus-agent")
+    home.wait_until_proven(6)
+    assert past_incidents(home.hosts[CONTROLLER]) == []
+    assert "Found no problems" in doctor
+
+
 def test_traffic_then_survives_the_loss_of_tailscale(home: Home) -> None:
     pi2, pi3 = (home.hosts[name] for name in OTHERS)
     home.hosts.kill_overlay()
