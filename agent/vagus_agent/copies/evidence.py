@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from vagus_agent.copies import packets
-from vagus_agent.copies.notifications import DOUBT, Notification
+from vagus_agent.copies.notifications import ANSWER_MISSING, DOUBT, Notification
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.kernel import nft_matches as matches
@@ -138,8 +138,10 @@ class EvidenceRules:
         unanswered, repeated, muted = self._unanswered, self._repeated, self._muted
         yield unanswered.has(key) + repeated.lacks(key) + repeated.add(key) + muted.renew(key, _NOTIFY_AFTER_MS)
         yield unanswered.add(key)
-        notify = packets.notify(self._layout.log_group, Notification(DOUBT, peer, route.path))
-        yield repeated.has(key) + muted.lacks(key) + muted.add(key) + notify
+        kinds = (self._waiting.has(key), ANSWER_MISSING), (self.doubted.has(key), ANSWER_MISSING), (b"", DOUBT)
+        for condition, kind in kinds:
+            notify = packets.notify(self._layout.log_group, Notification(kind, peer, route.path))
+            yield muted.lacks(key) + repeated.has(key) + condition + muted.add(key) + notify
         stopped = self._streaming.has(key) + self._began_sending.lacks(key) + self.doubted.lacks(key)
         doubt = self.doubted.renew(key, overdue_ms)
         yield stopped + self._sending_data.has(key) + self._began_data.lacks(key) + doubt

@@ -18,8 +18,9 @@ _BIND, _COPY_METADATA = 1, 1
 _PREFIX: Final = 10
 
 
-# The kinds of notification: the peer does not answer on the path, or an IPv6 packet on the path was copied.
-DOUBT, IPV6_COPY = "?", "+"
+# The kinds of notification: the peer does not answer on the path, it fails to answer traffic that needs an answer, or
+# an IPv6 packet on the path was copied.
+DOUBT, ANSWER_MISSING, IPV6_COPY = "?", "!", "+"
 
 
 class Notification(NamedTuple):
@@ -66,7 +67,8 @@ class NotificationSocket:
         for message in netlink.parse(data):
             if message.kind == _PACKET:
                 text = dict(attributes(message.body[4:])).get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace")
-                peer, kind, path = text.partition(DOUBT if DOUBT in text else IPV6_COPY)
+                kind = next((kind for kind in (DOUBT, ANSWER_MISSING) if kind in text), IPV6_COPY)
+                peer, _, path = text.partition(kind)
                 yield Notification(kind, peer, path)
 
     def close(self) -> None:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from vagus_agent.config import Config
 from vagus_agent.copies import table
 from vagus_agent.copies.counts import CopyTotals
-from vagus_agent.copies.notifications import DOUBT, NotificationSocket
+from vagus_agent.copies.notifications import ANSWER_MISSING, IPV6_COPY, NotificationSocket
 from vagus_agent.copies.plan import PathDevice, PeerPlan, TableLayout, plan_peer, table_layout
 from vagus_agent.kernel import interfaces
 from vagus_agent.links.prober import Prober
@@ -41,8 +41,8 @@ class CopyService:
     """Installs the table, and enables copies for the peers that qualify.
 
     `may_copy()` returns the peers for which the controller allows copies. `etcd()` returns the state of the local etcd
-    member. `on_doubt(peer, path)` is called when traffic to a peer gets no answer. `ping_ipv6(peer, path)` sends the
-    peer an IPv6 packet that is never copied.
+    member. `on_doubt(peer, path, needs_answer)` is called when traffic to a peer gets no answer.
+    `ping_ipv6(peer, path)` sends the peer an IPv6 packet that is never copied.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class CopyService:
         links: LinkTable,
         may_copy: Callable[[], Collection[str]],
         etcd: Callable[[], Etcd | None],
-        on_doubt: Callable[[str, str], None],
+        on_doubt: Callable[[str, str, bool], None],
         ping_ipv6: Callable[[str, str], None],
         warn: Callable[[str], object],
     ) -> None:
@@ -255,8 +255,8 @@ class CopyService:
             if not any(link.path == path for link in self._links.by_peer.get(peer, ())):
                 # The notification is older than a reload that removed the link.
                 continue
-            if kind == DOUBT:
-                self._on_doubt(peer, path)
+            if kind != IPV6_COPY:
+                self._on_doubt(peer, path, kind == ANSWER_MISSING)
             else:
                 # The peer must see that the path works, or it would keep accepting the copies of a flow that the path
                 # has begun to refuse. Its IPv6 rules cannot see the probes, which use IPv4.

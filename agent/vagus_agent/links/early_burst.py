@@ -1,6 +1,6 @@
 """Saves more than a round trip in confirming the failure of a distant link.
 
-Normally a burst starts only after a probe has timed out. When the kernel first reports unanswered traffic, both ends
+Normally a burst starts only after a probe has timed out. When the kernel first reports a missing answer, both ends
 send an *early burst* instead of that one probe. It does not change the link's state, because the report is often a
 false alarm, and any reply ends it. If its first probe times out, the link becomes suspect as usual. The link then goes
 down two round trips after the report, provided that another path has answered in the meantime.
@@ -16,8 +16,8 @@ from vagus_agent.links.budget import TokenBucket
 
 # On a link with a shorter round trip, in seconds, the time saved is not worth the probes.
 MIN_RTT_S: Final = 0.05
-# A report counts as the first one after this many seconds without any. A one-way stream causes two reports a second.
-FIRST_REPORT_AFTER_S: Final = 2.0
+# A report counts as the first one after this many seconds without any. The kernel repeats it twice a second.
+_FIRST_REPORT_AFTER_S: Final = 2.0
 # A link may have this many early bursts that turn out to be needless, and then one in `_NEEDLESS_EVERY_S` seconds.
 _NEEDLESS, _NEEDLESS_EVERY_S = 4, 120.0
 
@@ -32,11 +32,17 @@ class EarlyBurst:
     # When the burst counts as lost. `inf` until another path has answered.
     lost_at: float = inf
     last_sent: float = -inf
+    _reported_at: float = -inf
     _allowance: TokenBucket = field(default_factory=lambda: TokenBucket(_NEEDLESS, 1 / _NEEDLESS_EVERY_S))
 
     @property
     def running(self) -> bool:
         return self.started_at < inf
+
+    def note_report(self, now: float) -> bool:
+        """Record a report of a missing answer, and return whether it is the first one."""
+        previous, self._reported_at = self._reported_at, now
+        return now - previous >= _FIRST_REPORT_AFTER_S
 
     def start(self, probes: int, head_start: float, now: float) -> bool:
         """Start a burst if one is allowed, and return whether it was."""

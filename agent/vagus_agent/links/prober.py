@@ -31,7 +31,6 @@ from msgspec import Struct
 from vagus_agent.config import IDLE_INTERVAL_S, Config, PathConfig, Peer
 from vagus_agent.links import pace
 from vagus_agent.links.budget import Priority, ProbeBudget
-from vagus_agent.links.early_burst import FIRST_REPORT_AFTER_S
 from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
 from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.overlay.peer_list import Listing
@@ -442,16 +441,16 @@ class Prober:
             link.rationed_at = now
         return factor * plain
 
-    def on_doubt(self, peer: str, path: str, now: float) -> None:
+    def on_doubt(self, peer: str, path: str, now: float, *, needs_answer: bool = True) -> None:
         """Probe a link ahead of its schedule, because the kernel reports that traffic over it gets no answer.
 
         The report does not make the link suspect, because one-way traffic gets no answer on a healthy link either.
-        The first report may start an early burst. However many follow, their probes stay at least the path's
-        `idle_interval_s` apart.
+        If the traffic `needs_answer`, the first report may start an early burst. However many follow, their probes stay
+        at least the path's `idle_interval_s` apart.
         """
         if self._has_path(peer, path):
             link = self._peers[peer].links[path]
-            if now - link.doubted_at >= FIRST_REPORT_AFTER_S:
+            if needs_answer and link.early.note_report(now):
                 self._start_early_burst(link, now, asked=False)
             link.on_doubt(self._base_intervals[path], now)
             self.stale = True

@@ -238,12 +238,12 @@ class ProbeSockets:
         self._drain_all()
         self._poll()
 
-    def on_doubt(self, peer: str, path: str) -> None:
+    def on_doubt(self, peer: str, path: str, needs_answer: bool) -> None:
         """Probe a link over which traffic gets no answer; see `Prober.on_doubt`."""
         if not self._sockets:
             # The rules of an agent that was killed can report a doubt while its successor is still starting.
             return
-        self._prober.on_doubt(peer, path, self._now())
+        self._prober.on_doubt(peer, path, self._now(), needs_answer=needs_answer)
         self._drain_all()
         self._poll()
 

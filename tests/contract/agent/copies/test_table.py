@@ -22,7 +22,7 @@ from contract.agent.copies.pair import (
 )
 from contract.netns import Netns
 from vagus_agent.copies import table
-from vagus_agent.copies.notifications import DOUBT, IPV6_COPY, NotificationSocket
+from vagus_agent.copies.notifications import ANSWER_MISSING, DOUBT, IPV6_COPY, NotificationSocket
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_lab.polling import until
 
@@ -297,6 +297,15 @@ def test_kernel_reports_which_peer_does_not_answer_on_which_path(nodes):
         assert until(lambda: sender.send(b"data") and list(doubts.read())) == [(DOUBT, "b", "first")]
         with pytest.raises(OSError, match="NFLOG group 5180"):
             NotificationSocket(PROBE_PORT)
+
+
+def test_kernel_reports_that_tcp_data_needs_an_answer(nodes):
+    a, b = nodes
+    client, _ = tcp_pair(a, b)
+    b.copy(enabled=False)
+    a.lose_incoming()
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as doubts:
+        assert until(lambda: client.send(b"data") and list(doubts.read()))[0] == (ANSWER_MISSING, "b", "first")
 
 
 def test_first_packet_after_an_unanswered_one_does_not_wake_the_agent(nodes):

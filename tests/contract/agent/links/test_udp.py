@@ -74,7 +74,7 @@ def test_doubt_before_the_sockets_are_open_does_not_mark_links_as_down() -> None
     prober = Prober(config, b"k" * 32, 1, 0.0, 0.0)
     changes = []
     sockets = udp.ProbeSockets(config, prober, on_changes=changes.extend, on_proof=lambda _: None, now=lambda: 5.0)
-    sockets.on_doubt("b", "overlay")
+    sockets.on_doubt("b", "overlay", needs_answer=True)
     assert (changes, prober.links[0].sent) == ([], 0)
 
 

@@ -32,6 +32,18 @@ def test_distant_pair_is_ready_to_move_within_the_aim(senders: str, doubting: st
         pair.run(15)
 
 
+def test_one_way_traffic_before_a_cut_does_not_delay_the_move() -> None:
+    pair = ProtectedPair(rtt_s=RTT_S).settle()
+    for pause_s in (3, 3, 3, 3, 3, 1):
+        pair.probers["a"].on_doubt("b", "overlay", pair.now, needs_answer=False)
+        pair.run(pause_s)
+    pair.cut()
+    pair.run(REPORT_S)
+    report(pair, "a")
+    pair.run(AIM_S - REPORT_S)
+    assert (pair.uses_permit("a"), pair.uses_permit("b")) == (True, True)
+
+
 def test_peer_that_knows_no_early_burst_still_agrees_within_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = ProtectedPair(rtt_s=RTT_S).settle()
     monkeypatch.setattr(pair.probers["b"], "_on_fresh_probe", lambda *_: None)
