@@ -51,7 +51,7 @@ def measure(lab: Lab, rounds: int, server: str) -> Volume:
 
 def main() -> None:
     parser = argparse.ArgumentParser(
-        prog="bench/copies", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="bench/copy-volume", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=8, help="how often to send the traffic (default 8)")
     parser.add_argument("--json", type=Path, metavar="FILE")
