@@ -657,10 +657,11 @@ class LinkMonitor:
         elif self.state is UNKNOWN and self._burst_deadline is None:
             self._start_burst(now)
 
-    def on_other_path_reply(self, sent: float, now: float) -> bool:
+    def on_other_path_reply(self, sent: float, now: float, late_s: float = 0.0) -> bool:
         """Record that another path to the peer answered a probe that was sent at the time `sent`.
 
-        Return whether this changes the time at which this link would be declared down.
+        The answer took `late_s` longer than usual. Return whether this changes the time at which this link would be
+        declared down.
         """
         if self.state is UNKNOWN and self._peer_seen is None:
             self._peer_seen = sent
@@ -669,7 +670,9 @@ class LinkMonitor:
         if early.lost_at == inf and early.started_at <= sent <= early.last_sent:
             rtt = self.rtt or 0.0
             own_wait = early.started_at + rtt + min(rtt, _MAX_RISE_S)
-            early.lost_at = max(own_wait, now + min(now - sent, self._confirm_wait)) - early.head_start
+            early.lost_at = max(own_wait, now + min(now - sent, self._confirm_wait)) - max(
+                early.head_start - late_s, 0.0
+            )
             if sent < self._burst_started_at:
                 return True
         if self._silent:
@@ -681,8 +684,9 @@ class LinkMonitor:
             # The peer answered on the other path only after this link's test probes had ended. The peer may have been
             # unreachable on all paths until then, so the missing replies prove nothing. Test this link again.
             self._start_burst(now)
-        # If the other path's packets were delayed, allow this path's replies to be a little later too.
-        extra_s = min(now - sent, self._confirm_wait) - self._head_start
+        # If the other path's packets were delayed, allow this path's replies to be a little later too. The peer's head
+        # start then counts for less, because the same stall may have held up the peer's probes.
+        extra_s = min(now - sent + late_s, self._confirm_wait) - max(self._head_start - late_s, 0.0)
         self._counts_from = max(now + extra_s, self._confirm_deadline)
         return True
 

@@ -908,11 +908,12 @@ class Prober:
         self._record_stall(peer, probe.link, rtt, packet.lag_ms / 1000, now)
         probe.link.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
-        if rtt > probe.link.rtt_floor + _QUEUED_S:
+        late_s = max(rtt - probe.link.rtt_floor, 0.0)
+        if late_s > _QUEUED_S:
             self.budget.on_late_echo(peer.name, now)
         for link in peer.links.values():
             if link is not probe.link:
-                self.stale |= link.on_other_path_reply(probe.sent, now)
+                self.stale |= link.on_other_path_reply(probe.sent, now, late_s)
         self._apply_peer_views(peer, packet, now)
 
     def _record_stall(self, peer: _ProbedPeer, link: LinkMonitor, rtt: float, peer_lag: float, now: float) -> None:

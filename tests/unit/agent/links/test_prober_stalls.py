@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from seed_share import examples, share
@@ -116,6 +116,8 @@ def test_wifi_stalls_cause_no_move_and_do_not_slow_detection(seed: int, directio
     backup_extra_s=st.sampled_from([-0.03, 0.0, 0.05]),
     duration_s=st.floats(0.02, 2.0),
 )
+@example(seed=9, directions="out", one_way_s=0.04, backup_extra_s=-0.03, duration_s=0.28125)
+@example(seed=364, directions="out", one_way_s=0.04, backup_extra_s=-0.03, duration_s=0.3058)
 def test_first_stall_on_a_long_distance_link_causes_no_move(
     seed, directions, one_way_s, backup_extra_s, duration_s
 ) -> None:
