@@ -785,6 +785,9 @@ def test_page_sources_have_no_inline_or_external_content() -> None:
         if file.suffix not in (".html", ".js", ".css", ".svg"):
             continue
         text = file.read_text().replace("http://www.w3.org/2000/svg", "")
+        if file.name == "channelservices.js":
+            # The channel form shows these addresses as text, and never loads them.
+            text = re.sub(r"https://(ntfy\.sh|discord\.com/api/webhooks|example\.org/hook)", "", text)
         code = re.sub(r"(?ms)/\*.*?\*/|^\s*//.*?$", "", text)
         assert not re.search(r"(?:https?:)?//[a-z0-9.-]+\.[a-z]{2,}", code), file
         if file.suffix == ".html":
