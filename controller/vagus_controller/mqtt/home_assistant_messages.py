@@ -24,9 +24,9 @@ from vagus_protocol.metrics import SENSORS
 # A fleet with more pairs than this gets no Home Assistant entities for its pairs. No home installation is that large.
 MAX_PAIRS: Final = 500
 # The status omits fields that have their default value, and Home Assistant warns about a missing attribute. A status
-# that was deleted is empty, which leaves `value_json` undefined.
+# that was deleted is empty, which leaves `value_json` undefined. A bridge that disconnects replaces it with "0".
 _LEADS: Final = (
-    "{{ 'online' if value_json is defined and value_json.get('online') and value_json.get('leader') else 'offline' }}"
+    "{{ 'online' if value_json is mapping and value_json.get('online') and value_json.get('leader') else 'offline' }}"
 )
 _SEVERITIES: Final = [each.value for each in Severity]
 _QUORUM: Final = ["none", "healthy", "at-risk", "churning", "lost", "unknown"]

@@ -56,9 +56,9 @@ def render(template: str, payload: bytes) -> str:
 def test_templates_use_only_fields_that_the_messages_have() -> None:
     messages = retained(samples.troubled(), PREFIX)
     leader = ControllerPresence(v=1, controller="c", session="s", online=True, leader=True)
-    statuses = (*map(encode, (leader, replace(leader, leader=False), replace(leader, online=False))), b"")
+    statuses = (*map(encode, (leader, replace(leader, leader=False), replace(leader, online=False))), b"", b"0")
     for config in discovery_configs(messages).values():
-        assert [render(config["availability_template"], status) for status in statuses] == ["online", *["offline"] * 3]
+        assert [render(config["availability_template"], status) for status in statuses] == ["online", *["offline"] * 4]
         for key in config.keys() & {"value_template", "json_attributes_template"}:
             assert render(config[key], messages[config["state_topic"]])
 
