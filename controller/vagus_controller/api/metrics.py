@@ -107,11 +107,12 @@ class _FleetCollector(Collector):
         for (name, state), count in sorted(counts.items()):
             by_state.add_metric([name, state], count)
         yield by_state
-        unproven = _gauge("vagus_links_unproven", "Links not proven from both ends, except hidden ones", "path")
+        meaning = "Links not proven from both ends, except hidden ones and those of nodes that are down or offline"
+        unproven = _gauge("vagus_links_unproven", meaning, "path")
+        absent = {node.name for node in self._fleet.nodes if node.liveness.state in ("node down", "offline")}
+        links = (path for pair in pairs if absent.isdisjoint(pair.nodes) for path in pair.paths)
         for name, count in sorted(
-            Counter(
-                path.path for pair in pairs for path in pair.paths if not path.proven and path.verdict.state != "hidden"
-            ).items()
+            Counter(path.path for path in links if not path.proven and path.verdict.state != "hidden").items()
         ):
             unproven.add_metric([name], count)
         yield unproven

@@ -62,6 +62,11 @@ def lose_power_under_load(fleet: SimulatedFleet) -> None:
     fleet.power_off("pi-1")
 
 
+def lose_a_node_and_the_backup(fleet: SimulatedFleet) -> None:
+    fleet.power_off("pi-1")
+    fleet.cut_everywhere("backup")
+
+
 def test_promtool_accepts_the_rules_and_the_metrics() -> None:
     promtool("check", "rules", RULES)
     promtool("check", "metrics", stdin=render_metrics(SimulatedFleet(THREE).view(), 0, 0).decode())
@@ -73,8 +78,9 @@ def test_promtool_accepts_the_rules_and_the_metrics() -> None:
         pytest.param(lambda fleet: None, set(), id="healthy"),
         pytest.param(lambda fleet: fleet.cut_everywhere("overlay"), set(), id="tailscale-down"),
         pytest.param(lambda fleet: fleet.cut_everywhere("backup"), {"VagusStandbyNotProven"}, id="backup-down"),
-        (shut_down, {"VagusNodeOffline", "VagusStandbyNotProven"}),
-        (lose_power_under_load, {"VagusNodeDown", "VagusStandbyNotProven"}),
+        (shut_down, {"VagusNodeOffline"}),
+        (lose_power_under_load, {"VagusNodeDown"}),
+        (lose_a_node_and_the_backup, {"VagusNodeDown", "VagusStandbyNotProven"}),
     ],
 )
 def test_fault_fires_its_alerts(fault: Callable[[SimulatedFleet], None], expected: set[str], tmp_path: Path) -> None:
