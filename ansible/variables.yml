@@ -15,7 +15,7 @@ argument_specs:
         type: bool
         default: false
         description: >-
-          Change the keys even if a node is not reporting, a pair is not on its primary path, or a pause or a move is
+          Change the keys even if a node is not reporting, a pair is on the backup, or a pause or a move is
           active. Changing the keys ends those pauses and moves.
   rollout:
     short_description: rollout.yml

@@ -16,6 +16,7 @@ import pytest
 import seed_share
 from groups import group_of
 from run_summary import Recorder
+from vagus_protocol.path_names import name_overlay
 from vagus_runtime import names
 
 
@@ -45,6 +46,12 @@ gc.set_threshold(50_000)
 def _empty_name_cache() -> None:
     """Give each test its own resolver, so that it cannot see the addresses that an earlier test looked up."""
     names._resolver = names._CachingResolver()
+
+
+@pytest.fixture(autouse=True)
+def _reset_overlay_name() -> None:
+    """Start each test like a new process, which does not know yet whether its fleet uses Tailscale."""
+    name_overlay(tailscale=False)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

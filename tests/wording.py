@@ -80,9 +80,16 @@ USER_REMOVED = "including sessions and tokens"
 # Messages from rollouts and playbooks.
 NO_ROLLOUT = "cannot start a rollout"
 FORCE_NEEDS_REASON = "it requires a reason"
-STANDBY_LOST = "lost its standby"
+STANDBY_LOST = "lost its second path"
 NOTHING_CHANGED = "no host was changed"
 NO_RELEASE = "there is no release in"
 UNKNOWN_VARIABLE = "unknown variable"
 JOINED = "added with a join line"
 BRING_BACK = "Restore the host"
+
+# Words that no text may use for Tailscale or the backup. Identifiers such as a--b/overlay and `overlay` do not match.
+OLD_NETWORK_NAME = (
+    r"""(?i)(?<![\w/.`"#-])(?<!--to )"""
+    r"(overlay|primary|fallback|(?<!on )standby(?! controller| add))"
+    r"(?![\w/-]|\.\w)"
+)

@@ -33,6 +33,7 @@ lazy.postpone_init("pyroute2")
 
 from vagus_agent.config import Config  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
+from vagus_protocol.path_names import OVERLAY, name_overlay  # noqa: E402
 from vagus_protocol.phrases import count  # noqa: E402
 from vagus_runtime.output import handle_output_errors  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
@@ -76,6 +77,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "fall-back":
             return _fall_back(options.config)
         config = load(options.config, files=options.command == "run")
+        name_overlay(tailscale=config.tailscale is not None and config.tailscale.path == OVERLAY)
         if options.command == "run":
             return _run(options.config, config)
         if options.command == "tunnel":
@@ -140,7 +142,7 @@ def _build_parser() -> argparse.ArgumentParser:
     _add_command(actions, "show", "list what vagus has installed, and what is missing", json_option)
     clear = _add_command(actions, "clear", "remove vagus's routes, rules and firewall changes", json_option)
     clear.add_argument(
-        "--overrides-only", action="store_true", help="remove only the routes that move traffic off its primary path"
+        "--overrides-only", action="store_true", help="remove only the routes that keep traffic on the backup"
     )
     check = _add_command(commands, "check-config", "report every error in the settings", shared)
     check.add_argument(

@@ -64,6 +64,7 @@ from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_controller.views.snapshot import EngineSnapshot, summary
 from vagus_protocol import __version__, topics
 from vagus_protocol.messages import Certificate
+from vagus_protocol.path_names import name_overlay
 from vagus_runtime import certificates, logs, memory, threads
 from vagus_runtime.sdnotify import Notifier
 
@@ -136,6 +137,7 @@ class Controller:
     def __init__(self, file: Path, config: Config, fleet_key: bytes) -> None:
         self.config = config
         self._file = file
+        name_overlay(tailscale=config.join is not None and config.join.keep_addresses)
         self._store = HistoryStore(config.store.url, config.store.keep_days, config.store.keep_rows)
         self._archive = Archive(config.store.url, config.history)
         self._meter, self._availability = AvailabilityMeter(), Availability()
@@ -376,6 +378,9 @@ class Controller:
             started = monotonic()
             self._check_clock()
             self._check_certificates(started)
+            # Never change the name back: an agent that has just restarted reports nothing about Tailscale.
+            if self._engine.fleet.overlay_is_tailscale():
+                name_overlay(tailscale=True)
             self._engine.tick(started, self.clock())
             self._archive.collect(self._engine.fleet.nodes, started, self.clock())
             self._availability.add(self.clock(), self._meter.sample(self._engine, started))

@@ -46,7 +46,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         default=0,
         help=f"port of the web page on 127.0.0.1 (default: {DEFAULT_PORT}, or any free port)",
     )
-    parser.add_argument("--once", action="store_true", help="cut the overlay once, print the failover time, and exit")
+    parser.add_argument(
+        "--once", action="store_true", help="cut the simulated Tailscale once, print the failover time, and exit"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the measurements to this file")
     options = parser.parse_args(arguments)
     if options.json is not None and not options.json.parent.is_dir():
@@ -89,7 +91,11 @@ def _run_fleet(fleet: DemoFleet, *, once: bool, json_file: Path | None) -> int:
     _echo(f"Starting vagus {__version__} on this machine, with {nodes} …")
     fleet.start()
     steps = [prompt.DemoStep("fleet is up", time.monotonic() - started_at)]
-    _echo("The node is reporting.\n" if fleet.obstacle else "Every pair of nodes has a working overlay and backup.\n")
+    _echo(
+        "The node is reporting.\n"
+        if fleet.obstacle
+        else "Every pair of nodes is connected by a simulated Tailscale and by a backup.\n"
+    )
     _print_instructions(fleet)
     if once and fleet.networks is not None:
         steps.append(prompt.measure_failover(fleet))

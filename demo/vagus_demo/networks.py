@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 _NEWUSER, _NEWNET = 0x10000000, 0x40000000
 # The first three bytes of each network's addresses. The last byte is the node's number, or `HUB_HOST` for the central
 # namespace, where the broker and the controller run.
-PREFIXES: Final = {"overlay": "100.64.0.", "backup": "10.88.0."}
+PREFIXES: Final = {"tailscale": "100.64.0.", "backup": "10.88.0."}
 SERVICE_PREFIX: Final = "10.99.0."
 HUB_HOST: Final = 254
 

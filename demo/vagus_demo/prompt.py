@@ -10,10 +10,11 @@ from typing import Any, Final, NamedTuple
 
 from vagus_demo.fleet import TIMEOUT_S, DemoFleet
 from vagus_demo.settings import FAILBACK_HOLD_S
+from vagus_protocol.path_names import path_label
 
 HELP: Final = (
-    "  cut [NODE]   silently drop overlay traffic, everywhere or at one node\n"
-    f"  restore      restore the overlay; failback takes {FAILBACK_HOLD_S:.0f} s (60 s outside the demo)\n"
+    "  cut [NODE]   silently drop Tailscale's traffic, everywhere or at one node\n"
+    f"  restore      restore Tailscale; failback takes {FAILBACK_HOLD_S:.0f} s (60 s outside the demo)\n"
     "  load         run busy processes for 40 s to cause a load spike\n"
     "  status       show the fleet's status in one sentence\n"
     "  quit         stop everything and exit\n"
@@ -80,17 +81,17 @@ def cut(fleet: DemoFleet, nodes: Sequence[str]) -> float | None:
     """Cut the overlay at `nodes`. Return the seconds until all their pairs have failed over, or None on timeout."""
     assert fleet.networks is not None
     for node in nodes:
-        fleet.networks.connect("overlay", node, connected=False)
-    echo(f"The overlay dies{'' if len(nodes) > 1 else f' at {nodes[0]}'}.")
+        fleet.networks.connect("tailscale", node, connected=False)
+    echo(f"Tailscale goes down{'' if len(nodes) > 1 else f' at {nodes[0]}'}.")
     return _wait_for_path(fleet, "backup", nodes)
 
 
 def restore(fleet: DemoFleet) -> float | None:
     assert fleet.networks is not None
     for node in fleet.nodes:
-        fleet.networks.connect("overlay", node, connected=True)
-    echo(f"The overlay works again. Traffic returns once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
-    return _wait_for_path(fleet, "overlay", fleet.nodes)
+        fleet.networks.connect("tailscale", node, connected=True)
+    echo(f"Tailscale works again. Traffic returns once it has been stable for {FAILBACK_HOLD_S:.0f} s.")
+    return _wait_for_path(fleet, "tailscale", fleet.nodes)
 
 
 def _wait_for_path(fleet: DemoFleet, path: str, nodes: Sequence[str]) -> float | None:
@@ -102,13 +103,13 @@ def _wait_for_path(fleet: DemoFleet, path: str, nodes: Sequence[str]) -> float |
         for pair in pairs:
             if pair["observed"] == [path, path] and pair["name"] not in moved:
                 moved.add(pair["name"])
-                echo(f"{elapsed_s:6.2f} s  {' ↔ '.join(pair['nodes'])}: traffic on {path}")
+                echo(f"{elapsed_s:6.2f} s  {' ↔ '.join(pair['nodes'])}: traffic on {path_label(path)}")
         if len(moved) == len(pairs):
             return elapsed_s
         time.sleep(0.02)
     for pair in pairs:
         if pair["name"] not in moved:
-            echo(f"{' ↔ '.join(pair['nodes'])} is not on {path}: {pair['status']}, {pair['reason']}")
+            echo(f"{' ↔ '.join(pair['nodes'])} is not on {path_label(path)}: {pair['status']}, {pair['reason']}")
     return None
 
 

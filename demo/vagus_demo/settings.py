@@ -37,7 +37,7 @@ def agent_toml(directory: Path, node: str, nodes: Sequence[str], mqtt_port: int)
 def single_agent_toml(directory: Path, node: str, mqtt_port: int) -> str:
     """Return the agent.toml for a single-node demo, which has no peers to probe and changes no routes."""
     text = _agent_base_toml(directory, node, (), [("127.0.0.1", mqtt_port)])
-    return f'{text}\n[steering]\nenabled = false\n\n[[paths]]\nname = "overlay"\ninterface = "tailscale0"\n'
+    return f'{text}\n[steering]\nenabled = false\n\n[[paths]]\nname = "tailscale"\ninterface = "tailscale0"\n'
 
 
 def _agent_base_toml(directory: Path, node: str, addresses: Sequence[str], brokers: Sequence[tuple[str, int]]) -> str:

@@ -38,7 +38,7 @@ def find(system: LocalSystem, *, controller: bool, everything: bool) -> list[str
         if file.is_file() and "Written by Ansible (role vagus_backup)" in file.read_text(errors="replace"):
             found.append(f"/{file.relative_to(system.root)}, which has the backup's WireGuard KEY")
     if controller:
-        found.append("any other backup or standby file that you made; each has ALL KEYS of the fleet")
+        found.append("any other backup or standby controller file that you made; each has ALL KEYS of the fleet")
     if everything:
         if packages := sorted(set((system.read(f"{ETC}/packages") or "").split())):
             found.append(f"the packages that were installed for vagus: apt-get purge {' '.join(packages)}")

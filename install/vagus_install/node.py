@@ -277,7 +277,7 @@ def _configure_external(run: InstallRun, config: settings.Table, confirm: consen
         yield from consent.run_steps(run, steps, confirm)
     own_routes = outside.routes(config["addresses"])
     if len(config["paths"]) == 1:
-        yield "install Tailscale or another overlay, and add it to [[paths]]: this node has only one path"
+        yield "install Tailscale or another VPN, and add it to [[paths]]: this node has only one path"
     elif own_routes and any(path["interface"] == survey.TAILSCALE_INTERFACE for path in config["paths"]):
         state = survey.tailscale(system)
         if state is None:

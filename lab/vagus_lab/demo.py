@@ -203,7 +203,7 @@ def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
     report.start_section("Start the fleet")
     report.note(
         "Four Pis in Austin, Berlin and Tokyo sit behind home routers, and a VPS runs the controller. "
-        "They talk over an overlay network that stands in for Tailscale. Three Pis run etcd with k3s' timers."
+        "They talk over a network that stands in for Tailscale. Three Pis run etcd with k3s' timers."
     )
     lab.start_broker()
     lab.start_agents()
@@ -225,18 +225,18 @@ def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
         report.check(f"This kernel cannot copy packets ({error}), so the cut will lose some of etcd's.", False)
         return
     report.note(
-        "While the overlay does not answer, the kernel copies packets to the backup. "
+        "While Tailscale does not answer, the kernel copies packets to the backup. "
         "With always_etcd, it copies etcd's packets all the time."
     )
 
 
 def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
-    report.start_section("Cut the overlay under that load")
+    report.start_section("Cut Tailscale under that load")
     _until(lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
     _wait_for_copies(lab)
     before = _baseline(lab, traffic)
     cut = lab.cut("overlay")
-    report.note("The overlay now drops every packet silently. Its interfaces stay up.")
+    report.note("Tailscale now drops every packet silently. Its interfaces stay up.")
     _until(lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _describe_not_on(lab, "backup"))
     moved = time.monotonic()
     report.check(f"All {PAIRS} pairs moved to the backup.", True)
@@ -257,15 +257,15 @@ def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
 
 
 def _restore_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
-    report.start_section("Restore the overlay")
-    report.note(f"vagus waits until the overlay has worked for {FAILBACK_HOLD_S:.0f} s (60 s outside the demo).")
+    report.start_section("Restore Tailscale")
+    report.note(f"vagus waits until Tailscale has worked for {FAILBACK_HOLD_S:.0f} s (60 s outside the demo).")
     before = _baseline(lab, traffic)
     restored = lab.restore("overlay")
     _until(
-        lambda: _all_on(lab, "overlay"), "every pair to return to the overlay", lambda: _describe_not_on(lab, "overlay")
+        lambda: _all_on(lab, "overlay"), "every pair to return to Tailscale", lambda: _describe_not_on(lab, "overlay")
     )
     took_s = time.monotonic() - restored
-    report.check(f"All {PAIRS} pairs returned to the overlay.", True)
+    report.check(f"All {PAIRS} pairs returned to Tailscale.", True)
     _check_traffic(lab, report, traffic, before)
     lost = count_datagrams(traffic.udp, before.at, restored + took_s).lost
     report.note(f"Measured: the ordinary stream lost {_datagrams(lost)}.", took_s, lost=lost)

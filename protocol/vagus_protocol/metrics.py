@@ -246,8 +246,8 @@ METRICS: Final = {
     "jitter": Metric("Jitter", SECONDS),
     "loss": Metric("Loss over 10 s", SHARE),
     # These metrics have one series per peer.
-    "direct": Metric("Time that traffic used the primary path, with a direct connection", SHARE),
-    "relayed": Metric("Time that traffic used the primary path, through a relay", SHARE),
+    "direct": Metric("Time that traffic used the first path, with a direct connection", SHARE),
+    "relayed": Metric("Time that traffic used the first path, through a relay", SHARE),
     "backup": Metric("Time that traffic used a backup network", SHARE),
 }
 

@@ -210,7 +210,7 @@ def test_traffic_moves_and_the_user_is_notified_when_tailscale_fails(user: NewUs
     user.until(lambda: user.devices_between_homes() == {"wg-vagus"})
     tokyo, berlin = (user.hosts[name] for name in HOMES)
     assert tokyo.ping(berlin.service, source=tokyo.service).answered == 3
-    user.wait_for_notification("warning: the overlay is down")
+    user.wait_for_notification("warning: Tailscale is down")
     assert f"{user.link}/incidents/" in user.notifications.read_text()
 
 
@@ -226,7 +226,7 @@ def test_traffic_moves_back_and_the_incident_ends_when_tailscale_returns(user: N
     user.hosts.restore_links()
     user.wait_until_proven()
     user.until(lambda: user.devices_between_homes() == {"tailscale0"})
-    user.wait_for_notification("resolved after [^:]+: the overlay has recovered")
+    user.wait_for_notification("resolved after [^:]+: Tailscale has recovered")
 
 
 def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) -> None:
@@ -242,4 +242,4 @@ def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) 
 
 
 def test_the_cut_was_the_only_incident(user: NewUser) -> None:
-    assert past_incidents(user.hosts["austin"]) == ["the overlay is down across the fleet"]
+    assert past_incidents(user.hosts["austin"]) == ["Tailscale is down across the fleet"]

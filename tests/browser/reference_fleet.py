@@ -36,6 +36,7 @@ from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling
+from vagus_protocol.path_names import name_overlay
 
 Sites = Mapping[str, tuple[str, ...]]
 
@@ -125,6 +126,8 @@ class SimulatedFleet(Faults):
         self, sites: Sites = REFERENCE, *, history_s: float = 0.0, probed: bool = False, **failover: Any
     ) -> None:
         super().__init__()
+        # The simulation has no daemon, which would set this from the reports.
+        name_overlay(tailscale=True)
         self.sites = sites
         self._site_of = {node: site for site, nodes in sites.items() for node in nodes}
         nodes = tuple(self._site_of)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import cache
 
 from browser.reference_fleet import HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
+from vagus_protocol.path_names import name_overlay
 
 _HOUR_S = 3600
 
@@ -89,6 +90,11 @@ SCENES: dict[str, Callable[[], SimulatedFleet]] = {
 
 
 @cache
+def _run_once(scene: Callable[[], SimulatedFleet]) -> SimulatedFleet:
+    return scene()
+
+
 def run_scene(scene: Callable[[], SimulatedFleet]) -> SimulatedFleet:
     """Run a scenario once and cache the result. Tests share it, so they must not modify it."""
-    return scene()
+    name_overlay(tailscale=True)
+    return _run_once(scene)

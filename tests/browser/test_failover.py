@@ -41,13 +41,13 @@ def test_failover_page_hides_pairs_on_their_primary_path_by_default(
     expect(page.locator("#standing")).to_contain_text(f"Check Tailscale on {OSAKA}.")
     table = page.get_by_role("table", name="Path of each pair")
     expect(table.locator("tbody")).to_have_count(4)
-    page.get_by_label("Include pairs on their primary path").check()
+    page.get_by_label("Include pairs that have not moved").check()
     expect(table.locator("tbody")).to_have_count(6)
     row = table.locator("tbody", has_text=f"{OSAKA} ↔ {VPS}")
     expect(row).to_contain_text("home after 60 s of proven overlay")
-    row.get_by_role("button", name="Fail back to overlay").click()
+    row.get_by_role("button", name="Fail back to Tailscale").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("overlay is not known to work")
+    expect(dialog).to_contain_text("Tailscale is not known to work")
     dialog.get_by_role("button", name="Fail back").click()
     expect(dialog).to_be_hidden()
     assert operator.calls == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
@@ -98,7 +98,7 @@ def test_page_shows_the_progress_of_a_staged_move_as_each_stage_ends(
     site.open(page, "/failover")
     progress = page.locator("#progress")
     expect(progress).to_contain_text("Canary 0 of 1 confirmed")
-    expect(progress).to_contain_text(f"{BERLIN} ↔ {LISBON} overlay → backup: testing the new path.")
+    expect(progress).to_contain_text(f"{BERLIN} ↔ {LISBON} Tailscale → backup: testing the new path.")
     canary, rest = plan.stages
     result = replace(canary, steps=(replace(canary.steps[0], state="confirmed"),))
     tried = replace(rest, steps=(replace(rest.steps[0], state="rolled back", reason="no answer over backup"),))
@@ -162,7 +162,7 @@ def test_viewer_sees_failover_state_but_no_action_buttons(page: Page, site: Site
     site.open(page, "/failover")
     expect(page.locator("body")).to_have_attribute("data-role", "viewer")
     expect(page.get_by_role("table", name="Path of each pair")).to_contain_text(f"{OSAKA} ↔ {VPS}")
-    for name in ("Fail back to overlay", "Dry run", "Start drill", "Pause", "Resume"):
+    for name in ("Fail back to Tailscale", "Dry run", "Start drill", "Pause", "Resume"):
         expect(page.locator("main").get_by_role("button", name=name)).to_have_count(0)
     site.open(page, f"/pairs/{BERLIN}--{OSAKA}")
     expect(page.locator("body")).to_have_attribute("data-role", "viewer")

@@ -294,7 +294,7 @@ def test_links_of_a_hundred_nodes_without_sites_are_shown_as_a_matrix_of_nodes(p
     nodes = matrix(page, "Nodes by nodes")
     expect(nodes.locator("a.cell")).to_have_count(4950)
     link = nodes.locator('a[href="/pairs/austin-00--austin-99"]')
-    expect(link).to_have_attribute("aria-label", "austin-00 ↔ austin-99: overlay down; backup up, direct, traffic")
+    expect(link).to_have_attribute("aria-label", "austin-00 ↔ austin-99: Tailscale down; backup up, direct, traffic")
     expect(matrix(page, "Sites by sites")).to_have_count(0)
     expect(page.locator("#links")).to_contain_text("69 more pairs not shown. Filter by node or site.")
     # A changed measurement must not rebuild the matrix, so this element has to stay in the document.
@@ -337,7 +337,7 @@ def test_clicking_a_cell_of_the_site_matrix_shows_the_links_between_the_two_site
     page.get_by_role("button", name=re.compile("^austin and berlin: needs attention, 17 of 289 pairs")).click()
     inner = matrix(page, "Nodes by nodes")
     expect(inner.get_by_role("link")).to_have_count(289)
-    link = inner.get_by_role("link", name="austin-00 ↔ berlin-16: overlay down; backup up, direct, traffic")
+    link = inner.get_by_role("link", name="austin-00 ↔ berlin-16: Tailscale down; backup up, direct, traffic")
     expect(link).to_have_attribute("href", "/pairs/austin-00--berlin-16")
     page.get_by_role("button", name="Show all sites").click()
     expect(inner).to_have_count(0)

@@ -7,9 +7,11 @@ import re
 import pytest
 
 from browser.gallery import capture
-from browser.gallery.site import COLUMNS
+from browser.gallery.site import COLUMNS, GallerySite
 from browser.gallery.situations import SITUATIONS
-from browser.reference_fleet import THREE
+from browser.reference_fleet import THREE, MetricsController
+from vagus_protocol.path_names import name_overlay
+from wording import OLD_NETWORK_NAME
 
 # The situations run on three nodes, to be quick. "bad-day" needs more, and "node-cut" would repeat "three-nodes".
 NAMES = [name for name in SITUATIONS if name not in ("bad-day", "node-cut")]
@@ -19,6 +21,7 @@ FLAWS = {
     "a doubled stop": r"(?<!\.)\.\.(?!\.)",
     "a capitalised name": r"\b(Austin|Berlin|Tokyo)-\d|\bEtcd\b",
     '"dead" instead of "down"': r"\b(is|are|was) dead\b",
+    "an old name of a network": OLD_NETWORK_NAME,
 }
 PROBE_INTERNALS = re.compile(r"burst|overdue|epoch|adopt|reflex|permit|probes lost", re.IGNORECASE)
 
@@ -33,7 +36,7 @@ def flaws(text: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "text", ["up (reflex: down (5 lost))", "goes via overlay ()", "would block a move:.", "Tokyo-1 is up", "it is dead"]
+    "text", ["up (reflex: down (5 lost))", "goes via backup ()", "would block a move:.", "Tokyo-1 is up", "it is dead"]
 )
 def test_each_kind_of_flaw_is_found(text: str) -> None:
     assert len(flaws(text)) == 1
@@ -42,7 +45,23 @@ def test_each_kind_of_flaw_is_found(text: str) -> None:
 def test_move_off_a_lossy_link_is_one_fault() -> None:
     with capture.play(SITUATIONS["lossy"]._replace(sites=THREE)) as site:
         [fault] = site.operator.fleet().faults
-    assert fault.text == "The overlay between berlin-1 and tokyo-1 is degraded; 1 pair moved to the backup"
+    assert fault.text == "Tailscale between berlin-1 and tokyo-1 is degraded; 1 pair moved to the backup"
+
+
+def test_fleet_without_tailscale_is_not_told_about_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MetricsController, "_complete", lambda _self, report: report)
+    situation = SITUATIONS["three-nodes"]
+
+    def story(site: GallerySite) -> None:
+        name_overlay(tailscale=site.fleet.controller.engine.fleet.overlay_is_tailscale())
+        situation.story(site)
+
+    with capture.play(situation._replace(story=story)) as site:
+        for command in ("status", "links", "incidents", "survival"):
+            site.type(command)
+    messages = [f"{sent.title} {sent.text}" for sent in site.fleet.controller.notifications]
+    assert "the overlay" in messages[0]
+    assert not [text for text in (*messages, *dict(site.transcript).values()) if "tailscale" in text.lower()]
 
 
 @pytest.mark.parametrize("name", NAMES)

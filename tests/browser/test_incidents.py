@@ -69,7 +69,7 @@ def test_incident_page_shows_the_cause_and_collapses_the_list_of_consequences(pa
     expect(page.locator("#standing")).to_contain_text("Critical, open for 4")
     expect(page.locator("#standing")).to_contain_text("Moved 3 pairs to backup.")
     cause = page.get_by_role("region", name="Cause")
-    expect(cause.get_by_role("link", name=f"{OSAKA} ↔ {VPS} (overlay)")).to_have_attribute(
+    expect(cause.get_by_role("link", name=f"{OSAKA} ↔ {VPS} (Tailscale)")).to_have_attribute(
         "href", f"/pairs/{OSAKA}--{VPS}"
     )
     expect(cause.get_by_text("Before that, vagus reported “one more failure loses it”.")).to_be_hidden()

@@ -30,7 +30,7 @@ def test_hyperlinks_work_for_nodes_that_are_named_by_their_address(page: Page, r
     expect(page.locator("#known")).not_to_contain_text("Loading…")
     page.locator(f'a[href="/pairs/{PAIR}"]').first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{ADDRESS} ↔ {NAME}")
-    for path in ("overlay", "backup"):
+    for path in ("Tailscale", "backup"):
         page.get_by_role("region", name=path).get_by_text("Measurements").click()
         expect(page.get_by_role("table", name=f"{PAIR} over {path}, both ends")).to_be_visible()
 

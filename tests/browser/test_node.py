@@ -302,7 +302,7 @@ def test_node_page_shows_agent_settings_links_and_services(osaka_page: Page) -> 
         "Applied (epoch 3, generation 12).",
         "Routes and rules match the assignments.",
         "probed every 250 ms while in use",
-        f"{BERLIN} 10.70.0.2, fd70::2 via overlay and backup",
+        f"{BERLIN} 10.70.0.2, fd70::2 via Tailscale and backup",
     ):
         expect(agent).to_contain_text(text)
     links = osaka_page.get_by_role("region", name="Links to peers")
@@ -349,7 +349,7 @@ def test_link_charts_show_the_worst_peers_until_the_user_selects_a_peer(page: Pa
     peer = site.operator.view.nodes[7].name
     page.get_by_label("Links to", exact=True).select_option(peer)
     expect(rows).to_have_count(2)
-    expect(rows.first).to_contain_text(f"{peer} via overlay")
+    expect(rows.first).to_contain_text(f"{peer} via Tailscale")
 
 
 def test_other_nodes_can_be_added_to_charts_for_comparison(osaka_page: Page) -> None:

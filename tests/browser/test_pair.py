@@ -21,14 +21,14 @@ def test_pair_page_shows_each_path_as_seen_from_both_nodes(page: Page, site: Sit
     site.publish("fleet", samples.troubled())
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"{BERLIN} ↔ {OSAKA}")
-    for path in ("overlay", "backup"):
+    for path in ("Tailscale", "backup"):
         ends = page.get_by_role("table", name=f"{BERLIN_OSAKA} over {path}, both ends")
         expect(ends).to_be_hidden()
         page.get_by_role("region", name=path).get_by_text("Measurements").click()
         expect(ends.get_by_role("columnheader", name=f"seen from {BERLIN}")).to_be_visible()
         expect(ends.get_by_role("columnheader", name=f"seen from {OSAKA}")).to_be_visible()
-    expect(page.get_by_role("region", name="overlay").locator(".state-line")).to_contain_text("Down")
-    expect(page.get_by_role("region", name="overlay")).to_contain_text("it speaks of its control connection")
+    expect(page.get_by_role("region", name="Tailscale").locator(".state-line")).to_contain_text("Down")
+    expect(page.get_by_role("region", name="Tailscale")).to_contain_text("it speaks of its control connection")
     expect(page.get_by_role("region", name="backup")).to_contain_text("in use")
     expect(page.locator("#standing")).to_contain_text("On backup")
 
@@ -66,11 +66,11 @@ def test_pair_charts_show_how_long_each_path_carried_the_traffic(page: Page, sit
     charts = page.locator("#charts")
     for title in ("Round trip", "Packet loss", "Path in use"):
         expect(charts).to_contain_text(title)
-    for expected in (f"overlay, from {BERLIN}", f"backup, from {OSAKA}", "on the primary path, direct"):
+    for expected in (f"Tailscale, from {BERLIN}", f"backup, from {OSAKA}", "on Tailscale, direct"):
         expect(charts).to_contain_text(expected)
     expect(charts.locator("canvas")).to_have_count(3)
     lines = page.locator("#ways p")
-    expect(lines.first).to_contain_text("on the primary path for")
+    expect(lines.first).to_contain_text("on Tailscale for")
     for line in lines.all():
         shares = [float(share) for share in re.findall(r"([\d.]+) %", line.inner_text())]
         assert abs(sum(shares) - 100) < 1.5
@@ -97,7 +97,7 @@ def test_switchover_is_sent_only_after_confirmation(page: Page, site: SiteHarnes
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog", name=f"Switch over {BERLIN} ↔ {OSAKA} to backup")
-    expect(dialog).to_contain_text("moves from the overlay to the backup")
+    expect(dialog).to_contain_text("moves from Tailscale to the backup")
     expect(dialog).to_contain_text("until an operator fails it back")
     dialog.get_by_role("button", name="Cancel").click()
     expect(dialog).to_be_hidden()
@@ -150,9 +150,9 @@ def test_dialog_warns_before_returning_traffic_to_a_primary_path_that_may_not_wo
 ) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/pairs/{OSAKA}--{VPS}")
-    page.get_by_role("button", name="Fail back to overlay").click()
+    page.get_by_role("button", name="Fail back to Tailscale").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("overlay is not known to work")
+    expect(dialog).to_contain_text("Tailscale is not known to work")
     dialog.get_by_role("button", name="Fail back").click()
     expect(dialog).to_be_hidden()
     assert operator.calls == [("failback", f"{OSAKA}--{VPS}", "requested on the page")]
@@ -182,7 +182,7 @@ def test_dialogs_warn_about_traffic_that_the_move_would_cut(page, site, operator
 def test_pair_page_says_whether_copies_protect_the_pair(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     site.open(page, f"/pairs/{BERLIN_OSAKA}")
     standing = page.locator("#routing")
-    expect(standing).to_contain_text("Both nodes use the overlay.")
+    expect(standing).to_contain_text("Both nodes use Tailscale.")
     expect(standing).not_to_contain_text("copies")
     ends = (CopyEnd(node=BERLIN, state="ready", rescued=40), CopyEnd(node=OSAKA, state="ready", rescued=6))
     copies = CopiesView(state="ready", text=PROTECTED, rescued=46, ends=ends)

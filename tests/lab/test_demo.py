@@ -86,9 +86,9 @@ def test_user_can_cut_and_restore_the_overlay_at_the_demos_prompt() -> None:
         os.close(master)
         os.close(slave)
     assert demo.returncode == 0, output
-    _, cut, restored = (part.splitlines() for part in re.split("The overlay (?:dies|works)", output))
+    _, cut, restored = (part.splitlines() for part in re.split("Tailscale (?:goes down|works)", output))
     assert len([line for line in cut if line.endswith("traffic on backup") and "austin" in line]) == 2
-    assert len([line for line in restored if line.endswith("traffic on overlay")]) == 3
+    assert len([line for line in restored if line.endswith("traffic on Tailscale")]) == 3
 
 
 def test_demo_runs_offline_and_without_permission_to_create_network_namespaces() -> None:

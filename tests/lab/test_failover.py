@@ -50,7 +50,7 @@ def test_total_overlay_outage_moves_every_pair_and_keeps_connections(lab: Lab) -
         for entry in since.ledger("failover"):
             assert entry["outcome"].startswith(wording.MOVE_DONE), entry
             assert entry["who"] == "vagus"
-            assert entry["reason"] == f"the overlay {wording.WENT_DOWN}"
+            assert entry["reason"] == f"Tailscale {wording.WENT_DOWN}"
             assert "the backup was proven from both ends" in entry["evidence"]
         for name in names:
             assert since.downs(f"{name}/overlay"), f"no agent event for {name}"

@@ -30,6 +30,7 @@ from vagus_lab.harness.hosts import INTERFACE, PathName
 from vagus_lab.harness.services import HTTP_PORT
 
 PAIR = ("pi1", "pi2")
+PATH_NAMES = {"overlay": "Tailscale", "backup": "the backup"}
 NAME = pair_name(*PAIR)
 DESKTOP = ViewportSize(width=1280, height=900)
 TIMEOUT_MS = DEFAULT_TIMEOUT_S * 1000
@@ -152,7 +153,7 @@ def test_page_shows_dead_overlay_and_the_failover(lab: Lab, page: Page, capsys: 
     with capsys.disabled():
         print(f"\na dead overlay is seen {after_verdict_s:.2f} s after its verdict, {after_cut_s:.2f} s after the cut")
     expect(cell(page, "backup")).to_have_attribute("data-carries", "yes")
-    expect(page.locator("#incidents")).to_contain_text("The overlay is down across the fleet")
+    expect(page.locator("#incidents")).to_contain_text("Tailscale is down across the fleet")
     expect(page.locator("#ledger")).to_contain_text("failover")
 
 
@@ -233,22 +234,23 @@ def test_switchover_and_failback_buttons_move_traffic_and_keep_connections(lab: 
     since = HistorySince(lab)
     visit(page, f"{url}/pairs/{NAME}")
     moves: list[tuple[PathName, PathName, str, str, str]] = [
-        ("overlay", "backup", "Switch over to backup", "Switch over", "until an operator fails it back to the overlay"),
-        ("backup", "overlay", "Fail back to overlay", "Fail back", "Automatic failover then covers this pair again"),
+        ("overlay", "backup", "Switch over to backup", "Switch over", "until an operator fails it back to Tailscale"),
+        ("backup", "overlay", "Fail back to Tailscale", "Fail back", "Automatic failover then covers this pair again"),
     ]
     with TcpStream(lab, *PAIR) as tcp, UdpStream(lab, *PAIR, interval_s=0.02) as udp:
         for old_path, new_path, label, action, explanation in moves:
             page.get_by_role("button", name=label).click()
-            dialog = page.get_by_role("dialog", name=f"{action} pi1 ↔ pi2 to {new_path}")
-            expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 moves from the {old_path} to the {new_path}")
+            old, new = PATH_NAMES[old_path], PATH_NAMES[new_path]
+            dialog = page.get_by_role("dialog", name=f"{action} pi1 ↔ pi2 to {new.removeprefix('the ')}")
+            expect(dialog).to_contain_text(f"Traffic between pi1 and pi2 moves from {old} to {new}")
             expect(dialog).to_contain_text(explanation)
             assert both_ends_use(lab, old_path, [PAIR]), "the pair moved before the dialog was confirmed"
             dialog.get_by_label("Reason").fill(f"trying {new_path}")
             confirm(dialog, action)
             until_settled(lab, new_path, [PAIR])
             until_traffic_flows(lab, new_path, tcp, udp)
-            expect(page.locator("#standing")).to_contain_text(f"Traffic between pi1 and pi2 is on the {new_path}")
-            expect(page.locator("#routing")).to_contain_text(f"Both nodes use the {new_path}.")
+            expect(page.locator("#standing")).to_contain_text(f"Traffic between pi1 and pi2 is on {new}")
+            expect(page.locator("#routing")).to_contain_text(f"Both nodes use {new}.")
         assert tcp.alive, tcp.ended()
         assert tcp.connections() == 1
     commands = [
@@ -372,4 +374,4 @@ def test_user_whose_session_expired_returns_to_the_same_page_after_signing_in(la
     expect(page.get_by_role("status")).to_have_text("Your session has expired. Sign in again to continue.")
     sign_in(page, "operator", lab.password)
     expect(page).to_have_url(f"{url}/pairs/{NAME}")
-    expect(page.locator("#routing")).to_contain_text("Both nodes use the overlay.")
+    expect(page.locator("#routing")).to_contain_text("Both nodes use Tailscale.")

@@ -314,7 +314,7 @@ def test_udp_stream_behind_nat_continues_after_a_move(three: FleetWithLan) -> No
                 (lab.cut if cut else lab.restore)("overlay", *PAIR)
                 until(lambda path=path: uses_path(lab, path), lambda path=path: f"on {path}: {describe_state(lab)}")
                 # Any other flow from the LAN gets a NAT entry too, so the number of flushed entries is not fixed.
-                flushed = f"pi1 goes via {path}: "
+                flushed = f"pi1 goes via {'Tailscale' if path == 'overlay' else path}: "
                 until(lambda flushed=flushed: since.events("steering", flushed), since.events)
                 moved = time.monotonic()
                 until(lambda moved=moved: stream.arrivals()[-1].sent > moved, f"the stream continues over {path}")

@@ -190,7 +190,7 @@ def test_unconfirmed_move_is_not_rolled_back_if_the_old_path_is_dead(shared: Lab
     leader.assign("backup", trial=True)
     leader.until("verified")
     until(
-        lambda: all("but the overlay is down" in each.reason for each in leader.verifications() if each),
+        lambda: all("but Tailscale is down" in each.reason for each in leader.verifications() if each),
         "the trial times out",
     )
     assert both_ends_use(shared, "backup", [PAIR])
@@ -233,7 +233,7 @@ def test_agent_publishes_an_event_when_it_rolls_a_move_back(shared: Lab, leader:
             lambda: [
                 message
                 for message in client.received
-                if b"moves back to the overlay: the move was not confirmed" in message.payload
+                if b"moves back to Tailscale: the move was not confirmed" in message.payload
             ],
             lambda: f"the rollback is reported: {client.received}",
         )

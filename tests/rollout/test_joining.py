@@ -271,7 +271,7 @@ def test_traffic_fails_over_and_the_user_is_notified_when_the_overlay_dies(user:
         etcd_cluster.wait_for_quorum(*members)
     assert user.hosts["tokyo"].ping(user.hosts["berlin"].service, source=user.hosts["tokyo"].service).answered == 3
     expect(page.locator("#headline")).to_contain_text("between berlin and tokyo")
-    user.until(lambda: "overlay between berlin and tokyo is down" in user.notifications)
+    user.until(lambda: "Tailscale between berlin and tokyo is down" in user.notifications)
     user.hosts.restore_links()
 
 

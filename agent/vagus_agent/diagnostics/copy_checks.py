@@ -104,8 +104,8 @@ def _reasons(config: Config) -> dict[CopyState, tuple[str, str]]:
             "upgrade the other end. If it is up to date, check copies.enabled there, and look for the kernel's error "
             "in its agent's log",
         ),
-        CopyState.NO_STANDBY: ("no other path is known to work", "repair the standby"),
-        CopyState.METERED: ("every standby path that works is metered", ""),
+        CopyState.NO_STANDBY: ("no other path is known to work", "restore the paths that are down"),
+        CopyState.METERED: ("every other path that works is metered", ""),
     }
 
 

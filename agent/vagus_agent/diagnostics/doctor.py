@@ -58,7 +58,7 @@ from vagus_agent.unprotected import findings as unprotected_findings
 from vagus_agent.uplink.claim_guard import saved_refusals
 from vagus_protocol import claims_text
 from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport
-from vagus_protocol.path_names import path_name
+from vagus_protocol.path_names import path_label, path_name
 from vagus_protocol.phrases import count, join_names
 from vagus_runtime import threads
 
@@ -228,7 +228,7 @@ def check_copies(config: Config, agent: AgentStatus | None) -> Iterator[Finding]
         yield Finding.of("problem" if copy_checks.asks_for_always(config) else "note", obstacle)
         return
     if ready := [peer.peer for peer in copies.peers if peer.state == CopyState.READY]:
-        text = f"packets to {', '.join(ready)} are copied to a standby path while the current path does not answer"
+        text = f"packets to {', '.join(ready)} are copied to another path while the current path does not answer"
         if copies.always_ports:
             text += f"; ports that are always copied: {', '.join(map(str, copies.always_ports))}"
         yield Finding("ok", "copies", text)
@@ -239,7 +239,7 @@ def check_copies(config: Config, agent: AgentStatus | None) -> Iterator[Finding]
 def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Finding]:
     """Check that each peer answers probes over at least two paths: the one in use, and one to fail over to."""
     if agent is None:
-        text = "the agent is not responding, so no standby is proven"
+        text = "the agent is not responding, so the backup is not proven"
         yield Finding("problem", "agent", text, _RESTART_AGENT, "agent-silent")
         return
     peers = {peer.name: peer for peer in config.peers}
@@ -267,7 +267,7 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
     blocked = {path for name, path, _ in agent.blocked if name == peer.name}
     summary = "; ".join(_format_link(link, link.path in blocked) for link in links)
     if sum(link.large_lost_s is None and link.path not in blocked for link in answering) > 1:
-        return Finding("ok", f"peer {peer.name}", f"{peer.name} has a proven standby: {summary}")
+        return Finding("ok", f"peer {peer.name}", f"{peer.name} has a proven second path: {summary}")
     problem = partial(Finding, "problem", f"peer {peer.name}", code="standby-unproven")
     if any(link not in agent.links for link in links):
         return problem(
@@ -275,7 +275,7 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
         )
     if len(links) < 2:
         return problem(f"there is only one path to {peer.name}", "add a second network to [[paths]] on both nodes")
-    text = f"{peer.name} has no proven standby: {summary}"
+    text = f"{peer.name} has no proven second path: {summary}"
     if lossy := [path_name(link.path) for link in answering if link.large_lost_s is not None]:
         remedy = (
             "check that the internet connections of both nodes carry packets of 1360 bytes. Without Tailscale, lower "
@@ -288,7 +288,7 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
 
 def _format_link(link: Link, blocked: bool) -> str:
     if link.state not in ANSWERING_STATES:
-        return f"{link.path} {'never answered' if link.proven_s is None else link.state}"
+        return f"{path_label(link.path)} {'never answered' if link.proven_s is None else link.state}"
     transport = "LAN" if link.transport == Transport.LAN else link.transport
     details = [
         f"{transport} by {link.relayed_by}" if link.relayed_by else transport,
@@ -296,7 +296,7 @@ def _format_link(link: Link, blocked: bool) -> str:
         "TCP ports blocked" if blocked else "",
         f"reply {link.proven_s or 0:.0f} s ago",
     ]
-    return f"{link.path} {link.state} ({', '.join(filter(None, details))})"
+    return f"{path_label(link.path)} {link.state} ({', '.join(filter(None, details))})"
 
 
 def _check_managed_peers(config: Config, facts: HostFacts) -> Iterator[Finding]:
@@ -403,7 +403,7 @@ def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
     )
     if config.steering.enabled and own_member.path and len(observation.members) > 1:
         address = own_member.peer_urls[0]
-        text = f"etcd's peer address {address} is on path {own_member.path} only, and cannot fail over"
+        text = f"etcd's peer address {address} is on {path_name(own_member.path)} only, and cannot fail over"
         return [
             Finding(
                 "problem",

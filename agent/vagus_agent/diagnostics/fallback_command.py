@@ -35,7 +35,7 @@ def run(file: Path, echo: Callable[[str], None]) -> None:
     else:
         steering, tailscale = config.steering, config.tailscale or tailscale
         if not config.paths or config.paths[0].name != tailscale.path:
-            echo("nothing to do, because Tailscale is not the primary path")
+            echo("nothing to do, because Tailscale is not the first path")
             return
         interface = config.paths[0].interface
     asyncio.run(_fall_back(Netlink(steering), partial(_carried_by_tailscale, tailscale, interface), echo))

@@ -30,6 +30,7 @@ from vagus_agent.routing.steering import Steering, SteeringOutcome
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import ControllerPresence, Desired, EventKind, LinkState, Observed
+from vagus_protocol.path_names import path_label
 
 log = logging.getLogger("vagus")
 
@@ -125,7 +126,7 @@ class FailoverDriver:
                 for line in await self._steering.clear(overrides_only=True):
                     log.warning('on_stop = "clear": removed %s', line)
         elif overrides:
-            names = ", ".join(f"{peer} by {path}" for peer, path in overrides.items())
+            names = ", ".join(f"{peer} by {path_label(path)}" for peer, path in overrides.items())
             log.warning('keeping overrides (on_stop = "keep"): %s; vagus-agent routes clear removes them', names)
         await self._saver.finish()
 

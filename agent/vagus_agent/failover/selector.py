@@ -52,7 +52,7 @@ from vagus_protocol.messages import (
     Observed,
     ObservedState,
 )
-from vagus_protocol.path_names import path_name
+from vagus_protocol.path_names import path_label, path_name
 from vagus_runtime.rate_limit import RateLimiter
 
 
@@ -271,7 +271,7 @@ class PathSelector:
                 current_path = installed.get(peer, self._primary_path(peer))
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and current_path != trial.path:
-                    trial.revert(f"{peer} was no longer routed via {trial.path} when the agent started")
+                    trial.revert(f"{peer} was no longer routed via {path_label(trial.path)} when the agent started")
                 if current_path != self._assigned_path(peer) and (
                     peer in installed or state.reflex.get(peer) == current_path
                 ):

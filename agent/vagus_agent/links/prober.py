@@ -36,6 +36,7 @@ from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Stalls, System
+from vagus_protocol.path_names import path_label
 from vagus_protocol.probe import (
     ANSWERS_WIDE,
     ASKS_FOR_BURST,
@@ -667,7 +668,7 @@ class Prober:
         link = verification.link
         if now >= verification.until:
             count = len(verification.sent)
-            missed = f"none of {count} packets on the kernel's route came back via {link.path}"
+            missed = f"none of {count} packets on the kernel's route came back via {path_label(link.path)}"
             self._finish_verification(link, False, verification.error or missed)
             return []
         if not verification.remaining or now < verification.next_send:
@@ -695,11 +696,13 @@ class Prober:
         """
         link = verification.link
         if path != link.path:
-            verification.error = f"packets on the kernel's route went via {path}, not via {link.path}"
+            verification.error = (
+                f"packets on the kernel's route went via {path_label(path)}, not via {path_label(link.path)}"
+            )
             return
         rtt = max(arrived - verification.sent[packet.seq][0] - packet.hold_us / 1e6, 0.0)
         self._finish_verification(
-            link, True, f"packets on the kernel's route came back via {path} in {rtt * 1000:.1f} ms"
+            link, True, f"packets on the kernel's route came back via {path_label(path)} in {rtt * 1000:.1f} ms"
         )
 
     def _finish_verification(self, link: LinkMonitor, ok: bool, reason: str) -> None:

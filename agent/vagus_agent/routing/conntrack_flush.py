@@ -12,6 +12,7 @@ from vagus_agent.kernel.conntrack import ConntrackError
 from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.routing import layout, nat_entries
 from vagus_agent.routing.nat_entries import MovedPeer, MoveTracker
+from vagus_protocol.path_names import path_label
 from vagus_runtime import threads
 
 
@@ -51,7 +52,7 @@ class ConntrackFlush:
                 continue
             for peer, count in flushed.items():
                 subject = "a NAT entry was" if count == 1 else f"{count} NAT entries were"
-                self._notify(f"{peer} goes via {paths[peer]}: {subject} flushed")
+                self._notify(f"{peer} goes via {path_label(paths[peer])}: {subject} flushed")
 
     def _flush(self, paths: Mapping[str, str]) -> Mapping[str, int]:
         moved = [

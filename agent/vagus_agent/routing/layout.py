@@ -28,6 +28,7 @@ from typing import Final
 from vagus_agent.config import Address, Config, Network, PathConfig, Peer, SteeringConfig
 from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY, Route, Rule
 from vagus_agent.overlay.mtu import route_mtus
+from vagus_protocol.path_names import path_label
 
 OVERRIDE_METRIC: Final = 10
 PRIMARY_METRIC: Final = 100
@@ -118,7 +119,9 @@ def wanted_routes(config: Config, interfaces: Mapping[str, int | None], override
         for metric, path in path_metrics:
             if interfaces.get(path.name) is None:
                 label = "override" if metric == OVERRIDE_METRIC else "rung"
-                missing.append(f"no {label} {path.name} to {peer.name}: interface {path.interface} is missing or down")
+                missing.append(
+                    f"no {label} {path_label(path.name)} to {peer.name}: interface {path.interface} is missing or down"
+                )
         for destination in destinations(peer):
             source = own_address(config, destination.version)
             if source is None:

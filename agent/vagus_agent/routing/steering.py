@@ -19,6 +19,7 @@ from vagus_agent.routing.layout import OVERRIDE_METRIC, WantedRoutes
 from vagus_agent.routing.new_address import rules_for_new_address
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
+from vagus_protocol.path_names import path_label
 
 
 @dataclass(frozen=True, slots=True)
@@ -485,7 +486,8 @@ class Steering:
             actual = lookup.error or f"dev {lookup.device}, table {lookup.table}"
             label = layout.format_destination(destination)
             problems = [
-                f"{peer.name} ({label}) should go via {expected or 'no path'}, but the kernel reports: {actual}"
+                f"{peer.name} ({label}) should go via {path_label(expected or 'no path')}, "
+                f"but the kernel reports: {actual}"
             ]
             if lookup.table not in (0, settings.table):
                 rules = shadowing_rules(self._config, await self._kernel.rules(), family)
@@ -497,8 +499,8 @@ class Steering:
         paths = self._config.paths_to(peer)
         if assigned and assigned != paths[0].name and OVERRIDE_METRIC not in path_by_metric:
             return path, [
-                f"{peer.name} is assigned to {assigned}, whose route cannot be installed; it goes via "
-                f"{path or 'no path'}"
+                f"{peer.name} is assigned to {path_label(assigned)}, whose route cannot be installed; it goes via "
+                f"{path_label(path or 'no path')}"
             ]
         return path, []
 
@@ -512,7 +514,7 @@ class Steering:
         if outcome.failed and outcome.failed != self._last.failed:
             self._log.error("steering: %s", outcome.failed)
         if outcome.changed or outcome.paths != self._last.paths:
-            paths = ", ".join(f"{peer} → {path or 'none'}" for peer, path in outcome.paths.items())
+            paths = ", ".join(f"{peer} → {path_label(path or 'none')}" for peer, path in outcome.paths.items())
             self._log.info("%s: %s", reason, paths)
 
 

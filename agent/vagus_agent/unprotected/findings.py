@@ -9,6 +9,7 @@ from vagus_agent.links.obstacle import Obstacle, enable_cluster_setting
 from vagus_agent.routing import layout
 from vagus_protocol.messages import FirewallRule, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
+from vagus_protocol.path_names import path_label
 
 # These findings count as problems, because they stop traffic that the user has asked vagus to move. All other findings
 # are only notes.
@@ -32,7 +33,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             remedy = f"for traffic to other nodes, use SNAT to {own} instead of masquerading (docs/networks.md)"
         case Code.FORWARDING_BLOCKED if finding.rule is not None:
             interface = next((path.interface for path in config.paths if path.name == finding.path), finding.path)
-            text = f"{finding.rule} would drop forwarded traffic of {networks} on {finding.path}"
+            text = f"{finding.rule} would drop forwarded traffic of {networks} on {path_label(finding.path)}"
             remedy = _open_forwarding(finding.rule, interface)
         case Code.FORWARDING_OFF:
             text = f"other nodes route {networks} through this node, but IP forwarding is off"
@@ -71,7 +72,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             remedy = "close it before a drill or switchover"
         case Code.BOUND_SERVICE:
             subject = "services"
-            text = f"the server on port {ports} is bound to the interface of the primary path, so a move cuts it off"
+            text = f"the server on port {ports} is bound to {config.paths[0].interface}, so a move cuts it off"
             remedy = "let it listen on this node's address instead of the interface (in systemd: not BindToDevice=)"
         case Code.BOUND_DNSMASQ:
             subject = "services"
@@ -99,7 +100,7 @@ def _open_forwarding(rule: FirewallRule, interface: str) -> str:
             allow = "prepend allow" if rule.chain.endswith("user-forward") else "allow"
             return f"run `ufw route {allow} in on {interface} && ufw route {allow} out on {interface}`"
         case "firewalld":
-            return f"put {interface} into the same firewalld zone as the primary path's interface"
+            return f"put {interface} into the same firewalld zone as the first path's interface"
         case "iptables":
             tool = "ip6tables" if rule.table.startswith("ip6") else "iptables"
             commands = (f"{tool} -I FORWARD -{direction} {interface} -j ACCEPT" for direction in "io")

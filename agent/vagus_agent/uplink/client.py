@@ -44,6 +44,7 @@ from vagus_protocol import compression, topics
 from vagus_protocol.brokers import AGENT_KEEPALIVE_S, CONNECT_S, RETURN_SOON_S, Rotation
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
+from vagus_protocol.path_names import path_name
 from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
 from vagus_runtime.rate_limit import LogRateLimiter
 
@@ -417,7 +418,7 @@ class Uplink:
                 return index, None
             client.poll(self._timeout(client), self._wake)
             if self._on_dead_path(session.broker):
-                reason, hinted = f"path {session.broker.path} to {session.broker.peer} is down", True
+                reason, hinted = f"{path_name(session.broker.path)} to {session.broker.peer} is down", True
                 break
             if not self._apply_brokers(session.broker):
                 reason = "no longer a broker of this fleet"

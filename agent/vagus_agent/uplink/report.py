@@ -28,6 +28,7 @@ from vagus_protocol.messages import (
     Report,
     System,
 )
+from vagus_protocol.path_names import path_label
 
 # The average rate in bytes per second that reports may use. Reports grow with the size of the fleet. To stay within
 # this rate, a report larger than about 3 kB is sent less often than the default interval.
@@ -219,7 +220,7 @@ def link_event(config: Config, session: str, seq: int, link: LinkMonitor, links:
         session=session,
         seq=seq,
         kind=EventKind.LINK,
-        text=f"{link.path} to {link.peer} is {link.state}: {link.reason}",
+        text=f"{path_label(link.path)} to {link.peer} is {link.state}: {link.reason}",
         peer=link.peer,
         path=link.path,
         links=tuple(links),

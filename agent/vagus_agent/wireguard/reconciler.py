@@ -318,7 +318,7 @@ class TunnelReconciler:
         for endpoint in resolved:
             source = source_for(endpoint.address, mark)
             if source in self._discovery.overlay_sources or not endpoints.is_usable(endpoint.address, host.forbidden):
-                reason = "it is a special address, or inside the overlay, service, pod or backup network"
+                reason = "it is a special address, or inside the network of a path, of the services or of the pods"
                 self._log(
                     logging.WARNING, peer.name, f"endpoint {endpoint}", f"ignored: {reason}; set a public address"
                 )

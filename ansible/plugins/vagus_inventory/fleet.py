@@ -299,7 +299,7 @@ def _check_node(node: InventoryNode) -> Iterator[tuple[str, str]]:
     if host["overlay_interface"] == host["backup_interface"]:
         yield (
             "vagus_backup_interface",
-            f"{host['backup_interface']} is also the overlay's interface: the backup needs a separate one",
+            f"{host['backup_interface']} is also vagus_overlay_interface: the backup needs a separate one",
         )
     if not 1 <= host["backup_port"] <= 65535:
         yield "vagus_backup_port", f"{host['backup_port']} is not a valid port"

@@ -45,6 +45,7 @@ from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_controller.views.guide import Guide
 from vagus_protocol import __version__
+from vagus_protocol.path_names import OVERLAY, OVERLAY_HEADER, path_label
 from vagus_runtime import extras
 from vagus_runtime.settings import ConfigError
 
@@ -159,6 +160,7 @@ async def _add_headers(message: Message, _scope: Scope) -> None:
         headers = MutableScopeHeaders.from_message(message)
         for name, value in _DEFAULT_HEADERS.items():
             headers.setdefault(name, value)
+        headers[OVERLAY_HEADER] = path_label(OVERLAY)
 
 
 async def serve(app: Litestar, http: HttpConfig) -> None:

@@ -139,7 +139,7 @@ def history_routes(
     async def sparklines() -> Sparklines:
         return await asyncio.to_thread(charts.sparklines)
 
-    @get("/availability", summary="How long the overlay was down, and how long traffic was")
+    @get("/availability", summary="How long the first path was down, and how long traffic was")
     async def outages(
         range: Annotated[Literal["24h", "30d"], QueryParameter(description="The time up to now.")] = "24h",
     ) -> AvailabilityView:

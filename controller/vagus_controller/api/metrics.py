@@ -49,7 +49,9 @@ class _FleetCollector(Collector):
         info.add_metric([fleet.fleet, fleet.controller, fleet.version, fleet.mode], 1)
         yield info
         yield _single_gauge("vagus_controller_epoch", "Leadership term", fleet.epoch)
-        yield _single_gauge("vagus_controller_leads", "1 for the leading controller, 0 for a standby", fleet.leads)
+        yield _single_gauge(
+            "vagus_controller_leads", "1 for the leading controller, 0 for a standby controller", fleet.leads
+        )
         yield _single_gauge("vagus_controller_uptime_seconds", "Time since the controller started", fleet.uptime_s)
         yield _single_gauge("vagus_controller_broker_connected", "1 while connected to the broker", bool(fleet.broker))
         yield _single_gauge("vagus_controller_problems", "Number of problems listed by /healthz", self._problems)

@@ -209,7 +209,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
     def quorum() -> QuorumView:
         return operator.snapshot().head.quorum
 
-    @get("/survival", summary="What would remain if the overlay, a host or a site failed now")
+    @get("/survival", summary="What would remain if the first path, a host or a site failed now")
     async def survival() -> SurvivalView:
         return await operator.survival()
 
@@ -254,7 +254,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         name = _pair_name(operator, data.pair)
         return operator.switchover(name, data.path, who=get_actor(request), reason=data.reason, force=data.force)
 
-    @post("/failback", status_code=202, sync_to_thread=False, summary="Fail a pair back to its primary path")
+    @post("/failback", status_code=202, sync_to_thread=False, summary="Fail a pair back to its first path")
     def failback(request: ApiRequest, data: RequestBody[FailbackAsk]) -> LedgerEntry:
         name = _pair_name(operator, data.pair)
         return operator.failback(name, who=get_actor(request), reason=data.reason)

@@ -189,12 +189,12 @@ class Commands:
         full_reason = reason or DEFAULT_REASON
         if not path:
             if current_path == paths[0]:
-                raise _AlreadyOnPath(text.already_on_path(pair, current_path, failback=True))
+                raise _AlreadyOnPath(text.already_on_path(pair, current_path))
             return Decision(
                 kind="failback", pair=pair, path=paths[0], origin="default", reason=full_reason, was=current_path
             )
         if current_path == path:
-            raise _AlreadyOnPath(text.already_on_path(pair, current_path, failback=False))
+            raise _AlreadyOnPath(text.already_on_path(pair, current_path))
         return Decision(
             kind="switchover", pair=pair, path=path, origin="operator", reason=full_reason, was=current_path
         )

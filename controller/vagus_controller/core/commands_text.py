@@ -52,8 +52,8 @@ def not_recommended(pair: Pair, waiting: Decision | None) -> str:
 
 
 def nothing_to_move(path: str, skipped: list[str]) -> str:
-    target = path_name(path) if path else "the primary path"
-    return f"nothing to move to {target}: {'; '.join(limit_lines(skipped, 3)) or 'no pair selected'}"
+    action = f"move to {path_name(path)}" if path else "fail back"
+    return f"nothing to {action}: {'; '.join(limit_lines(skipped, 3)) or 'no pair selected'}"
 
 
 def busy(plan: PlanSummary) -> str:
@@ -76,10 +76,8 @@ def no_such_path(pair: Pair, path: str, paths: Sequence[str]) -> str:
     return f"{path!r} is not a path between {pair[0]} and {pair[1]}; available: {offered}"
 
 
-def already_on_path(pair: Pair, path: str, *, failback: bool) -> str:
-    return "--".join(pair) + (
-        f" is already on its primary path, {path}" if failback else f" is already on {path_name(path)}"
-    )
+def already_on_path(pair: Pair, path: str) -> str:
+    return f"{'--'.join(pair)} is already on {path_name(path)}"
 
 
 def not_moved(pair: Pair, state: StepState, reason: str) -> str:

@@ -14,6 +14,7 @@ import httpx
 import msgspec
 
 from vagus_protocol.json_text import from_json
+from vagus_protocol.path_names import OVERLAY_HEADER, TAILSCALE, name_overlay
 from vagus_runtime import tls
 
 # Request timeout in seconds. It is generous, because the controller's machine may be heavily overloaded.
@@ -74,6 +75,7 @@ class ApiClient:
                 base_url=url,
                 headers={"Authorization": f"Bearer {token}", "X-Vagus-Who": _local_actor()},
                 timeout=timeout_s,
+                event_hooks={"response": [_adopt_overlay_name]},
                 # Ignore proxy settings in the environment, because the controller is on the local network.
                 trust_env=False,
                 # Do not load the CA certificates for plain HTTP. Loading them takes a tenth of a command's run time.
@@ -206,6 +208,10 @@ def _parse_events(lines: Iterator[str]) -> Iterator[ServerSentEvent]:
             data.append(value)
         elif field == "id":
             last_id = value
+
+
+def _adopt_overlay_name(response: httpx.Response) -> None:
+    name_overlay(tailscale=response.headers.get(OVERLAY_HEADER) == TAILSCALE)
 
 
 def _local_actor() -> str:

@@ -32,7 +32,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     "switchover": (
         ("Move one pair to the backup", "switchover berlin--tokyo --to backup"),
         ("See what moving a whole site would do", "switchover --site tokyo --to backup --dry-run"),
-        ("Move every pair back to its primary path", "switchover --fleet --home"),
+        ("Fail back every pair", "switchover --fleet --home"),
     ),
     "failback": (("Move a pair back without waiting", "failback berlin--tokyo"),),
     "drill": (("Test one pair", "drill berlin--tokyo"), ("Test all pairs, one after the other", "drill --fleet")),

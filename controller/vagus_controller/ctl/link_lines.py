@@ -17,6 +17,7 @@ from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line
 from vagus_controller.ctl.tables import duration, percent, transport, worst_measurement
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import FleetView, PairView, PathView
+from vagus_protocol.path_names import path_label
 
 _MAX_NAME_WIDTH: Final = 40
 _MIN_CELL_WIDTH, _MAX_CELL_WIDTH = 13, 28
@@ -58,8 +59,8 @@ def render_links(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
     layout = _fit_layout(fleet.pairs, len(title), width)
     more = f" +{layout.hidden_paths}" if layout.hidden_paths else ""
     names = (
-        *layout.paths[:-1],
-        *(f"{path}{more}" for path in layout.paths[-1:]),
+        *map(path_label, layout.paths[:-1]),
+        *(f"{path_label(path)}{more}" for path in layout.paths[-1:]),
         "status",
         *(("why",) if layout.has_reason else ()),
     )
@@ -149,12 +150,12 @@ def _status_cell(pair: PairView, age: float, symbols: Symbols) -> Text:
     if pair.status == "settled" and pair.cut_off:
         return text(f"{symbols.severity[severity]} cut off", severity)
     if pair.status == "settled" and pair.assigned == primary_path(pair):
-        return text("on primary" if not is_moved(pair) else "failing back")
+        return text(f"on {path_label(pair.assigned)}" if not is_moved(pair) else "failing back")
     label = {
-        "settled": f"on {pair.assigned}",
+        "settled": f"on {path_label(pair.assigned)}",
         "waiting": "waits",
         "recommended": "approve?",
-        "held": f"held on {pair.assigned}",
+        "held": f"held on {path_label(pair.assigned)}",
     }.get(pair.status, pair.status)
     cell = text(f"{symbols.severity[severity]} {label}", severity)
     return cell.append(f" {duration(pair.since_s + age)}")
@@ -167,9 +168,9 @@ def _reason(pair: PairView) -> str:
         return pair.reason
     for path in pair.paths:
         if path.verdict.severity is not Severity.OK:
-            return f"{path.path}: {path.verdict.reason}"
+            return f"{path_label(path.path)}: {path.verdict.reason}"
         if path.unproven:
-            return f"{path.path} is not proven: {path.unproven}"
+            return f"{path_label(path.path)} is not proven: {path.unproven}"
     return ""
 
 

@@ -88,9 +88,10 @@ _USAGE_ERROR: Final = typer.BadParameter.__mro__[1]
 app = typer.Typer(
     name="vagusctl",
     help=(
-        "Show the state of a vagus fleet, and move its traffic between the overlay and the backup.\n\n"
-        "A pair is two nodes, such as berlin--tokyo. Its traffic uses one path: the overlay, which is usually "
-        "Tailscale, or the backup network. A standby path is proven if it has passed recent tests."
+        "Show the state of a vagus fleet, and move its traffic to the backup and back.\n\n"
+        "A pair is two nodes, such as berlin--tokyo. Its traffic uses one path: the first, which is usually "
+        "Tailscale, or the backup network. In arguments, they are named `overlay` and `backup`. "
+        "A path is proven if it has passed recent tests."
     ),
     no_args_is_help=True,
     pretty_exceptions_enable=False,
@@ -385,7 +386,7 @@ def switchover(
             "--to", metavar="PATH", help="The path to move to, such as backup.", autocompletion=_completions.paths
         ),
     ] = "",
-    home: Annotated[bool, typer.Option("--home", help="Move each pair back to its primary path.")] = False,
+    home: Annotated[bool, typer.Option("--home", help="Move each pair back to its first path.")] = False,
     fleet: FleetOption = False,
     site: SiteOption = None,
     node: NodeOption = None,
@@ -473,7 +474,7 @@ def approve(context: typer.Context, pair: PairArgument, reason: Reason = "", jso
 
 @app.command()
 def failback(context: typer.Context, pair: PairArgument, reason: Reason = "", json: Json = False) -> None:
-    """Move a pair's traffic back to its primary path."""
+    """Move a pair's traffic back to its first path."""
     move_warnings.warn(_client(context), "pair", [pair], may_prompt=not json)
     _post_command(context, "/failback", {"pair": pair, "reason": reason}, json)
 

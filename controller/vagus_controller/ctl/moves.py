@@ -12,7 +12,7 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, bullets, explain, print_wrapped, with_stop
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, table
-from vagus_controller.models.phrases import count, path_name, sentence
+from vagus_controller.models.phrases import count, path_label, path_name, sentence
 from vagus_controller.models.records import DrillView, LedgerEntry, PlanView, Severity
 
 # The label and colour for each state of a plan, of one of its moves, or of a pair in a drill.
@@ -55,7 +55,14 @@ def print_plan(console: Console, view: PlanView) -> None:
         *(TableColumn("state"), TableColumn("note", wraps=True)),
     )
     rows = [
-        (str(number) if step is stage.steps[0] else "", step.pair, step.was, step.path, _state(step.state), step.reason)
+        (
+            str(number) if step is stage.steps[0] else "",
+            step.pair,
+            path_label(step.was),
+            path_label(step.path),
+            _state(step.state),
+            step.reason,
+        )
         for number, stage in enumerate(view.stages, 1)
         for step in stage.steps
     ]
@@ -135,7 +142,14 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
     )
     rows = [
         (
-            *(str(drill.id), f"{duration(drill.age_s)} ago", drill.who, pair.pair, pair.path, _state(pair.state)),
+            *(
+                str(drill.id),
+                f"{duration(drill.age_s)} ago",
+                drill.who,
+                pair.pair,
+                path_label(pair.path),
+                _state(pair.state),
+            ),
             *(_format_gap(pair.gap_s), _format_gap(pair.gap_back_s), "" if pair.state == "ok" else pair.reason),
         )
         for drill in views
@@ -150,7 +164,7 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
 def print_drill_state(console: Console, drill: DrillView) -> None:
     passed, total = sum(pair.state == "ok" for pair in drill.pairs), count(len(drill.pairs), "pair")
     if drill.state == "under way":
-        following = "vagus moves each pair to its standby path and back. To follow it, run `vagusctl drills`."
+        following = "vagus moves each pair to the backup and back. To follow it, run `vagusctl drills`."
         explain(console, f"Drill {drill.id} is running, and has tested {passed} of {total}.", Severity.INFO, following)
     elif failed := next((pair for pair in drill.pairs if pair.state != "ok"), None):
         explain(

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.models.phrases import path_name
+from vagus_controller.models.phrases import path_label, path_name
 from vagus_controller.models.records import Severity, worst
 from vagus_controller.models.views import MemberView, NodeView, PairView, PathView, QuorumView, SummaryView
 from vagus_protocol.messages import System
+from vagus_protocol.path_names import TAILSCALE
 
 # The states whose names in the API would puzzle a reader.
 _STATE_LABELS: Final = {
@@ -57,7 +58,7 @@ def pair_summary(pair: PairView) -> SummaryView:
     return SummaryView(
         state="ok" if is_ok else "unknown",
         text=" ".join((where, *problems)),
-        brief=" ".join((pair.assigned, *problems)),
+        brief=" ".join((path_label(pair.assigned), *problems)),
     )
 
 
@@ -68,7 +69,7 @@ def node_severity(node: NodeView) -> Severity:
 def node_label(node: NodeView) -> str:
     """Return the node's condition in a word or two, starting in lower case."""
     if node.label:
-        return node.label[:1].lower() + node.label[1:]
+        return node.label if node.label.startswith(TAILSCALE) else node.label[:1].lower() + node.label[1:]
     severity = node_severity(node)
     return next(state_label(verdict.state) for verdict in node.verdicts if verdict.severity is severity)
 

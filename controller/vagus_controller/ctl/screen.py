@@ -83,7 +83,7 @@ def _title_line(state: WatchState, width: int, now: float, at: float, symbols: S
 
 def _role_label(fleet: FleetView) -> str:
     mode = "monitoring only" if fleet.monitor_only else f"mode {fleet.mode}"
-    return mode if fleet.leads else f"standby: {fleet.standing}"
+    return mode if fleet.leads else f"on standby: {fleet.standing}"
 
 
 # --- summary at the top ----------------------------------------------------------------------------------------------
@@ -238,8 +238,7 @@ def _ages(since: Mapping[str, float], now: float) -> dict[str, float]:
 
 def _entry_lines(entries: Sequence[TimelineEntry], room: int, width: int, at: float, symbols: Symbols) -> list[Text]:
     legend = (
-        f"{symbols.traffic} traffic  {symbols.one_way} from one end  "
-        f"{symbols.proven} standby proven  {symbols.unproven} not"
+        f"{symbols.traffic} traffic  {symbols.one_way} from one end  {symbols.proven} proven  {symbols.unproven} not"
     )
     title = header_row(("EVENTS AND DECISIONS", legend), (max(width - len(legend) - GAP, min(width, 20)), len(legend)))
     if not entries:

@@ -15,7 +15,7 @@ from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.ratings import path_severity, state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.models import durations
-from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, rescued_packets
+from vagus_controller.models.phrases import count, join_limited, limit_lines, path_label, path_name, rescued_packets
 from vagus_controller.models.records import (
     LedgerEntry,
     Severity,
@@ -154,7 +154,7 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
     is_measured = state_label(path.verdict.state) not in ("down", "unknown")
     return (
         pair.name if path is pair.paths[0] else "",
-        f"{path.path} (metered)" if path.metered else path.path,
+        f"{path_label(path.path)} (metered)" if path.metered else path_label(path.path),
         text(state_label(path.verdict.state), path_severity(pair, path)),
         _role(pair, path),
         transport(path) or ABSENT,
@@ -170,7 +170,7 @@ def _role(pair: PairView, path: PathView) -> Text:
         return text("in use" if senders == 2 else "used by one end")
     if path.proven:
         is_lossy = path.verdict.state in ("degraded", "one-way-loss")
-        return text("usable but lossy", Severity.WARNING) if is_lossy else text("proven standby")
+        return text("usable but lossy", Severity.WARNING) if is_lossy else text("ready")
     return text("not usable" if state_label(path.verdict.state) == "down" else "not proven", Severity.WARNING)
 
 

@@ -31,8 +31,10 @@ def add_commands(commands: Any, shared: argparse.ArgumentParser) -> None:
     ssh_group = keys.add_mutually_exclusive_group()
     ssh_group.add_argument("--ssh-user", default="root", metavar="USER", help="root, or a user with passwordless sudo")
     ssh_group.add_argument("--no-ssh", action="store_true", help="only write each node's file, for you to copy")
-    keys.add_argument("--skip", action="append", default=[], metavar="NODE", help="leave this node or standby out")
-    keys.add_argument("--force", action="store_true", help="also while traffic is off primary, or failover is paused")
+    keys.add_argument(
+        "--skip", action="append", default=[], metavar="NODE", help="leave this node or standby controller out"
+    )
+    keys.add_argument("--force", action="store_true", help="also while traffic is on the backup, or failover is paused")
     keys.add_argument("--receive", action="store_true", help=argparse.SUPPRESS)
 
     standby = commands.add_parser("standby", help="add or remove a second controller with its own broker")

@@ -152,7 +152,7 @@ def _require_idle_fleet(config: Config) -> None:
         raise Refused(f"nothing was changed: {refused}. To change the keys anyway, add --force") from None
     moved = [pair.name for pair in fleet.pairs if pair.paths and pair.assigned != pair.paths[0].path]
     if moved or fleet.pauses:
-        reason = f"{', '.join(moved)} is off primary" if moved else "failover is paused"
+        reason = f"{', '.join(moved)} is on the backup" if moved else "failover is paused"
         raise Refused(f"nothing was changed: {reason}. Wait until that is over, or add --force")
 
 

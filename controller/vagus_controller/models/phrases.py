@@ -8,6 +8,8 @@ from typing import Final
 
 from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import Relay
+from vagus_protocol.path_names import TAILSCALE
+from vagus_protocol.path_names import path_label as path_label
 from vagus_protocol.path_names import path_name as path_name
 from vagus_protocol.phrases import count as count
 from vagus_protocol.phrases import join_and as join_and
@@ -47,8 +49,11 @@ def pair_name(pair: Iterable[str]) -> str:
     return " ↔ ".join(pair)
 
 
-def path_of(path: str, place: str) -> str:
-    """Name the path of a node or site. "The backup of tokyo" would read like a copy of tokyo's data."""
+def path_of(path: str, place: str, scope: str) -> str:
+    """Name the path of a node, site or pair. "The backup of tokyo" would read like a copy of tokyo's data."""
+    if path_name(path) == TAILSCALE:
+        preposition = {"node": "on", "site": "at"}.get(scope, "for")
+        return f"{TAILSCALE} {preposition} {place}"
     return f"{path_name(path)}{' path' if path == 'backup' else ''} of {place}"
 
 

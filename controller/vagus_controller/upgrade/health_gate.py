@@ -175,7 +175,9 @@ def _worse_pairs(baseline: dict[str, Any], pairs: dict[str, Any]) -> list[str]:
                 problems.append(f"{name} no longer has path {path}")
             elif not paths[path]["proven"]:
                 subject = (
-                    f"{path} carries {name}, and" if path == pair["assigned"] else f"{name} lost its standby: {path}"
+                    f"{path} carries {name}, and"
+                    if path == pair["assigned"]
+                    else f"{name} lost its second path: {path}"
                 )
                 problems.append(f"{subject} is {paths[path]['verdict']['state']}: {paths[path]['unproven']}")
     return problems

@@ -7,7 +7,7 @@ from typing import Final
 from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
-PROTECTED: Final = "Packet copies are on: if the path in use fails, packets also take the standby path."
+PROTECTED: Final = "Packet copies are on: if the path in use fails, packets also take another path."
 RECOMMEND_MODE: Final = 'they work only with `failover.mode = "auto"`'
 PAUSED: Final = "they need automatic failover, which is paused"
 IN_WINDOW: Final = "a maintenance window is active"
@@ -18,7 +18,7 @@ _REASONS: Final[dict[str, str]] = {
     "old-agent": "the agent on {node} is older than release 0.4",
     CopySupport.OFF: "copies.enabled or steering.enabled is false on {node}",
     CopySupport.UNAVAILABLE: "the kernel of {node} refused the rules{error}. Run `sudo vagus-agent doctor` there",
-    CopyState.NO_STANDBY: "{node} has no working standby path to {peer}",
+    CopyState.NO_STANDBY: "{node} has no other working path to {peer}",
     CopyState.METERED: "every other working path from {node} to {peer} is metered",
     CopyState.PEER_UNSUPPORTED: "{node} has not heard from {peer} that it accepts copies",
 }

@@ -211,7 +211,7 @@ def link(
     elif scope == "pair" and len(targets) == 1:
         cause = f"{phrases.path_name(path)} between {targets[0].replace('--', ' and ')} {problem}"
     else:
-        cause = f"{phrases.path_of(path, place)} {problem}"
+        cause = f"{phrases.path_of(path, place, scope)} {problem}"
     cause = _capitalize(cause)
     if lockouts:
         cause += f", because {join_names([what_happened(each) for each in lockouts])}"
@@ -242,12 +242,21 @@ def link(
     if moved:
         calm = not (traffic.unproven or lockouts)
         advice = f"{advice_text.NOT_URGENT * calm} {check} {_failback(traffic, path)}".lstrip()
-        return _with_lost(FaultText(cause, advice, ", ".join(moved), f"On {next(iter(traffic.moved))}"), traffic)
+        return _with_lost(
+            FaultText(cause, advice, ", ".join(moved), f"On {phrases.path_label(next(iter(traffic.moved)))}"), traffic
+        )
     if state not in _LINK:
-        return FaultText(cause, check, label=f"Check {path}")
+        return FaultText(cause, check, label=f"Check {phrases.path_label(path)}")
     exposed = "this pair has" if pairs == 1 else f"{pairs} pairs have"
     outcome = f"traffic still flows, but {exposed} no path to fail over to"
-    return FaultText(cause, check, outcome, f"{_capitalize(path)} down" if state == Condition.DOWN else f"Check {path}")
+    return FaultText(
+        cause,
+        check,
+        outcome,
+        f"{_capitalize(phrases.path_label(path))} down"
+        if state == Condition.DOWN
+        else f"Check {phrases.path_label(path)}",
+    )
 
 
 def _with_lost(fault: FaultText, traffic: TrafficSummary) -> FaultText:
@@ -295,7 +304,7 @@ def on_backup(
         f"The traffic of {_place(scope, targets)} is on {phrases.path_name(path)}",
         f"{advice_text.NO_ACTION * is_calm} {_failback(traffic, primary)}".lstrip(),
         f"{phrases.path_name(primary)} is working now" if primary_is_up and traffic.failback != "operator" else "",
-        label=f"On {path}",
+        label=f"On {phrases.path_label(path)}",
     )
     return _with_lost(fault, traffic)
 

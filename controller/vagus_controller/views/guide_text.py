@@ -38,7 +38,7 @@ STEPS: Final = (
     GuideStep(
         code="survival",
         title="Would it survive?",
-        text="See what would keep working if the overlay, a node or a site failed now.",
+        text="See what would keep working if a network, a node or a site failed now.",
         command="vagusctl survival",
         page="/survival",
     ),

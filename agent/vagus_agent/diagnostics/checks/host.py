@@ -18,6 +18,7 @@ from vagus_agent.diagnostics.model import (
 )
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.routing import layout
+from vagus_protocol.path_names import path_label
 
 # The smallest MTU that IPv6 allows, and also Tailscale's MTU. Connections that began over Tailscale keep sending
 # packets of this size after a move, so the backup must be able to carry them.
@@ -63,7 +64,7 @@ def check_network_overlap(config: Config, path: PathConfig, facts: HostFacts) ->
         return
     podman = facts.podman_network
     for own in path.networks:
-        overlaps = f"the network {own} of {path.name} overlaps"
+        overlaps = f"the network {own} of {path_label(path.name)} overlaps"
         if podman is not None and podman.overlaps(own):
             text = f"{overlaps} Podman's default network {podman}, so containers may get no network"
             remedy = "set default_subnet under [network] in /etc/containers/containers.conf to a free network"

@@ -32,23 +32,23 @@ argument_specs:
       vagus_overlay_interface:
         type: str
         default: tailscale0
-        description: The overlay's interface.
+        description: The interface of Tailscale, or of the network that you use in its place.
       vagus_overlay_networks:
         type: list
         elements: str
         default: [100.64.0.0/10, "fd7a:115c:a1e0::/48"]
-        description: The overlay's networks.
+        description: The address ranges of that network.
       vagus_overlay_addresses:
         type: list
         elements: str
         default: []
         description: >-
-          The node's overlay addresses. Set them only on the broker's host. Other nodes try them if the broker's other
+          The node's addresses on that network. Set them only on the broker's host. Other nodes try them if the broker's other
           addresses do not answer.
       vagus_tailscale:
         type: bool
         default: true
-        description: Whether the overlay is Tailscale.
+        description: Whether that network is Tailscale.
       vagus_tailscale_manage:
         type: bool
         default: false
@@ -73,7 +73,7 @@ argument_specs:
       vagus_copies:
         type: bool
         default: true
-        description: Set to false to turn off `copies.enabled`, which copies packets to a standby path while the current path does not answer.
+        description: Set to false to turn off `copies.enabled`, which copies packets to the backup while the current path does not answer.
       vagus_copies_always_ports:
         type: list
         elements: int

@@ -9,7 +9,7 @@ argument_specs:
         elements: str
         default: []
         description: >-
-          Public addresses or names of the broker. If it is also a node, its backup and overlay addresses are added
+          Public addresses or names of the broker. If it is also a node, its backup and Tailscale addresses are added
           automatically.
       vagus_broker_port:
         type: int

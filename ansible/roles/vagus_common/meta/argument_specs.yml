@@ -13,7 +13,7 @@ argument_specs:
         default: false
         description: >-
           Only monitor: change no route, firewall rule or interface, and ignore the backup's variables. The service
-          addresses must be the nodes' overlay addresses.
+          addresses must be the nodes' Tailscale addresses.
       vagus_release_dir:
         type: path
         required: true

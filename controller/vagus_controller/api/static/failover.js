@@ -11,7 +11,7 @@ import { aboutFleet, foldedLedger, merged } from './history.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
 import { actualPath, matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
-import { primaryLabel } from './pathlabels.js';
+import { pathLabel, primaryLabel } from './pathlabels.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
 import { page } from './shell.js';
@@ -85,7 +85,7 @@ const assignments = new Table(place('assignments'), {
         return h('span.status-line', {}, icon(shape, severity, 14), words);
       },
     },
-    { title: 'Path that vagus chose', value: (pair) => pair.assigned, cell: (pair) => text(pair.assigned) },
+    { title: 'Path that vagus chose', value: (pair) => pair.assigned, cell: (pair) => text(pathLabel(pair.assigned)) },
     { title: 'Path in use', cell: (pair) => actualPath(store.fleet, pair) },
     { title: 'Last move', value: (pair) => pair.since_s, cell: lastMove },
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
@@ -158,7 +158,7 @@ const forms = ['move', 'drill', 'pause'].map(place);
 
 function drawPaths(fleet) {
   const paths = [...new Set(fleet.pairs.flatMap((pair) => pair.paths.map((path) => path.path)))];
-  choices(place('move').elements.path, [...paths.map((path) => [path, path]), ['', 'each pair’s primary path']], 1);
+  choices(place('move').elements.path, [...paths.map((path) => [path, pathLabel(path)]), ['', 'each pair’s first path']], 1);
 }
 
 place('move').addEventListener('submit', async (event) => {
@@ -193,7 +193,7 @@ function carryOut(plan, wanted) {
       ...(wanted.force ? ['This includes paths that are not proven, so traffic may be lost.'] : []),
     ],
     warn: wanted.force,
-    confirm: wanted.path ? `Move ${plural(count, 'pair')} to ${wanted.path}` : `Fail back ${plural(count, 'pair')}`,
+    confirm: wanted.path ? `Move ${plural(count, 'pair')} to ${pathLabel(wanted.path)}` : `Fail back ${plural(count, 'pair')}`,
     async act() {
       await api.plan({ ...wanted, dry_run: false });
       forget();
@@ -213,7 +213,7 @@ place('drill').addEventListener('submit', (event) => {
     title: `Drill ${scope === 'pair' ? target.replace('--', ' ↔ ') : where({ scope, target })}`,
     consequence: [
       'One pair at a time moves to the backup for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
-      'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
+      `The drill stops at the first problem, with traffic back on ${primaryLabel()}. It starts only in a healthy fleet.`,
       ...moveWarnings(pairs),
     ],
     confirm: 'Start the drill',

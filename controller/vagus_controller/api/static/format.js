@@ -1,5 +1,7 @@
 // Numbers and words for people. An absent value is a dash, never a zero.
 
+import { pathLabel } from './pathlabels.js';
+
 export const ABSENT = '—';
 
 const absent = (value) => value === null || value === undefined || Number.isNaN(value);
@@ -81,10 +83,10 @@ export function plural(count, one, many = `${one}s`) {
   return `${count} ${count === 1 ? one : many}`;
 }
 
-// A subject as people read it: "a--b/overlay" → "a ↔ b (overlay)".
+// A subject as people read it: "a--b/overlay" → "a ↔ b (Tailscale)".
 export function subjectWords(subject) {
   const [name, path] = subject.split('/');
-  return name.includes('--') ? `${name.replace('--', ' ↔ ')}${path ? ` (${path})` : ''}` : subject;
+  return name.includes('--') ? `${name.replace('--', ' ↔ ')}${path ? ` (${pathLabel(path)})` : ''}` : subject;
 }
 
 // Words that keep their case at the start of a sentence.
@@ -105,11 +107,6 @@ export function sentence(words, subject = '') {
 // "a", "a and b", "a, b and c".
 export function joinAnd(parts) {
   return parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : (parts[0] ?? '');
-}
-
-// "the overlay", "the backup", or "path lte" for a path that the user named.
-export function pathName(path) {
-  return path === 'overlay' || path === 'backup' ? `the ${path}` : `path ${path}`;
 }
 
 // A reason that ends like a sentence, whatever the detector wrote.

@@ -270,7 +270,7 @@ function nodeMatrix(pairs, [one, other]) {
   if (!cells.size || lines.size * columns.size > MOST_CELLS) return null;
   return matrix({
     key: 'nodes',
-    caption: `Each cell shows the paths of one pair ${one === other ? `within ${one}` : `between ${one} and ${other}`}, primary first. A frame marks the path in use, and a diamond marks a relayed path.`,
+    caption: `Each cell shows the paths of one pair ${one === other ? `within ${one}` : `between ${one} and ${other}`}, ${primaryLabel()} first. A frame marks the path in use, and a diamond marks a relayed path.`,
     label: 'Nodes by nodes',
     dense: columns.size > 6,
     lines: [...lines].sort(),
@@ -283,7 +283,7 @@ function nodeMatrix(pairs, [one, other]) {
 }
 
 function pairLink(pair) {
-  const states = pair.paths.map((path) => `${path.path} ${path.verdict.state}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
+  const states = pair.paths.map((path) => `${pathLabel(path.path)} ${path.verdict.state}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
   const label = `${pair.nodes.join(' ↔ ')}: ${states.join('; ')}`;
   return h(
     `a.cell.${pair.severity}`,

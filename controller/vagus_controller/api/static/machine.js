@@ -4,6 +4,7 @@ import { since } from './ages.js';
 import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, duration, joinAnd, known, number, plural, sentence, share, text } from './format.js';
 import { reading, SENSORS } from './metrics.js';
+import { pathLabel } from './pathlabels.js';
 
 const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
 const none = (words) => h('p.empty', {}, words);
@@ -101,11 +102,11 @@ export function agentBody(node, agent) {
     ]),
     h('h3', {}, 'Assignments'),
     steering ? assignments(node, steering) : none('The agent has not reported its assignments yet.'),
-    h('h3', {}, 'Paths, primary first'),
-    h('ol.list', {}, agent.paths.map((path) => h('li', { 'data-key': path.name }, h('span.grow', {}, h('strong', {}, path.name), path.metered ? ' metered' : ''), h('span.muted', {}, `probed every ${duration(path.idle_interval_s)} while in use`)))),
+    h('h3', {}, 'Paths, in order of preference'),
+    h('ol.list', {}, agent.paths.map((path) => h('li', { 'data-key': path.name }, h('span.grow', {}, h('strong', {}, pathLabel(path.name)), path.metered ? ' metered' : ''), h('span.muted', {}, `probed every ${duration(path.idle_interval_s)} while in use`)))),
     h('h3', {}, plural(agent.peers.length, 'peer')),
     agent.peers.length
-      ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, peer.name), ` ${[...peer.addresses, ...peer.prefixes].join(', ')} via ${joinAnd(peer.paths)}`))))
+      ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, peer.name), ` ${[...peer.addresses, ...peer.prefixes].join(', ')} via ${joinAnd(peer.paths.map(pathLabel))}`))))
       : none('No peers are configured.'),
   ];
 }

@@ -4,9 +4,10 @@ import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
 import { isGone } from './faults.js';
-import { closed, pathName, sentence } from './format.js';
+import { closed, sentence } from './format.js';
 import { moveWarnings } from './movewarnings.js';
 import { allPathsDown, home, notProven, pairUrl, summaryOf } from './pairs.js';
+import { pathLabel, pathName, primaryLabel } from './pathlabels.js';
 import { covering } from './pauses.js';
 import { named, store } from './store.js';
 import { toast } from './toast.js';
@@ -19,8 +20,8 @@ export function moveButtons(pair) {
   if (pair.status === 'recommended' && pair.paths.length === 2) return [approve];
   const buttons = pair.paths
     .filter((path) => path.path !== pair.assigned && path.path !== home(pair))
-    .map((path) => button(pair, path.path, `Switch over to ${path.path}`));
-  if (pair.assigned !== home(pair)) buttons.push(button(pair, home(pair), `Fail back to ${home(pair)}`));
+    .map((path) => button(pair, path.path, `Switch over to ${pathLabel(path.path)}`));
+  if (pair.assigned !== home(pair)) buttons.push(button(pair, home(pair), `Fail back to ${pathLabel(home(pair))}`));
   if (pair.status === 'recommended') buttons.unshift(approve);
   return buttons;
 }
@@ -76,7 +77,7 @@ export function askDrill(name) {
     title: `Drill ${pair.nodes.join(' ↔ ')}`,
     consequence: [
       'This pair moves to the backup for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
-      'The drill stops at the first problem, with traffic back on its primary path. It starts only in a healthy fleet.',
+      `The drill stops at the first problem, with traffic back on ${primaryLabel()}. It starts only in a healthy fleet.`,
       ...moveWarnings([pair]),
     ],
     reason: true,
@@ -117,15 +118,15 @@ export function askMove(name, to) {
   ];
   if (target && !target.proven) consequence.push(`${notProven(target)} Traffic may be lost.`);
   ask({
-    title: back ? `Fail back ${a} ↔ ${b} to ${to}` : `Switch over ${a} ↔ ${b} to ${to}`,
+    title: back ? `Fail back ${a} ↔ ${b} to ${pathLabel(to)}` : `Switch over ${a} ↔ ${b} to ${pathLabel(to)}`,
     consequence,
     warn: target && !target.proven,
     reason: true,
-    force: !back && target && !target.proven ? `Switch over although ${to} is not proven` : '',
+    force: !back && target && !target.proven ? `Switch over although ${pathLabel(to)} is not proven` : '',
     confirm: back ? 'Fail back' : 'Switch over',
     async act({ reason, force }) {
       await (back ? api.failback(name, reason) : api.switchover(name, to, reason, force));
-      toast(`${back ? 'Failback' : 'Switchover'} of ${a} ↔ ${b} to ${to} has started.`);
+      toast(`${back ? 'Failback' : 'Switchover'} of ${a} ↔ ${b} to ${pathLabel(to)} has started.`);
     },
   });
 }

@@ -4,6 +4,7 @@ import { Chart, extent } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { bytes, celsius, duration, number, share } from './format.js';
 import { reading, SENSORS } from './metrics.js';
+import { pathLabel } from './pathlabels.js';
 
 // Up to so many peers are drawn in one chart, and of so many all figures are asked for.
 const MOST_PEERS = 4;
@@ -147,7 +148,7 @@ export class NodeCharts {
     for (const [title, metric] of [['Round trip, by link', 'rtt'], ['Loss, by link', 'loss']]) {
       const series = links
         .filter((link) => link.metric === metric && chosen.includes(link.peer))
-        .map((link) => ({ ...link, name: `${link.peer} via ${link.path}`, colour: chosen.indexOf(link.peer), dash: paths.indexOf(link.path) }))
+        .map((link) => ({ ...link, name: `${link.peer} via ${pathLabel(link.path)}`, colour: chosen.indexOf(link.peer), dash: paths.indexOf(link.path) }))
         .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
       this.#charts.get(title).show({ ...common, series });
     }

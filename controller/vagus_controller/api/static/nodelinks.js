@@ -1,10 +1,10 @@
 // The links of a node: each peer, the path that its traffic takes, what was wanted, and every path's state.
 
 import { h, icon, withCode } from './dom.js';
-import { ABSENT, closed, duration, pathName, rank, sentence, share, stateLabel } from './format.js';
+import { ABSENT, closed, duration, rank, sentence, share, stateLabel } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl, roundTrip, standing } from './pairs.js';
-import { pathLabel } from './pathlabels.js';
+import { pathLabel, pathName } from './pathlabels.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;

@@ -4,11 +4,12 @@ import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
-import { ABSENT, closed, duration, pathName, plural, sentence, share, text } from './format.js';
+import { ABSENT, closed, duration, plural, sentence, share, text } from './format.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
 import { actualPath, figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, standingAge, stateAge, summaryOf } from './pairs.js';
+import { pathLabel, pathName } from './pathlabels.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
@@ -135,11 +136,11 @@ function pathCard(pair, path) {
   const proof = evidence(path.verdict);
   return h(
     'section.card.path-card',
-    { 'data-key': path.path, 'aria-label': path.path, 'data-carries': carriers.length ? 'yes' : 'no' },
+    { 'data-key': path.path, 'aria-label': pathLabel(path.path), 'data-carries': carriers.length ? 'yes' : 'no' },
     h(
       'div.card-head',
       {},
-      h('h2', {}, path.path),
+      h('h2', {}, pathLabel(path.path)),
       carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`),
     ),
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(stateAge(path), pair.heard))),
@@ -152,7 +153,7 @@ function pathCard(pair, path) {
       h('summary', {}, 'Measurements'),
       h(
         'table.ends',
-        { role: 'table', 'aria-label': `${pair.name} over ${path.path}, both ends` },
+        { role: 'table', 'aria-label': `${pair.name} over ${pathLabel(path.path)}, both ends` },
         h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${end.node}`)))),
         h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair, end.severity) : title === 'State' ? 'no report' : ABSENT))))),
       ),

@@ -3,11 +3,12 @@
 import { Chart } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { duration, joinAnd, share } from './format.js';
+import { pathLabel, primaryLabel } from './pathlabels.js';
 
 const NONE = 'This pair was not measured in this period.';
-const WAYS = [
-  ['direct', 'share of time on the primary path, direct'],
-  ['relayed', 'share of time on the primary path, relayed'],
+const wayLabels = () => [
+  ['direct', `share of time on ${primaryLabel()}, direct`],
+  ['relayed', `share of time on ${primaryLabel()}, relayed`],
   ['backup', 'share of time on the backup'],
 ];
 
@@ -38,13 +39,13 @@ export class PairCharts {
     for (const [chart, metric] of [[this.rtt, 'rtt'], [this.loss, 'loss']]) {
       const links = [...data.columns.values()].filter((column) => column.metric === metric);
       const series = links
-        .map((link) => ({ ...link, name: `${link.path}, from ${link.node}`, colour: Math.max(paths.indexOf(link.path), 0), dash: pair.nodes.indexOf(link.node) }))
+        .map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${link.node}`, colour: Math.max(paths.indexOf(link.path), 0), dash: pair.nodes.indexOf(link.node) }))
         .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
       chart.show({ ...common, series });
     }
     // Both ends nearly always agree: the first one's is drawn, the shares below are of each.
     const way = (name) => data.columns.get(`way ${pair.nodes[0]} ${name}`);
-    const series = WAYS.filter(([name]) => way(name)?.mean?.some((value) => value !== null)).map(([name, words], at) => ({ mean: way(name).mean, name: words, colour: at, dash: 0 }));
+    const series = wayLabels().filter(([name]) => way(name)?.mean?.some((value) => value !== null)).map(([name, words], at) => ({ mean: way(name).mean, name: words, colour: at, dash: 0 }));
     this.way.show({ ...common, series });
     this.#drawShares(pair, data);
   }
@@ -56,12 +57,11 @@ export class PairCharts {
   }
 }
 
-const PLACES = { __proto__: null, direct: 'on the primary path', relayed: 'relayed on the primary path', backup: 'on the backup' };
-
 function describeShares(node, data) {
-  const shares = WAYS.map(([way]) => [way, mean(data.columns.get(`way ${node} ${way}`)?.mean)]).filter(([, value]) => value > 0);
+  const shares = wayLabels().map(([way]) => [way, mean(data.columns.get(`way ${node} ${way}`)?.mean)]).filter(([, value]) => value > 0);
   if (!shares.length) return 'was not recorded in this period.';
-  return `was ${joinAnd(shares.map(([way, value]) => `${PLACES[way]} for ${share(value)}`))} of this period.`;
+  const places = { __proto__: null, direct: `on ${primaryLabel()}`, relayed: `relayed on ${primaryLabel()}`, backup: 'on the backup' };
+  return `was ${joinAnd(shares.map(([way, value]) => `${places[way]} for ${share(value)}`))} of this period.`;
 }
 
 // Of what is known, null when nothing is.

@@ -1,7 +1,7 @@
 // What there is to say of a pair of nodes, from its view; see views.py.
 
-import { ago, closed, duration, pathName, rank, sentence, stateLabel } from './format.js';
-import { pathLabel } from './pathlabels.js';
+import { ago, closed, duration, rank, sentence, stateLabel } from './format.js';
+import { pathLabel, pathName } from './pathlabels.js';
 import { named, serverTime } from './store.js';
 
 // A pair's primary path.
@@ -53,7 +53,7 @@ export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 export function standing(pair) {
   const severity = pair.status_severity;
   if (pair.cut_off) return ['down', severity, 'Cut off'];
-  if (pair.status === 'settled') return pair.assigned === home(pair) ? [severity === 'ok' ? 'up' : severity, severity, `On ${pathLabel(pair.assigned, 'primary')}`] : [severity, severity, `On ${pair.assigned}`];
+  if (pair.status === 'settled') return pair.assigned === home(pair) ? [severity === 'ok' ? 'up' : severity, severity, `On ${pathLabel(pair.assigned)}`] : [severity, severity, `On ${pathLabel(pair.assigned)}`];
   return [severity, severity, STANDINGS[pair.status] ?? pair.status];
 }
 

@@ -1,16 +1,27 @@
-// Labels for paths. The path "overlay" is called Tailscale in a fleet that uses it.
+// Names for paths, as in `path_names.py`. The path "overlay" is called Tailscale in a fleet that uses it.
 
-import { store } from './store.js';
+let overlayIsTailscale = false;
+export let firstPath = '';
 
-function usesTailscale() {
-  const fleet = /** @type {Api.FleetView | null} */ (store.fleet);
-  return Boolean(fleet?.nodes.some(({ report, paths }) => report?.tailscale && paths[0] === 'overlay'));
+/** @param {Api.NodeView[]} nodes */
+export function learnPathNames(nodes) {
+  overlayIsTailscale ||= nodes.some(({ report, paths }) => report?.tailscale && paths[0] === 'overlay');
+  firstPath = nodes.find(({ paths }) => paths.length)?.paths[0] ?? '';
 }
 
 /**
+ * For a table or a button: "Tailscale", "backup" or "lte".
  * @param {string} path
- * @param {string} otherwise the label if the path is not Tailscale
  */
-export const pathLabel = (path, otherwise = path) => (path === 'overlay' && usesTailscale() ? 'Tailscale' : otherwise);
+export const pathLabel = (path) => (path === 'tailscale' || (path === 'overlay' && overlayIsTailscale) ? 'Tailscale' : path);
 
-export const primaryLabel = () => pathLabel('overlay', 'the primary path');
+/**
+ * For a sentence: "Tailscale", "the backup" or "path lte".
+ * @param {string} path
+ */
+export function pathName(path) {
+  if (pathLabel(path) !== path) return pathLabel(path);
+  return path === 'overlay' || path === 'backup' ? `the ${path}` : `path ${path}`;
+}
+
+export const primaryLabel = () => (firstPath ? pathName(firstPath) : 'the first path');

@@ -2,7 +2,8 @@
 
 import { since } from './ages.js';
 import { h, icon } from './dom.js';
-import { closed, duration, joinAnd, pathName, plural, sentence } from './format.js';
+import { closed, duration, joinAnd, plural, sentence } from './format.js';
+import { pathLabel, pathName } from './pathlabels.js';
 
 const LATEST = 5;
 
@@ -92,7 +93,7 @@ function stepLine(step) {
     'li',
     { 'data-key': step.pair },
     icon(shape, severity, 15),
-    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, step.pair.replace('--', ' ↔ ')), ` ${step.was} → ${step.path}: ${label(step.state)}.`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
+    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, step.pair.replace('--', ' ↔ ')), ` ${pathLabel(step.was)} → ${pathLabel(step.path)}: ${label(step.state)}.`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
   );
 }
 
@@ -135,7 +136,7 @@ export function rehearsal(plan, wanted) {
       h(
         'div.actions',
         {},
-        count > 0 && h('button.primary', { type: 'button', 'data-action': 'carry-out' }, wanted.path ? `Move ${plural(count, 'pair')} to ${wanted.path}…` : `Fail back ${plural(count, 'pair')}…`),
+        count > 0 && h('button.primary', { type: 'button', 'data-action': 'carry-out' }, wanted.path ? `Move ${plural(count, 'pair')} to ${pathLabel(wanted.path)}…` : `Fail back ${plural(count, 'pair')}…`),
         h('button.quiet', { type: 'button', 'data-action': 'forget' }, count > 0 ? 'Cancel' : 'Close'),
       ),
     ),

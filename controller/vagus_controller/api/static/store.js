@@ -4,6 +4,7 @@
 // `heard`, the page's own time when it was so: its ages (`*_s`) count from then.
 
 import { keepCase } from './format.js';
+import { learnPathNames } from './pathlabels.js';
 import { Stream } from './stream.js';
 
 // Changes that arrive faster than this are not all drawn.
@@ -39,6 +40,7 @@ function take(fleet) {
   for (const part of [...fleet.nodes, ...fleet.pairs]) part.heard = heard - 1000 * part.drawn_s;
   keepCase(fleet.fleet, fleet.controller);
   for (const node of fleet.nodes) keepCase(node.name, node.site);
+  learnPathNames(fleet.nodes);
   store.fleet = fleet;
 }
 
@@ -50,6 +52,7 @@ function change({ head, nodes, pairs, gone_nodes: goneNodes, gone_pairs: gonePai
   for (const node of nodes) keepCase(node.name, node.site);
   head.nodes = merged(fleet.nodes, nodes, goneNodes);
   head.pairs = merged(fleet.pairs, pairs, gonePairs);
+  learnPathNames(head.nodes);
   store.fleet = head;
 }
 

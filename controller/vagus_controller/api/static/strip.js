@@ -2,7 +2,8 @@
 
 import { call } from './api.js';
 import { h, redraw } from './dom.js';
-import { duration, plural } from './format.js';
+import { duration, plural, sentence } from './format.js';
+import { firstPath, pathLabel } from './pathlabels.js';
 
 /** @typedef {{name: string, field: 'overlay_down_s' | 'traffic_down_s' | 'nodes_down_s', severity: 'overlay_severity' | 'traffic_severity' | 'nodes_severity'}} Row */
 
@@ -22,7 +23,7 @@ export class Strip {
   /** @type {Api.AvailabilityView | null} */
   #data = null;
   #trouble = '';
-  #overlay = 'Overlay';
+  #overlay = '';
   #faults = '';
 
   /**
@@ -52,7 +53,7 @@ export class Strip {
 
   /** @param {Api.FleetView} fleet */
   follow(fleet) {
-    this.#overlay = fleet.nodes.some(({ report }) => report?.tailscale) ? 'Tailscale' : 'Overlay';
+    this.#overlay = sentence(pathLabel(firstPath || 'network'));
     const faults = fleet.faults.map(({ kind, pairs }) => `${kind} ${pairs}`).join();
     if (faults !== this.#faults) setTimeout(() => this.load(), COUNTED_MS);
     this.#faults = faults;

@@ -1,10 +1,10 @@
 // How tunnels connect pairs (on the LAN, directly, through a relay), and what the fleet's own relays carry.
 
 import { h } from './dom.js';
-import { ABSENT, bytes, joinAnd, pathName, plural, relay, sentence } from './format.js';
+import { ABSENT, bytes, joinAnd, plural, relay, sentence } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl } from './pairs.js';
-import { pathLabel } from './pathlabels.js';
+import { pathName } from './pathlabels.js';
 
 const WORDS = { __proto__: null, lan: 'LAN', direct: 'direct', relayed: 'relayed' };
 const HOW = { __proto__: null, lan: 'over a LAN', direct: 'over a direct connection', relayed: 'through a relay' };
@@ -33,7 +33,7 @@ export function transportLines(fleet) {
     const relays = fleet.nodes.flatMap(({ name, relaying }) =>
       relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}.`]),
     );
-    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, pathLabel(path, sentence(pathName(path)))), ` is up for ${plural(total, 'pair')}${parts.length > 1 ? `: ${joinAnd(parts)}` : `, ${HOW[kinds[0]]}`}.`, relays);
+    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, sentence(pathName(path))), ` is up for ${plural(total, 'pair')}${parts.length > 1 ? `: ${joinAnd(parts)}` : `, ${HOW[kinds[0]]}`}.`, relays);
   });
 }
 

@@ -18,7 +18,7 @@ from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import path_name
+from vagus_controller.models.phrases import path_label, path_name
 from vagus_protocol.usability import Usability
 
 Move = tuple[str, tuple[str, ...]]
@@ -81,7 +81,9 @@ def _cannot_take_over(candidate: Candidate, *, also: bool) -> str:
 
 def relief(current: LinkStatus, troubles: Iterable[Impairment], target: LinkStatus) -> Move:
     trouble = link.impairments(current.figures, troubles, past=True)
-    evidence = tuple(f"{status.path}: {link.reading(status.figures.reading)}" for status in (current, target))
+    evidence = tuple(
+        f"{path_label(status.path)}: {link.reading(status.figures.reading)}" for status in (current, target)
+    )
     return f"{path_name(current.path)} {trouble}, and {path_name(target.path)} was clearly better", evidence
 
 

@@ -44,6 +44,7 @@ from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSee
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import ClaimCode, Event, EventKind, Observed, Presence, Report
+from vagus_protocol.path_names import OVERLAY
 from vagus_protocol.usability import ALIVE
 
 NoticeKind = Literal["joined", "offline", "restart", "reboot", "gap", "dropped", "duplicate", "refused", "session"]
@@ -335,6 +336,14 @@ class Fleet:
                 if (peer := refusal.claim.peer) in self._nodes:
                     found[peer] = (*found.get(peer, ()), refusal)
         return found
+
+    def overlay_is_tailscale(self) -> bool:
+        """Return whether any node whose first path is "overlay" reports Tailscale's status."""
+        return any(
+            state.presence.paths[0].name == OVERLAY
+            for state in self._nodes.values()
+            if state.report and state.report.tailscale and state.presence and state.presence.paths
+        )
 
     def site_of(self, node: str) -> str:
         """Return the node's site, or "" if it is unknown."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.phrases import join_limited, path_name
+from vagus_controller.models.phrases import join_limited, path_label, path_name
 from vagus_protocol.messages import UnprotectedCode as Code
 
 _SSH_PORT = 22
@@ -23,8 +23,8 @@ def describe(located: UnprotectedAt) -> str:
             )
         case Code.FORWARDING_BLOCKED:
             return (
-                f"The firewall of {node} would drop forwarded traffic of {networks} on {finding.path}. The cause is"
-                f" {finding.rule}."
+                f"The firewall of {node} would drop forwarded traffic of {networks} on {path_label(finding.path)}."
+                f" The cause is {finding.rule}."
             )
         case Code.FORWARDING_OFF:
             return f"Traffic to {networks} is routed through {node}, which has IP forwarding turned off."

@@ -222,7 +222,7 @@ def _location(cause: IncidentCause) -> str:
     if cause.scope == "fleet":
         return path
     place = f"site {cause.target}" if cause.scope == "site" else cause.target
-    return path_of(cause.path, place) if cause.path else f"every path of {place}"
+    return path_of(cause.path, place, cause.scope) if cause.path else f"every path of {place}"
 
 
 def between(cause: IncidentCause) -> str:
@@ -268,7 +268,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if cause.kind == "machine":
         return f"{state.replace('-', ' ') or 'hardware problem'} on {cause.target}"
     if cause.kind == "stuck" and state == "unfit":
-        return f"the standby of {' and '.join(cause.target.split('--'))} failed its drill"
+        return f"the backup between {' and '.join(cause.target.split('--'))} failed its drill"
     if cause.kind == "stuck":
         return f"traffic between {' and '.join(cause.target.split('--'))} cannot fail over"
     if cause.kind == "controller":
@@ -444,7 +444,7 @@ def _pair(subject: str) -> str:
 
 def _link(subject: str) -> str:
     pair, _, path = subject.partition("/")
-    return f"{path_name(path)} of {_pair(pair)}" if path else _pair(pair)
+    return path_of(path, _pair(pair), "pair") if path else _pair(pair)
 
 
 def time_of_day(wall: float) -> str:

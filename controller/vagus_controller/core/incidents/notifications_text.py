@@ -25,6 +25,7 @@ from vagus_controller.models.phrases import (
     sentence,
 )
 from vagus_controller.models.records import Severity
+from vagus_protocol.path_names import is_tailscale_overlay
 
 QUIET_HOURS: Final = "quiet hours"
 _LABEL: Final = {"worse": "worse, now ", "back": "again, ", "lasts": "still ", "update": "update, "}
@@ -103,7 +104,7 @@ def describe(
 
 def _is_tailscale_down(view: IncidentReport) -> bool:
     links = (fault for fault in view.faults.values() if fault.kind == "link" and not fault.implied)
-    return any(fault.state in UNUSABLE and parse_link(fault.subject)[1] == "overlay" for fault in links)
+    return any(fault.state in UNUSABLE and is_tailscale_overlay(parse_link(fault.subject)[1]) for fault in links)
 
 
 def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
@@ -300,7 +301,7 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
             pairs = (parse_link(subject)[0] for subject in same)
             is_wide = view.cause.scope in ("node", "site", "fleet")
             ports = dict(port for facts in _link_facts(causes) for port in facts.public_ports if is_wide)
-            tailscale = first.state in DEAD and view.cause.path == "overlay"
+            tailscale = first.state in DEAD and is_tailscale_overlay(view.cause.path)
             return advice.link(pairs, tailscale=tailscale, public_ports=ports)
         case "controller":
             return advice.CONTROLLER

@@ -16,7 +16,7 @@ from vagus_controller.models.records import IncidentStep, LedgerEntry
 
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
-    Ending.DRILL_PASSED: "the standby passed its drill",
+    Ending.DRILL_PASSED: "the backup passed its drill",
     Ending.UNSTUCK: "failover is no longer blocked",
     Ending.UNCONFIGURED: "no longer configured",
 }
@@ -62,7 +62,7 @@ def problem(trouble: Trouble) -> tuple[str, str]:
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
     elif kind == "stuck":
-        heading = "the standby failed its drill" if trouble.state == "unfit" else "traffic did not fail over"
+        heading = "the backup failed its drill" if trouble.state == "unfit" else "traffic did not fail over"
     else:
         heading = _HEADINGS.get(trouble.state, trouble.state.replace("-", " "))
     if kind == "quorum" and reason:

@@ -66,7 +66,7 @@ def describe(facts: DrillBlocker | Unfit) -> str:
         case Guard():
             return guards_text.describe(facts)
         case Unproven(path, standby):
-            advice = "Only a proven standby can be drilled" if standby else "Fix that first"
+            advice = "Only a proven backup can be drilled" if standby else "Fix that first"
             return f"{policy_text.limitation(path)}. {advice}; see `vagusctl why {'--'.join(path.link.pair)}`"
         case LinkStatus():
             return link.first_symptom(facts)

@@ -17,7 +17,7 @@ from vagus_controller.core.moves.facts import (
     TrialUnreachable,
     TrialVerified,
 )
-from vagus_controller.models.phrases import count, join_and, limit_lines, path_name
+from vagus_controller.models.phrases import count, join_and, limit_lines, path_label, path_name
 from vagus_protocol.messages import PlanOrder
 
 # The reason that is recorded when an operator requests a move or drill without giving a reason.
@@ -152,5 +152,7 @@ def _interruption(successor: str) -> str:
 
 
 def _skipped_steps(skipped: Sequence[SkippedStep]) -> str:
-    lines = [f"{'--'.join(pair)} {_SKIP_REASONS[reason].format(path=path)}" for pair, reason, path in skipped]
+    lines = [
+        f"{'--'.join(pair)} {_SKIP_REASONS[reason].format(path=path_label(path))}" for pair, reason, path in skipped
+    ]
     return f". Some pairs were skipped, because {', '.join(limit_lines(lines, 3))}" if lines else ""

@@ -37,7 +37,6 @@ class Forecast:
         fleet, failover = engine.fleet, engine.failover
         self._evidence = evidence.gather(engine, now, broker)
         self._blind = not fleet.connected or engine.observer.state != "connected"
-        self._tailscale = any(each.report is not None and each.report.tailscale for each in fleet.nodes.values())
         self._has_heartbeat = engine.config.heartbeat is not None
         self._only_monitored = {pair for pair in self._evidence.pairs if monitoring.covers_pair(fleet, pair)}
         self._monitors_etcd = bool(engine.quorum.findings.voters)
@@ -66,7 +65,7 @@ class Forecast:
             return SurvivalView(answer="unknown", severity=Severity.UNKNOWN, summary=summary)
         outcomes = [prediction.predict(snapshot, failure) for failure in prediction.failures(snapshot)]
         answer = min((each.answer for each in outcomes), key=list(_SEVERITY).index)
-        worst = [text.subject(each.failure, tailscale=self._tailscale) for each in outcomes if each.answer == answer]
+        worst = [text.subject(each.failure) for each in outcomes if each.answer == answer]
         return SurvivalView(
             answer=answer,
             severity=_SEVERITY[answer],
@@ -101,7 +100,7 @@ class Forecast:
         return ScenarioView(
             kind=failure.kind,
             name=failure.name,
-            title=text.title(failure, tailscale=self._tailscale),
+            title=text.title(failure),
             nodes=tuple(sorted(failure.nodes)),
             answer=outcome.answer,
             severity=_SEVERITY[outcome.answer],

@@ -47,15 +47,15 @@ class Advice(NamedTuple):
     remedy: str
 
 
-def subject(failure: Failure, *, tailscale: bool) -> str:
-    """Return the name of the path, host or site that fails. `tailscale` is true if the primary path is Tailscale."""
+def subject(failure: Failure) -> str:
+    """Return the name of the path, host or site that fails."""
     if failure.kind == "path":
-        return "Tailscale" if tailscale else f"path {failure.name}"
+        return path_name(failure.name)
     return failure.name if failure.kind == "host" else f"site {failure.name}"
 
 
-def title(failure: Failure, *, tailscale: bool) -> str:
-    name = subject(failure, tailscale=tailscale)
+def title(failure: Failure) -> str:
+    name = subject(failure)
     return f"{name if failure.kind == 'host' else name[:1].upper() + name[1:]} fails"
 
 

@@ -127,9 +127,7 @@ def test_request_to_move_many_pairs_is_refused_if_the_selection_is_empty_or_ambi
     harness.assert_refused(
         "switchover --fleet --to overlay", "/plans", body, "nothing to move to the overlay", "already"
     )
-    harness.assert_refused(
-        "failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on its primary path, overlay"
-    )
+    harness.assert_refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on the overlay")
     for body in ({"path": "backup"}, {"path": "backup", "pairs": ["a--b"], "scope": "fleet"}):
         response = harness.client.post("/plans", json=body)
         assert response.status_code == 409
@@ -202,7 +200,7 @@ def test_drill_is_refused_while_fleet_is_unhealthy_or_paused(harness: RefusalHar
     controller.cut("backup", "a--b")
     controller.run(1)
     harness.assert_refused(
-        "drill a--b", "/drills", {"scope": "pair", "target": "a--b"}, "Only a proven standby can be drilled", "why a--b"
+        "drill a--b", "/drills", {"scope": "pair", "target": "a--b"}, "Only a proven backup can be drilled", "why a--b"
     )
     controller.restore_links()
     controller.cut("overlay", "a--c")

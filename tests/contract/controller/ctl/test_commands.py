@@ -151,7 +151,7 @@ def test_narrow_tables_do_not_truncate_names_or_states(api_server: ApiServer, ct
         assert any(node.name in line and "online" in line.split() for line in nodes.splitlines())
     links = ctl("links", COLUMNS=columns).stdout
     assert "STATE" in links
-    assert "proven standby" in links
+    assert "  ready  " in links
     for pair in api_server.operator.view.pairs:
         assert f"{pair.nodes[0]}--" in links
         assert pair.nodes[1] in links

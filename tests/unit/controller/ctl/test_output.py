@@ -60,12 +60,11 @@ def test_status_and_why_begin_with_the_fault_and_its_advice(cut: FleetView) -> N
 def test_links_describes_a_problem_once_and_lists_its_pairs_first(cut: FleetView) -> None:
     lines = shown(print_pairs, cut.pairs)
     assert lines[0] == (
-        "Of 3 pairs, 2 are on the backup and 1 is on the overlay. "
-        "Only austin-1--berlin-1 has more than one working path."
+        "Of 3 pairs, 2 are on the backup and 1 is on Tailscale. Only austin-1--berlin-1 has more than one working path."
     )
     assert lines[2] == cut.pairs[1].summary.text
     assert "  The same applies to berlin-1--tokyo-1." in lines
-    rows = [line.split()[0] for line in lines if " overlay  " in line]
+    rows = [line.split()[0] for line in lines if " Tailscale  " in line]
     assert rows == ["austin-1--tokyo-1", "berlin-1--tokyo-1", "austin-1--berlin-1"]
 
 
@@ -73,7 +72,7 @@ def test_links_describes_a_problem_once_and_lists_its_pairs_first(cut: FleetView
 def test_links_shows_whether_the_standby_is_proven_in_80_columns(length: int) -> None:
     pair = replace(samples.healthy().pairs[0], name=f"{'a' * length}--{'b' * length}")
     overlay, backup = pair.paths
-    for proven, role in ((True, "proven standby"), (False, "not proven")):
+    for proven, role in ((True, "ready"), (False, "not proven")):
         lines = shown(print_pairs, [replace(pair, paths=(overlay, replace(backup, proven=proven)))], width=80)
         assert any(line.split()[:1] == ["backup"] and role in line for line in lines)
         assert max(map(len, lines)) <= 80
@@ -86,7 +85,7 @@ def test_links_does_not_present_the_reason_for_a_past_move_as_the_current_state(
 
 
 def test_links_hides_the_last_figures_of_a_link_that_is_down(cut: FleetView) -> None:
-    rows = [line.split() for line in shown(print_pairs, cut.pairs) if " overlay  down " in line]
+    rows = [line.split() for line in shown(print_pairs, cut.pairs) if " Tailscale  down " in line]
     assert [row[-2:] for row in rows] == [["-", "-"]] * 2
 
 
@@ -130,7 +129,7 @@ def test_older_controller_gets_an_explanation_and_no_false_reassurance(cut: Flee
     fleet = replace(from_release_0_3(cut), faults=())
     assert "Findings" in shown(print_status, fleet)
     for lines in (shown(print_pairs, fleet.pairs), shown(print_why, why(fleet, "austin-1--tokyo-1"), fleet)):
-        assert "Traffic between austin-1 and tokyo-1 is on the backup. The state of the overlay is 'down'." in lines
+        assert "Traffic between austin-1 and tokyo-1 is on the backup. The state of Tailscale is 'down'." in lines
         assert f"  {NO_ACTION}" not in lines
 
 

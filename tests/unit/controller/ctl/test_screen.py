@@ -105,7 +105,7 @@ def test_link_row_shows_the_path_in_use_and_whether_the_backup_works() -> None:
     assert "▶ ✓ direct 244 ms" in moved
     assert "! on backup 41 s" in moved
     on_primary = line_containing(f"{BERLIN}--{LISBON} ", screen)
-    assert " ".join(on_primary.split()) == f"{BERLIN}--{LISBON} ▶ ✓ direct 46 ms ● ✓ direct 51 ms on primary"
+    assert " ".join(on_primary.split()) == f"{BERLIN}--{LISBON} ▶ ✓ direct 46 ms ● ✓ direct 51 ms on overlay"
     relayed = line_containing("pi-lisbon--vps-fra ", screen)
     assert "212 ms 1 %" in relayed
     assert "! waits 12 min" in relayed
@@ -113,7 +113,7 @@ def test_link_row_shows_the_path_in_use_and_whether_the_backup_works() -> None:
 
 def test_header_shows_when_the_controller_is_on_standby() -> None:
     assert "controller brain-1, mode auto" in render_screen(watch_state(bad_hour()))
-    assert "controller brain-2, standby: brain-1 is the leader" in render_screen(watch_state(samples.standby()), 120)
+    assert "controller brain-2, on standby: brain-1 is the leader" in render_screen(watch_state(samples.standby()), 120)
 
 
 def test_worst_links_and_nodes_are_listed_first() -> None:

@@ -68,7 +68,7 @@ def test_end_without_support_is_named_instead_of_its_peer(copies: Copies | None,
 @pytest.mark.parametrize(
     ("state", "reason"),
     [
-        ("no-standby", "a has no working standby path to b"),
+        ("no-standby", "a has no other working path to b"),
         ("metered", "every other working path from a to b is metered"),
         ("peer-unsupported", "a has not heard from b that it accepts copies"),
     ],

@@ -23,7 +23,7 @@ def availability_total(fleet: SimulatedFleet):
 def test_dead_overlay_of_one_node_is_shown_as_a_single_fault_with_advice() -> None:
     fleet = run_scene(scenes.node_cut)
     view = fleet.view()
-    assert view.summary == "The overlay of tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
+    assert view.summary == "Tailscale on tokyo-1 is down; 17 pairs moved to the backup, and etcd kept its leader"
     [fault], [incident] = view.faults, view.incidents
     assert (fault.severity, fault.nodes, fault.label, fault.incident) == (
         Severity.WARNING,
@@ -86,7 +86,7 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.run(7)
     cut, pause = fleet.view().faults
     assert (
-        cut.text == "The overlay is down across the fleet; 3 pairs are cut off while automatic failover is paused, "
+        cut.text == "Tailscale is down across the fleet; 3 pairs are cut off while automatic failover is paused, "
         "and etcd has lost quorum"
     )
     assert (cut.severity, pause.kind) == (Severity.CRITICAL, "pause")
@@ -97,7 +97,7 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     fleet.restore_everywhere("overlay")
     fleet.run(10)
     assert [(fault.kind, fault.severity) for fault in fleet.view().faults] == [("move", Severity.INFO)]
-    assert fleet.view().summary.endswith("is on the backup; the overlay is working now")
+    assert fleet.view().summary.endswith("is on the backup; Tailscale is working now")
     fleet.run(120)
     assert fleet.view().severity is Severity.OK
     assert availability_total(fleet).overlay_down_s == pytest.approx(38, abs=2)
@@ -109,7 +109,7 @@ def test_summary_says_that_the_overlay_works_again_even_if_it_is_relayed() -> No
         fleet.set_path("overlay", ["tokyo-1"], cut=cut)
         fleet.run(20)
     assert "relayed" in {pair.paths[0].transport for pair in fleet.view().pairs if "tokyo-1" in pair.nodes}
-    assert fleet.view().summary == "The traffic of tokyo-1 is on the backup; the overlay is working now"
+    assert fleet.view().summary == "The traffic of tokyo-1 is on the backup; Tailscale is working now"
 
 
 def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader() -> None:
@@ -118,7 +118,7 @@ def test_summary_does_not_claim_right_after_a_failover_that_etcd_kept_its_leader
     fleet.run(3)
     assert (
         fleet.view().summary
-        == "The overlay between austin-1 and berlin-1 is down; traffic moved to the backup, and etcd has quorum"
+        == "Tailscale between austin-1 and berlin-1 is down; traffic moved to the backup, and etcd has quorum"
     )
 
 

@@ -23,7 +23,7 @@ from vagus_controller.core.detect.link.status import (
 from vagus_controller.core.detect.link.tailnet_text import HIDDEN
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import format_ms, join_and, join_limited, path_name
+from vagus_controller.models.phrases import format_ms, join_and, join_limited, path_label, path_name
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
 from vagus_protocol.usability import Usability
@@ -266,7 +266,8 @@ def _defect(link: LinkStatus, defect: Defect) -> tuple[str, str]:
         f"full-size packets from {node} to {peer} have been lost for {lasted} while small ones pass, "
         "which is an MTU black hole. Check that the lines of both nodes carry packets of 1360 bytes. "
         "Without Tailscale, or with release 0.3, "
-        f"lower the MTU of {node}'s interface for {link.path} (`mtu` in [paths.tunnel] for vagus's own tunnel)",
+        f"lower the MTU of {node}'s interface for {path_label(link.path)} "
+        "(`mtu` in [paths.tunnel] for vagus's own tunnel)",
         "full-size packets are lost",
     )
 

@@ -16,7 +16,7 @@ from vagus_controller.core.detect.liveness.facts import (
 )
 from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import limit_lines
+from vagus_controller.models.phrases import limit_lines, path_label
 
 
 def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[str, ...]]:
@@ -74,8 +74,8 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
 def _sighting(seen: PathObservation) -> str:
     answered = "" if seen.answered_s is None else f", answered {seconds(seen.answered_s)} ago"
     if seen.pinged_s is not None:
-        return f"{seen.path} answers pings, but no probes"
-    return f"{seen.path} {seen.state.value}{', not probed since' if seen.stale else answered}"
+        return f"{path_label(seen.path)} answers pings, but no probes"
+    return f"{path_label(seen.path)} {seen.state.value}{', not probed since' if seen.stale else answered}"
 
 
 def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]]:

@@ -36,7 +36,7 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterStatus,
 )
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import count, format_ms, join_and, join_limited, limit_lines, sentence
+from vagus_controller.models.phrases import count, format_ms, join_and, join_limited, limit_lines, path_label, sentence
 
 _STATUS: Final = {
     VoterStatus.NEW_LEADER: "answers, and its leader has just changed",
@@ -197,7 +197,9 @@ def finding_brief(finding: EtcdFinding) -> str:
         case NearQuota():
             return "its database is close to its quota"
         case Unmoved(_, paths):
-            addresses = f"addresses that only {' or '.join(paths)} carries" if paths else "Tailscale addresses"
+            addresses = (
+                f"addresses that only {' or '.join(map(path_label, paths))} carries" if paths else "Tailscale addresses"
+            )
             return f"its members use {addresses}, which cannot fail over"
         case ExpiringCertificate():
             return certificates.brief(finding)

@@ -87,7 +87,7 @@ def test_links_table_fits_each_link_in_80_columns() -> None:
     lines = [" ".join(line.split()) for line in output.getvalue().splitlines()]
     assert len(lines) == 1 + 2 * len(view.pairs)
     assert "lima-1--tokyo-1 overlay relayed in use via DERP fra 160 ms -" in lines
-    assert "backup up proven standby via vps 160 ms -" in lines
+    assert "backup up ready via vps 160 ms -" in lines
 
 
 def test_change_of_relay_is_sent_to_open_web_pages_at_once() -> None:

@@ -253,7 +253,7 @@ def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> Non
     harness.run(1)
     harness.dead.add(("a--b", "backup"))
     harness.run(3)
-    with pytest.raises(Refused, match="Only a proven standby can be drilled"):
+    with pytest.raises(Refused, match="Only a proven backup can be drilled"):
         harness.drill()
     with pytest.raises(KeyError):
         harness.drill("pair", "a--nobody")

@@ -16,6 +16,7 @@ from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Kubernetes, KubernetesNode, PathOffer, PodLink, PodNetwork, Tailscale
+from vagus_protocol.path_names import name_overlay
 
 SITES = {"vps": "cloud", "a1": "a", "a2": "a", "b1": "b", "c1": "c"}
 RELAYED = ("a1--c1", "a2--c1", "b1--c1")
@@ -75,6 +76,7 @@ class SurvivalHarness:
                 self._report(name)
             self.engine.on_settled(self.now)
             self.engine.tick(self.now)
+        name_overlay(tailscale=self.engine.fleet.overlay_is_tailscale())
         return self
 
     def _report(self, name: str) -> None:

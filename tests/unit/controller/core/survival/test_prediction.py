@@ -226,7 +226,7 @@ def test_forecast_has_no_figures_for_pods_or_quorum_if_no_node_reports_them() ->
     for name in SITES:
         harness.reports[name] = {"pods": (), "tailscale": None}
     view = harness.run().survival("192.0.2.1:8883")
-    assert (view.answer, view.scenarios[0].title, len(view.notes)) == ("yes", "Path overlay fails", 3)
+    assert (view.answer, view.scenarios[0].title, len(view.notes)) == ("yes", "The overlay fails", 3)
     assert {(scenario.pods, scenario.quorum, scenario.controlled) for scenario in view.scenarios} == {
         (None, None, True)
     }
