@@ -35,7 +35,8 @@ def test_hosts_reach_each_other_but_not_the_real_internet(pair: Hosts) -> None:
     tokyo, austin = pair["tokyo"], pair["austin"]
     assert tokyo.ping(austin.underlay).answered == 3
     assert tokyo.ping(austin.overlay, timeout_s=6).answered == 3
-    assert tokyo.ping("1.1.1.1", count=1, timeout_s=0.3).answered == 0
+    # The hosts' gateway is the simulated internet, which has no gateway of its own.
+    assert pair.run(["sh", "-ec", "ip route show default; ip -6 route show default"]).stdout == ""
     assert tokyo.ssh("cat /run/tailscale/no-such", check=False).returncode == 1
     script = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/tailscale/tailscaled.sock');"
     script += "s.sendall(b'GET /localapi/v0/status HTTP/1.1\\r\\nHost: local-tailscaled.sock\\r\\n\\r\\n');"
