@@ -1,5 +1,6 @@
 """Tests a fleet's life cycle with the playbooks: installation, reruns, changes, key rotation and removal.
 
+The emptied hosts then get a fleet that only monitors at first.
 The tests share one fleet and must run in order, because each builds on the previous playbook run.
 """
 
@@ -16,6 +17,7 @@ import pytest
 import yaml
 
 import wording
+from alarms import past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from playbook_fleet import TOLERANT_PROBES, PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from snapshot import HostSnapshot, differences, left_behind
@@ -106,7 +108,8 @@ def test_second_run_of_site_playbook_changes_nothing(fleet: PlaybookFleet) -> No
 
 def test_node_is_back_online_with_working_paths_after_a_reboot(fleet: PlaybookFleet) -> None:
     fleet.hosts["tokyo"].reboot()
-    fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 13 for node in nodes))
+    # The reboot changes a link of every node, so none of them may hold its reports back.
+    fleet.until("/nodes", lambda nodes: all(node["online"] and (node["report_age_s"] or 99) < 5 for node in nodes))
     fleet.until("/links", all_proven)
 
 
@@ -358,3 +361,38 @@ def test_uninstall_playbook_leaves_nothing_behind(fleet: PlaybookFleet, before: 
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []
     # A second uninstall finds nothing to remove.
     assert set(changed_tasks(fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")).values()) == {0}
+
+
+def write_inventory_with_tailscale_addresses(fleet: PlaybookFleet, *, monitor_only: bool) -> None:
+    addresses = {host.name: {"vagus_service_addresses": [host.overlay, host.overlay6]} for host in fleet.nodes}
+    fleet.write_inventory({"vagus_monitor_only": monitor_only, "vagus_cluster_manage": True}, addresses)
+
+
+def wait_until_proven(fleet: PlaybookFleet, paths: int) -> None:
+    fleet.until("/links", lambda pairs: all_proven(pairs) and sum(len(pair["paths"]) for pair in pairs) == paths)
+
+
+def test_monitoring_only_leaves_the_network_alone_and_raises_no_alarm(fleet: PlaybookFleet) -> None:
+    def network() -> list[object]:
+        snapshots = (host.snapshot() for host in fleet.nodes)
+        return [(state.rules, state.routes, state.links, state.kernel) for state in snapshots]
+
+    fleet.unmanaged = {"osaka"}
+    without_vagus, warnings = network(), warnings_in_logs(fleet.hosts)
+    write_inventory_with_tailscale_addresses(fleet, monitor_only=True)
+    fleet.play("site.yml")
+    wait_until_proven(fleet, 3)
+    assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
+    assert network() == without_vagus
+    assert (warnings_in_logs(fleet.hosts), past_incidents(fleet.vps)) == (warnings, [])
+
+
+def test_site_playbook_turns_failover_on_without_an_incident(fleet: PlaybookFleet) -> None:
+    write_inventory_with_tailscale_addresses(fleet, monitor_only=False)
+    fleet.play("site.yml")
+    wait_until_proven(fleet, 6)
+    assert past_incidents(fleet.vps) == []
+    tokyo, austin = fleet.hosts["tokyo"], fleet.hosts["austin"]
+    fleet.hosts.kill_overlay()
+    fleet.until("/links", lambda pairs: [pair["observed"] for pair in pairs] == [["backup", "backup"]] * 3)
+    assert tokyo.ping(austin.overlay, source=tokyo.overlay).answered == 3
