@@ -30,7 +30,8 @@ from contract.netns import Netns
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics import doctor, routes_command
 from vagus_agent.kernel.routes import Netlink
-from vagus_agent.links.prober import Prober, VerificationResult
+from vagus_agent.links.move_checks import VerificationResult
+from vagus_agent.links.prober import Prober
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.routing.steering import Steering, SteeringOutcome
 from vagus_lab.polling import eventually

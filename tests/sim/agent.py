@@ -17,7 +17,7 @@ from sim.scheduler import Fuse, Scheduler, SimProcess
 from vagus_agent.config import Config
 from vagus_agent.failover.selector import PathSelector, SelectorState
 from vagus_agent.links.link import LinkChange, LinkMonitor
-from vagus_agent.links.prober import TrafficGap, VerificationResult
+from vagus_agent.links.move_checks import TrafficGap, VerificationResult
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.routing.steering import Steering, SteeringOutcome
 from vagus_agent.uplink import report

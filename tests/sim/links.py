@@ -18,8 +18,9 @@ from sim.network import SimNetwork
 from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.config import Config
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
+from vagus_agent.links.move_checks import TrafficGap, VerificationResult
 from vagus_agent.links.pace import MAX_WATCHED
-from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
+from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
 

@@ -21,8 +21,9 @@ from vagus_agent.config import Config
 from vagus_agent.failover.saver import StateSaver
 from vagus_agent.failover.selector import PathSelector, SelectorState
 from vagus_agent.kernel.routes import SteeringError
+from vagus_agent.links.move_checks import TrafficGap, VerificationResult
 from vagus_agent.links.pacer import ProbePacer
-from vagus_agent.links.prober import Prober, TrafficGap, VerificationResult
+from vagus_agent.links.prober import Prober
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports.service import PortService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush

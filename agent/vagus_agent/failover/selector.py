@@ -44,7 +44,7 @@ from vagus_agent.config import Config
 from vagus_agent.failover import fencing, reflex
 from vagus_agent.failover.trial import SavedTrial, Trial
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.links.prober import TrafficGap, VerificationResult
+from vagus_agent.links.move_checks import TrafficGap, VerificationResult
 from vagus_protocol.messages import (
     ControllerPresence,
     Desired,

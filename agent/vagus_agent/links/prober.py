@@ -20,9 +20,7 @@ answer; see `Prober.on_doubt` and `early_burst.py`. `budget.py` limits the numbe
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
-from math import inf
 from typing import Final
 
 import msgspec
@@ -31,12 +29,14 @@ from msgspec import Struct
 from vagus_agent.config import IDLE_INTERVAL_S, Config, PathConfig, Peer
 from vagus_agent.links import pace
 from vagus_agent.links.budget import Priority, ProbeBudget
+from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, LoopLag
 from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
+from vagus_agent.links.move_checks import MoveChecks, SentProbes, TrafficGap, VerificationResult
 from vagus_agent.links.route_check import RouteChecks
+from vagus_agent.links.stalls import StallLog
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import Stalls, System
-from vagus_protocol.path_names import path_label
+from vagus_protocol.messages import Stalls
 from vagus_protocol.probe import (
     ANSWERS_WIDE,
     ASKS_FOR_BURST,
@@ -54,9 +54,6 @@ from vagus_protocol.probe import (
 )
 from vagus_protocol.usability import ALIVE
 
-# Event loop lag below this many seconds is ordinary scheduling delay.
-_ORDINARY_LAG_S: Final = 0.01
-_NO_LAG_S: Final = 0.001
 # Routine probes that are due within this many seconds are sent early with the others, because waking up the process
 # costs more CPU than sending a probe.
 _COALESCE_S: Final = 0.002
@@ -66,59 +63,19 @@ _GROUP_PEERS, _GROUP_GAP_S = 6, 1.5
 # A routine probe on which no failover waits gets this many extra seconds for its echo, and is repeated once before a
 # burst starts. The first value is for a link with traffic, where a rise of the round trip must be noticed.
 _PATIENCE_S, _IDLE_PATIENCE_S = 0.05, 0.3
-# When the event loop has been late, the agent waits longer for replies. The extra wait shrinks over time, with a
-# half-life of this many seconds.
-_LAG_HALF_LIFE_S: Final = 2.0
-# Lag extends a timeout by at most this many seconds. Otherwise a peer could hide a dead path by reporting a large lag.
-_LAG_CAP_S: Final = 0.5
-# On a machine that is starved of CPU, wait at least this many seconds longer for replies. The delay of the agent's own
-# event loop is too low an estimate, because tunnel daemons wait for the CPU too. In a test on two overloaded cores, a
-# daemon was silent for 0.46 s while the agent was only 0.03 s late (docs/contributing/decisions/0003).
-_STARVED_LAG_S: Final = 0.4
-_STARVED_PSI: Final = 0.7
-# Thresholds for deciding that the machine is starved of CPU. It is starved if its CPU pressure (PSI) reaches
-# `_STARVED_PSI`. PSI is a 10 s average and reacts slowly. So the lower threshold `_QUEUED_PSI` applies while there are
-# at least `_STARVED_PER_CORE` runnable tasks per core. On a kernel without PSI, both the current and the mean number of
-# tasks per core must reach `_STARVED_PER_CORE`. The mean keeps a brief peak from counting.
-_STARVED_PER_CORE: Final = 6
-_QUEUED_PSI: Final = 0.3
 # After a link has lost this many full-size probes, related links get a full-size probe too. The other peers on the same
 # path are tested, because they may have the same problem. The other paths to the same peer are tested, because one of
 # them may have to take over.
 _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 # An IPv4 header is this many bytes shorter than an IPv6 header.
 _IPV4_EXTRA_BYTES: Final = 20
-# A reply that arrives this many seconds later than usual counts as delayed. Anything less is ordinary jitter.
-_DELAYED_S: Final = 0.1
 # An echo that takes this many seconds longer than the link's shortest round trip has probably waited in a queue.
 _QUEUED_S: Final = 0.04
-_STALL_WINDOW_S: Final = 60.0
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
 # Each link's loss and probe interval are reviewed at most every `_REVIEW_S` seconds. While nothing changes, the review
 # waits for the next probe, or for `_CALM_REVIEW_S`, so that it does not wake the process.
 _REVIEW_S, _CALM_REVIEW_S = 1.0, 60.0
-# A move is verified with this many probes. They are spread over the first half of `_VERIFY_S`, so that one lost packet
-# or a brief stall of the tunnel does not fail the move.
-_VERIFY_PROBES: Final = 5
-_VERIFY_S: Final = 1.0
-# If the event loop is running late, the time allowed for verifying a move grows by this multiple of the lag. A packet
-# can be held up in four places: both agents and both tunnel daemons.
-_VERIFY_LAGS: Final = 4
-# To measure how long a move interrupts traffic, the agent sends a probe every `_GAP_PROBE_INTERVAL_S` for
-# `_GAP_DURATION_S`. It then waits for the last replies. `_GAP_WAIT_S` holds the shortest and the longest such wait.
-_GAP_PROBE_INTERVAL_S: Final = 0.02
-_GAP_DURATION_S: Final = 3.0
-_GAP_WAIT_S: Final = (0.5, 1.0)
-
-
-def is_cpu_starved(system: System) -> bool:
-    """Return whether tasks are queuing for the CPU, judged by their number and by CPU pressure (PSI) if available."""
-    many = _STARVED_PER_CORE * system.cores
-    queued = (system.runnable or 0) >= many
-    if system.psi_cpu is None:
-        return queued and (system.active_mean is None or system.active_mean >= many)
-    return system.psi_cpu.some >= (_QUEUED_PSI if queued else _STARVED_PSI)
 
 
 class _Outstanding(Struct):
@@ -152,82 +109,6 @@ class ProbeDatagram(Struct, frozen=True):
     family: int = 0
 
 
-class VerificationResult(Struct, frozen=True):
-    """The result of a verification: whether packets sent over the kernel's route came back on `path`.
-
-    `reason` describes the success or the failure.
-    """
-
-    peer: str
-    path: str
-    ok: bool
-    reason: str
-
-
-class _RunningVerification(Struct):
-    link: LinkMonitor
-    next_send: float
-    interval: float
-    until: float
-    # The verification fails at `until`. That deadline is extended when the event loop is late, but never beyond
-    # `latest`.
-    latest: float
-    remaining: int = _VERIFY_PROBES
-    # Maps each probe's sequence number to its send time, in seconds and in microseconds.
-    sent: dict[int, tuple[float, int]] = {}
-    # A description of what went wrong, or "".
-    error: str = ""
-
-    @property
-    def deadline(self) -> float:
-        return min(self.next_send, self.until) if self.remaining else self.until
-
-
-class TrafficGap(Struct, frozen=True):
-    """The interruption of traffic to `peer` that was measured during a move.
-
-    A packet is sent over the kernel's route every 20 ms. `seconds` is the longest wait for an answer beyond the usual
-    round trip, and 0 means less than 20 ms.
-    """
-
-    peer: str
-    path: str
-    seconds: float
-
-
-class _GapMeasurement(Struct):
-    """A running measurement of how long a move interrupts traffic.
-
-    Both dicts are keyed by the probe's sequence number. `sent` holds the send time in seconds and in microseconds, in
-    sending order. `answered` holds the echo's arrival time, minus the time that the peer took to answer.
-    """
-
-    peer: str
-    path: str
-    next_send: float
-    until: float
-    ends_at: float
-    sent: dict[int, tuple[float, int]] = {}
-    answered: dict[int, float] = {}
-
-    @property
-    def deadline(self) -> float:
-        return self.next_send if self.next_send < self.until else self.ends_at
-
-    def longest_gap(self, usual_s: float) -> float:
-        """Return the longest interruption: the longest wait for an answer, minus `usual_s`.
-
-        `usual_s` is the usual round trip of the slower of the two paths.
-        """
-        longest, soonest = 0.0, inf
-        for seq, (sent, _) in reversed(self.sent.items()):
-            soonest = min(soonest, self.answered.get(seq, inf))
-            # If no later probe was answered either, the wait lasted at least until the last probe was sent.
-            until = soonest if soonest < inf else self.until + usual_s
-            longest = max(longest, until - sent - usual_s)
-        return longest if longest >= _GAP_PROBE_INTERVAL_S else 0.0
-
-
 class _ProbedPeer(Struct):
     name: str
     hash: int
@@ -238,8 +119,6 @@ class _ProbedPeer(Struct):
     last_seq: int | None = None
     views: Views = ()
     answers_wide: bool = False
-    # The start and the end of the last period in which the peer answered on none of its paths.
-    silence: tuple[float, float] = (-inf, -inf)
 
 
 class Prober:
@@ -262,9 +141,7 @@ class Prober:
         # Set to True when a peer reports a new state for a link, or its `listing` changes. The caller resets it.
         self.peer_changed = False
         self.rejected = 0
-        # The recent stalls (moments when all paths to a peer were delayed together), each as (end time, peer,
-        # duration).
-        self._stalls: deque[tuple[float, str, float]] = deque()
+        self._stalls = StallLog()
         # Set when an event has changed the schedule, so that `poll` must recompute `due`.
         self.stale = False
         self._key = key
@@ -275,8 +152,6 @@ class Prober:
         self._by_hash: dict[int, _ProbedPeer] = {}
         # The unanswered probes, by sequence number.
         self._outstanding: dict[int, _Outstanding] = {}
-        self._verifications: dict[str, _RunningVerification] = {}
-        self._measurements: dict[str, _GapMeasurement] = {}
         # `wide_bytes` maps each path to the payload size of a full-size probe over IPv6. The peers in `ipv4_peers` are
         # probed over IPv4. Their probes need a larger payload, because the IPv4 header is shorter.
         self.wide_bytes: dict[str, int] = {}
@@ -287,10 +162,7 @@ class Prober:
         # rarely probed links is noticed by some node soon.
         self._phase = now + phase * pace.QUIET_STANDBY_FACTOR * config.probe.quiet_interval_s
         self._seq = 0
-        self._lag = 0.0
-        self._lag_at = now
-        self._worst_lag = 0.0
-        self._starved = False
+        self._lag = LoopLag(now)
         self._due = now
         self._reviewed_at, self._review_due = now, now + _REVIEW_S
         # The arguments of the last call of `set_pace`.
@@ -299,6 +171,7 @@ class Prober:
         self._busy: Collection[str] = ()
         self._protected: Collection[str] = ()
         self.budget = ProbeBudget(len(config.peers))
+        self._moves = MoveChecks(self.proofs, self.gaps, self.budget)
         # Maps each path to its configured `idle_interval_s`.
         self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
         self._path_hashes = {path.name: path_hash(path.name) for path in config.paths}
@@ -344,10 +217,7 @@ class Prober:
         self.mark_new([link for link in self.links if link not in old], now)
         self._apply_lag_allowance()
         self._outstanding = {seq: probe for seq, probe in self._outstanding.items() if self._has_link(probe.link)}
-        self._verifications = {peer: entry for peer, entry in self._verifications.items() if self._has_link(entry.link)}
-        self._measurements = {
-            peer: entry for peer, entry in self._measurements.items() if self._has_path(peer, entry.path)
-        }
+        self._moves.keep_only(self._has_link)
         self._wide = {key: entry for key, entry in self._wide.items() if self._has_path(*key)}
         self.changes[:] = [change for change in self.changes if self._has_link(change.link)]
         self.stale = True
@@ -488,7 +358,7 @@ class Prober:
 
         If so, read the sockets before calling `poll`. Otherwise a reply that has already arrived could count as lost.
         """
-        return bool(self._outstanding or self._verifications or self._measurements)
+        return bool(self._outstanding) or self._moves.running
 
     @property
     def due(self) -> float:
@@ -502,13 +372,8 @@ class Prober:
         This is a linear scan, because a node has only tens of links and a heap proved slower.
         """
         self.stale = False
-        earliest = self._review_due
-        for waiting in (
-            self.links,
-            self._outstanding.values(),
-            self._verifications.values(),
-            self._measurements.values(),
-        ):
+        earliest = min(self._review_due, self._moves.deadline)
+        for waiting in (self.links, self._outstanding.values()):
             for timer in waiting:
                 due = timer.deadline
                 if due < earliest:
@@ -524,10 +389,10 @@ class Prober:
         # Skip the measurement of the event loop's lag in the usual case: this call is on time, and there was no recent
         # lag. The cached deadline `_due` is good enough for this test, because a datagram never moves a deadline into
         # the past.
-        if self._lag or now - self._due > _ORDINARY_LAG_S:
+        if self._lag.recent_s or now - self._due > ORDINARY_LAG_S:
             self._track_lag(now)
         sends: list[ProbeDatagram] = []
-        if self._lag or self.changes:
+        if self._lag.recent_s or self.changes:
             self._review_soon(now)
         if self.deadline > now + _COALESCE_S:
             return sends
@@ -538,16 +403,12 @@ class Prober:
         for link in self.links:
             if link.deadline <= now + _COALESCE_S:
                 sends += self._poll_link(link, now)
-        for verification in tuple(self._verifications.values()):
-            sends += self._poll_verification(verification, now)
-        for measurement in tuple(self._measurements.values()):
-            sends += self._poll_measurement(measurement, now)
+        sends += [self._unpinned_probe(link.peer, link.path, sent, now) for link, sent in self._moves.poll(now)]
         for change in self.changes:
             self._review_soon(now)
             if change.new is DOWN and change.at == now:
                 sends += self._notify_peer(change.link, now)
-                if change.new is DOWN:
-                    self._probe_same_path(change.link, now)
+                self._probe_same_path(change.link, now)
         # The review or the budget may have moved a deadline, although nothing is sent.
         self._due = self._due if sends else self.deadline
         return sends
@@ -557,7 +418,7 @@ class Prober:
         for link in self.links:
             link.evaluate_loss(now)
             self._retune(link, now)
-            if self._lag or link.state is SUSPECT:
+            if self._lag.recent_s or link.state is SUSPECT:
                 self._review_soon(now)
 
     def _review_soon(self, now: float) -> None:
@@ -610,75 +471,41 @@ class Prober:
         # then because timeouts have shrunk. The event loop is not to blame for that change, so count from the later of
         # the two times.
         late = now - max(self._due, self.deadline)
-        self._lag *= 0.5 ** ((now - self._lag_at) / _LAG_HALF_LIFE_S)
-        self._lag_at = now
-        if late <= _ORDINARY_LAG_S:
-            if self._lag < _NO_LAG_S:
-                self._lag = 0.0
-            self._apply_lag_allowance()
+        self._lag.record(late, now)
+        self._apply_lag_allowance()
+        if late <= ORDINARY_LAG_S:
             return
-        self._lag = max(self._lag, min(late, _LAG_CAP_S))
-        self._worst_lag = max(self._worst_lag, late)
-        grace = min(late, _LAG_CAP_S)
         for probe in self._outstanding.values():
             # Extend each timeout only once, so that an event loop that is always late cannot hide a dead path forever.
             if not (probe.missed or probe.extended):
                 probe.deadline, probe.extended = max(probe.deadline, now + probe.link.timeout), True
-        for verification in self._verifications.values():
-            verification.until = min(verification.until + grace, verification.latest)
-        self._apply_lag_allowance()
+        self._moves.extend(min(late, LAG_CAP_S))
 
     def set_starved(self, starved: bool) -> None:
         """Record whether this machine is starved of CPU. If it is, both this node and its peers extend timeouts."""
-        if starved != self._starved:
-            self._starved = starved
+        if starved != self._lag.starved:
+            self._lag.starved = starved
             self._apply_lag_allowance()
 
-    @property
-    def _lag_allowance(self) -> float:
-        lag = self._lag if self._lag > _ORDINARY_LAG_S else 0.0
-        return max(lag, _STARVED_LAG_S) if self._starved else lag
-
     def _apply_lag_allowance(self) -> None:
-        allowance = self._lag_allowance
+        allowance = self._lag.allowance_s
         for link in self.links:
             link.own_lag = allowance
 
     def pop_worst_lag(self) -> float:
         """Return the longest event loop lag in seconds since the last call, and reset it."""
-        worst, self._worst_lag = self._worst_lag, 0.0
-        return worst
+        return self._lag.pop_worst()
 
-    # --- verification ------------------------------------------------------------------------------------------
+    # --- probes that the kernel routes --------------------------------------------------------------------------------
 
     def verify(self, peer: str, path: str, now: float) -> None:
         """Start verifying that ordinary traffic to `peer` uses `path` and gets through.
 
-        The test uses probes that the kernel routes like application traffic, starting with the next `poll`. These
-        probes affect neither the link's loss nor its state. The result appears in `proofs`. A new verification for the
-        same peer cancels this one.
+        The result appears in `proofs`. A new verification for the same peer cancels this one.
         """
-        link = self._peers[peer].links[path]
-        duration = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
-        self._verifications[peer] = _RunningVerification(
-            link, now, duration / (2 * _VERIFY_PROBES), now + duration, now + duration + _LAG_CAP_S
-        )
+        self._moves.verify(self._peers[peer].links[path], now)
 
-    def _poll_verification(self, verification: _RunningVerification, now: float) -> list[ProbeDatagram]:
-        link = verification.link
-        if now >= verification.until:
-            count = len(verification.sent)
-            missed = f"none of {count} packets on the kernel's route came back via {path_label(link.path)}"
-            self._finish_verification(link, False, verification.error or missed)
-            return []
-        if not verification.remaining or now < verification.next_send:
-            return []
-        verification.remaining -= 1
-        self.budget.spend(now)
-        verification.next_send = now + verification.interval
-        return [self._unpinned_probe(link.peer, link.path, verification.sent, now)]
-
-    def _unpinned_probe(self, peer: str, path: str, sent: dict[int, tuple[float, int]], now: float) -> ProbeDatagram:
+    def _unpinned_probe(self, peer: str, path: str, sent: SentProbes, now: float) -> ProbeDatagram:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
         sent_us = int(now * 1e6)
         sent[self._seq] = now, sent_us
@@ -686,49 +513,13 @@ class Prober:
         data = self._packet(Kind.PROBE, peer, path, self._seq, sent_us, 0, 0.0)
         return msgspec.structs.replace(data, pinned=False)
 
-    def _on_verification_echo(
-        self, verification: _RunningVerification, path: str, packet: Packet, arrived: float
-    ) -> None:
-        """Process the echo of a probe that verifies a move.
-
-        `path` is the path on which the echo arrived. The probe took the same path, because the peer always replies on
-        the path of the probe.
-        """
-        link = verification.link
-        if path != link.path:
-            verification.error = (
-                f"packets on the kernel's route went via {path_label(path)}, not via {path_label(link.path)}"
-            )
-            return
-        rtt = max(arrived - verification.sent[packet.seq][0] - packet.hold_us / 1e6, 0.0)
-        self._finish_verification(
-            link, True, f"packets on the kernel's route came back via {path_label(path)} in {rtt * 1000:.1f} ms"
-        )
-
-    def _finish_verification(self, link: LinkMonitor, ok: bool, reason: str) -> None:
-        del self._verifications[link.peer]
-        self.proofs.append(VerificationResult(link.peer, link.path, ok, reason))
-
     def measure(self, peer: str, path: str, now: float) -> None:
         """Start measuring how long the move of `peer` to `path` interrupts traffic. The result appears in `gaps`.
 
         This replaces any earlier measurement for the same peer. Its probes do not affect the link's statistics.
         """
-        min_wait, max_wait = _GAP_WAIT_S
-        until = now + _GAP_DURATION_S
-        wait = min(max(3 * self._peers[peer].links[path].timeout, min_wait), max_wait)
-        self._measurements[peer] = _GapMeasurement(peer, path, now, until, until + wait)
-
-    def _poll_measurement(self, measurement: _GapMeasurement, now: float) -> list[ProbeDatagram]:
-        if now >= measurement.ends_at:
-            del self._measurements[measurement.peer]
-            usual_s = max(link.rtt or 0.0 for link in self._peers[measurement.peer].links.values())
-            self.gaps.append(TrafficGap(measurement.peer, measurement.path, measurement.longest_gap(usual_s)))
-            return []
-        if now < measurement.next_send or measurement.next_send >= measurement.until:
-            return []
-        measurement.next_send = now + _GAP_PROBE_INTERVAL_S
-        return [self._unpinned_probe(measurement.peer, measurement.path, measurement.sent, now)]
+        links = self._peers[peer].links
+        self._moves.measure(links[path], tuple(links.values()), now)
 
     def check_routes(self, carriers: Mapping[str, LinkMonitor], now: float) -> list[ProbeDatagram]:
         """Return the probes that test whether the kernel's routes reach the peers; see route_check.py.
@@ -767,8 +558,7 @@ class Prober:
 
     def on_unroutable(self, peer: str, reason: str) -> None:
         """Record why the kernel refused to route a probe to `peer` like application traffic."""
-        if peer in self._verifications:
-            self._verifications[peer].error = reason
+        self._moves.on_unroutable(peer, reason)
 
     # --- datagrams ---------------------------------------------------------------------------------------------
 
@@ -882,17 +672,10 @@ class Prober:
     def _on_echo(self, peer: _ProbedPeer, path: str, packet: Packet, arrived: float, now: float) -> None:
         if self.routes.record_echo(peer.name, (packet.seq, packet.sent_us)):
             return
-        verification = self._verifications.get(peer.name)
-        if verification is not None and packet.seq in verification.sent:
-            if verification.sent[packet.seq][1] == packet.sent_us:
-                self._on_verification_echo(verification, path, packet, arrived)
-                self._apply_peer_views(peer, packet, now)
+        if self._moves.on_verification_echo(peer.name, path, packet, arrived):
+            self._apply_peer_views(peer, packet, now)
             return
-        measurement = self._measurements.get(peer.name)
-        if measurement is not None and packet.seq in measurement.sent:
-            # Accept the echo on any path. Until the move takes effect, echoes arrive on the old path.
-            if measurement.sent[packet.seq][1] == packet.sent_us:
-                measurement.answered[packet.seq] = arrived - packet.hold_us / 1e6
+        if self._moves.on_measurement_echo(peer.name, packet, arrived):
             return
         if self._wide.get((peer.name, path)) == (packet.seq, packet.sent_us):
             del self._wide[peer.name, path]
@@ -908,7 +691,7 @@ class Prober:
             for link in peer.links.values():
                 link.heard_seq = None
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
-        self._record_stall(peer, probe.link, rtt, packet.lag_ms / 1000, now)
+        self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
         probe.link.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
         late_s = max(rtt - probe.link.rtt_floor, 0.0)
@@ -919,44 +702,15 @@ class Prober:
                 self.stale |= link.on_other_path_reply(probe.sent, now, late_s)
         self._apply_peer_views(peer, packet, now)
 
-    def _record_stall(self, peer: _ProbedPeer, link: LinkMonitor, rtt: float, peer_lag: float, now: float) -> None:
-        """Record a stall: a moment when the network delayed the packets on all paths to the peer at once.
-
-        Nothing is recorded if this node or the peer was running late, because the network is then not to blame.
-        """
-        delay = rtt - (link.rtt or rtt)
-        only_path = not any(other is not link and other.state not in (DOWN, UNKNOWN) for other in peer.links.values())
-        if link.all_silent:
-            peer.silence = link.since, now
-        # When the network stops holding packets back, several delayed replies arrive together. Check all of them,
-        # because the first one may answer a recent probe and show hardly any delay.
-        started, ended = peer.silence
-        if delay < _DELAYED_S or now - ended > _DELAYED_S or only_path or link.own_lag or peer_lag:
-            return
-        # A probe that was sent in the middle of the outage was delayed for only part of it. Use the time for which the
-        # peer was silent, if that is longer than the probe's delay.
-        delay = max(delay, now - started)
-        # Record each stall only once, however many replies it delayed.
-        if not any(name == peer.name and ended_at > now - delay for ended_at, name, _ in self._stalls):
-            self._stalls.append((now, peer.name, delay))
-
     def stalls(self, now: float) -> tuple[Stalls, ...]:
-        """Return how often in the last minute all paths to each peer were delayed at once, and the longest delay."""
-        while self._stalls and self._stalls[0][0] < now - _STALL_WINDOW_S:
-            self._stalls.popleft()
-        delays_by_peer: dict[str, list[float]] = {}
-        for _, peer, seconds in self._stalls:
-            delays_by_peer.setdefault(peer, []).append(seconds)
-        return tuple(
-            Stalls(peer=peer, count=len(delays), longest_s=max(delays)) for peer, delays in delays_by_peer.items()
-        )
+        return self._stalls.recent(now)
 
     def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> None:
         """Record the link states that the peer reports in `packet`.
 
         If the peer newly reports a link as suspect or down, this node starts a burst of probes on that link.
         """
-        lag = min(packet.lag_ms / 1000, _LAG_CAP_S)
+        lag = min(packet.lag_ms / 1000, LAG_CAP_S)
         for link in peer.links.values():
             link.peer_lag = lag
         if packet.views == peer.views:
@@ -1033,7 +787,7 @@ class Prober:
         link_states = tuple([(self._path_hashes[name], link.reported_state) for name, link in entry.links.items()])[
             :views
         ]
-        lag_ms, interval_ms = int(self._lag_allowance * 1000), min(round(interval * 1000), 0xFFFF)
+        lag_ms, interval_ms = int(self._lag.allowance_s * 1000), min(round(interval * 1000), 0xFFFF)
         packet = Packet(
             kind, self._own_hash, entry.hash, self._boot, seq, sent_us, hold_us, lag_ms, interval_ms, link_states
         )

@@ -28,7 +28,8 @@ from vagus_agent.config import Address, Config
 from vagus_agent.kernel import route_socket
 from vagus_agent.kernel.routes import has_ipv6
 from vagus_agent.links.link import LinkChange, LinkMonitor
-from vagus_agent.links.prober import ProbeDatagram, Prober, TrafficGap, VerificationResult
+from vagus_agent.links.move_checks import TrafficGap, VerificationResult
+from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_agent.overlay.mtu import route_mtus
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.probe import MAX_WIDE, enclosed

@@ -22,7 +22,8 @@ from vagus_agent.config import METERED_REPORT_FACTOR, Config
 from vagus_agent.copies.service import CopyService
 from vagus_agent.failover.saver import StateSaver
 from vagus_agent.failover.selector import PathSelector
-from vagus_agent.links.prober import Prober, is_cpu_starved
+from vagus_agent.links.lag import is_cpu_starved
+from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.overlay.watch import TailscaleWatch

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from vagus_agent.config import CheckConfig, Config, MqttConfig, PathConfig, Peer, ProbeConfig
 from vagus_agent.failover.selector import PathSelector, SelectorEvent, SelectorState
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.links.prober import VerificationResult
+from vagus_agent.links.move_checks import VerificationResult
 from vagus_protocol.messages import (
     Assignment,
     ControllerPresence,

@@ -25,8 +25,10 @@ from unit.agent.links.network_harness import (
     healthy_network,
 )
 from vagus_agent.config import PathConfig
+from vagus_agent.links.lag import is_cpu_starved
 from vagus_agent.links.link import TRANSITIONS
-from vagus_agent.links.prober import ProbeDatagram, Prober, VerificationResult, is_cpu_starved
+from vagus_agent.links.move_checks import VerificationResult
+from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.messages import LinkState, Pressure, System
 from vagus_protocol.probe import MAX_PACKET, Kind, Packet, pack, unpack
 

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from unit.agent.failover.selector_harness import SelectorHarness
 from unit.agent.links.network_harness import ProbeNetwork, healthy_network
-from vagus_agent.links.prober import ProbeDatagram, TrafficGap
+from vagus_agent.links.move_checks import TrafficGap
+from vagus_agent.links.prober import ProbeDatagram
 from vagus_protocol.messages import Assignment, Desired
 
 PROBE_INTERVAL_S = 0.02
