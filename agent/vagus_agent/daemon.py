@@ -267,7 +267,8 @@ class Agent:
         if config.roster is not None:
             loops.append(self._membership.run(self._reporter.publish_presence))
         if config.tailscale is not None:
-            loops += [self._tailscale.run(), self._access.run()]
+            fixed = self._settings.is_set("tailscale", "interval_s")
+            loops += [self._tailscale.run(fixed_period=fixed), self._access.run()]
             warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
             loops.append(self._claims.run(self._reporter.publish_presence, warn))
         return loops
@@ -397,7 +398,9 @@ class Agent:
     def _create_failover(self, config: Config) -> None:
         self._selector = PathSelector(config, self._links.by_peer, self._session, monotonic())
         self._saver = StateSaver(StateFile(config.state_dir), lambda: self._selector.state)
-        self._steering = Steering(Netlink(config.steering), config, log)
+        self._steering = Steering(
+            Netlink(config.steering), config, log, partial(self._settings.is_set, "steering", "recheck_s")
+        )
         self._conntrack_flush = ConntrackFlush(
             config,
             partial(self._events.publish, EventKind.STEERING),

@@ -1,7 +1,7 @@
 """Keeps the latest status that tailscaled has reported.
 
 The status is read every `tailscale.interval_s` while anything happens. A calm node waits for tailscaled's events
-instead, unless the user has changed that interval.
+instead, unless the user has set that interval.
 """
 
 from __future__ import annotations
@@ -81,13 +81,14 @@ class TailscaleWatch:
             self._failure_polled_at = now
             self.check_soon()
 
-    async def run(self) -> None:
+    async def run(self, *, fixed_period: bool) -> None:
         """Poll until cancelled. The configuration must have a `[tailscale]` table."""
         settings = self._config.tailscale
         assert settings is not None
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._listen(settings))
-            await self._poll_loop(settings)
+            calm_s = settings.interval_s if fixed_period else periods.CALM_TAILSCALE_S
+            await self._poll_loop(settings, periods.Period(settings.interval_s, calm_s))
 
     async def _listen(self, settings: TailscaleConfig) -> None:
         def on_event() -> None:
@@ -101,9 +102,7 @@ class TailscaleWatch:
             self.timer.hurry()
             await ticks.sleep(periods.RESUBSCRIBE_S)
 
-    async def _poll_loop(self, settings: TailscaleConfig) -> None:
-        is_default = settings.interval_s == TailscaleConfig(path=settings.path).interval_s
-        period = periods.Period(settings.interval_s, periods.CALM_TAILSCALE_S if is_default else settings.interval_s)
+    async def _poll_loop(self, settings: TailscaleConfig, period: periods.Period) -> None:
         other_networks = {path.name: path.networks for path in self._config.paths if path.name != settings.path}
         probe = TailscaleProbe(settings, other_networks, self._set_devices)
         while True:

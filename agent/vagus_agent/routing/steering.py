@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import structs
 
-from vagus_agent.config import Config, Network, Peer, SteeringConfig
+from vagus_agent.config import Config, Network, Peer
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import EVENTS_LOST, ROUTE_CHANGED, InterfaceState, Kernel, SteeringError
 from vagus_agent.routing import layout
@@ -61,8 +61,12 @@ class Steering:
     raising SteeringError.
     """
 
-    def __init__(self, kernel: Kernel, config: Config, log: logging.Logger) -> None:
+    def __init__(
+        self, kernel: Kernel, config: Config, log: logging.Logger, has_fixed_period: Callable[[], bool] = lambda: True
+    ) -> None:
+        """A calm node checks its routes less often than `recheck_s`, unless `has_fixed_period()`."""
         self._kernel = kernel
+        self._has_fixed_period = has_fixed_period
         self._config = config
         self._log = log
         self._lock = asyncio.Lock()
@@ -214,9 +218,8 @@ class Steering:
 
     @property
     def _recheck_period(self) -> periods.Period:
-        """A calm node checks less often, unless the user has changed `recheck_s`."""
         seconds = self._config.steering.recheck_s
-        return periods.Period(seconds, periods.CALM_RECHECK_S if seconds == SteeringConfig().recheck_s else seconds)
+        return periods.Period(seconds, seconds if self._has_fixed_period() else periods.CALM_RECHECK_S)
 
     async def _listen(self, on_event: Callable[[], None]) -> None:
         while True:

@@ -46,7 +46,7 @@ from vagus_runtime.checks import check_host_port, check_name
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, ErrorCollector, ErrorSink, element, format_value, within
 
-__all__ = ["AgentKeys", "ConfigError", "check_contents", "load", "load_keys", "report_keys"]
+__all__ = ["AgentKeys", "ConfigError", "check_contents", "explicit_keys", "load", "load_keys"]
 
 
 # Routing tables that are reserved by the kernel (see rtnetlink(7)) or used by Tailscale.
@@ -99,10 +99,9 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
     return config
 
 
-def report_keys(path: Path) -> frozenset[str]:
-    """Return the keys set in the file's `[report]` table, which override the fleet's settings. Raises ConfigError."""
-    table = settings.read_toml(path).get("report")
-    return frozenset(table if isinstance(table, dict) else ())
+def explicit_keys(path: Path) -> dict[str, frozenset[str]]:
+    """Return the keys that the file sets in each of its tables. Raises ConfigError."""
+    return {name: frozenset(table) for name, table in settings.read_toml(path).items() if isinstance(table, dict)}
 
 
 def load_keys(config: Config) -> AgentKeys:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Config, Peer, ReportConfig
 from vagus_agent.settings import fleet, reload
-from vagus_agent.settings.loader import AgentKeys, ConfigError, load, load_keys, report_keys
+from vagus_agent.settings.loader import AgentKeys, ConfigError, explicit_keys, load, load_keys
 from vagus_protocol.messages import ReportSettings
 from vagus_runtime import threads
 from vagus_runtime.sdnotify import Notifier
@@ -53,7 +53,7 @@ class ConfigManager:
         self._publish = publish
         # The peers listed in the settings file. `config` also includes the peers from the roster.
         self._file_peers = config.peers
-        self._report_keys = report_keys(file)
+        self._explicit_keys = explicit_keys(file)
         self._fleet_report: ReportSettings | None = None
         # Serializes changes of the configuration.
         self._lock = asyncio.Lock()
@@ -73,13 +73,17 @@ class ConfigManager:
     @property
     def report_settings(self) -> ReportConfig:
         """Return the report settings in effect, which combine the settings file with the fleet-wide settings."""
-        return fleet.merge_report(self.config.report, self._report_keys, self._fleet_report)
+        return fleet.merge_report(self.config.report, self._explicit_keys.get("report", ()), self._fleet_report)
 
     @property
     def has_report_interval(self) -> bool:
         """Return whether a user has set the report interval, in the settings file or for the whole fleet."""
         for_fleet = self._fleet_report is not None and self._fleet_report.interval_s is not None
-        return for_fleet or "interval_s" in self._report_keys
+        return for_fleet or self.is_set("report", "interval_s")
+
+    def is_set(self, table: str, key: str) -> bool:
+        """Return whether the settings file has this key, even if its value is the default."""
+        return key in self._explicit_keys.get(table, ())
 
     def set_fleet_report(self, settings: ReportSettings | None) -> None:
         before, self._fleet_report = self.report_settings, settings
@@ -110,7 +114,7 @@ class ConfigManager:
     async def reload(self) -> None:
         """Read the file again and apply every change that needs no restart. If the file has an error, apply nothing."""
         try:
-            config, keys, self._report_keys = await threads.run("reload", self._load_files)
+            config, keys, self._explicit_keys = await threads.run("reload", self._load_files)
         except ConfigError as error:
             for message in error.errors:
                 log.error("%s", message)
@@ -145,9 +149,9 @@ class ConfigManager:
         await self._apply(config)
         self.config = config
 
-    def _load_files(self) -> tuple[Config, AgentKeys, frozenset[str]]:
+    def _load_files(self) -> tuple[Config, AgentKeys, dict[str, frozenset[str]]]:
         config = load(self._file, files=True)
-        return config, load_keys(config), report_keys(self._file)
+        return config, load_keys(config), explicit_keys(self._file)
 
 
 def _without_prefixes(config: Config) -> list[Peer]:

@@ -119,3 +119,12 @@ def test_report_settings_from_the_controller_apply_unless_the_file_overrides_the
         agent.manager.set_fleet_report(ReportSettings(interval_s=7.0))
     agent.reload("report.interval_s = 2.0")
     assert [settings.interval_s for settings in agent.report_settings] == [7.0, 2.0]
+
+
+def test_interval_counts_as_set_even_at_its_default_value(agent: ManagerHarness) -> None:
+    assert not agent.manager.is_set("steering", "recheck_s")
+    agent.reload("steering.recheck_s = 30.0")
+    assert agent.manager.is_set("steering", "recheck_s")
+    assert not agent.manager.is_set("tailscale", "interval_s")
+    agent.reload("")
+    assert not agent.manager.is_set("steering", "recheck_s")
