@@ -1,4 +1,4 @@
-"""Count automatic moves under disturbances that should not cause any.
+"""Count automatic moves in the five-node reference fleet, under disturbances that should not cause any.
 
 The disturbances are 5 % random loss each way on both paths, 25 busy processes on one node, and two broker restarts. For
 comparison, the output shows how often a single end reported a link as down, and roughly how many single probes were
@@ -11,17 +11,19 @@ import argparse
 import collections
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import table
-from vagus_lab.harness import HostSpec, Lab
+from vagus_lab.fleet import until
+from vagus_lab.harness import Lab, TcpStream
+from vagus_lab.tailscale.reference import ReferenceLab
 
-HOSTS = (
-    HostSpec("vps", "cloud", frozenset({"broker", "controller"})),
-    *(HostSpec(f"pi-{name}", name, frozenset({"etcd"})) for name in "abc"),
-)
-_LOADED_HOST = "pi-b"
+_LOADED_HOST = "b1"
+# Pairs that are far enough apart for early bursts. Their lost packets make the kernel report missing answers.
+_STREAMS = (("a1", "c1"), ("a2", "b1"))
+_PAIRS = 10
 
 
 def main() -> None:
@@ -30,13 +32,13 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     seconds = options.minutes * 60
-    with Lab(HOSTS, controller={"failover": {"failback_hold_s": 5.0}}) as lab:
-        lab.start_broker()
-        lab.start_agents()
-        lab.start_controller()
-        time.sleep(8)
-        lab.start_etcd()
-        time.sleep(5)
+    with ReferenceLab() as lab, ExitStack() as streams:
+        lab.hide_pressure()
+        lab.start()
+        until(lambda: len(lab.proven("overlay") & lab.proven("backup")) == _PAIRS, "both paths of every pair work")
+        for sender, receiver in _STREAMS:
+            streams.enter_context(TcpStream(lab, sender, receiver, interval_s=0.1))
+        time.sleep(10)
         started_at, started_wall = time.monotonic(), time.time()
         for path in ("overlay", "backup"):
             lab.loss(path, 0.05)
