@@ -158,7 +158,8 @@ class MoveChecks:
         for verification in tuple(self._verifications.values()):
             link = verification.link
             if now >= verification.until:
-                missed = f"none of {len(verification.sent)} packets on the kernel's route came back via {path_label(link.path)}"
+                count = len(verification.sent)
+                missed = f"none of {count} packets on the kernel's route came back via {path_label(link.path)}"
                 self._finish_verification(link, False, verification.error or missed)
             elif verification.remaining and now >= verification.next_send:
                 verification.remaining -= 1

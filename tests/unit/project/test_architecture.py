@@ -319,7 +319,9 @@ PURE_MODULES = (
     *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
     *within(f"{AGENT}.access", "probes plan"),
     *within(f"{AGENT}.schedule", "periods"),
-    *within(f"{AGENT}.links", "budget early_burst link prober pace pings route_check obstacle table"),
+    *within(
+        f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"
+    ),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),
     *within(f"{AGENT}.netfilter", "trace masquerade forwarding"),
