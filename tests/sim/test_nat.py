@@ -291,3 +291,27 @@ def test_pings_with_a_short_ttl_connect_homes_whose_routers_track_unsolicited_pa
     fleet.blocked = set()
     fleet.run(100)
     assert fleet.transport("a1", "b1") == transport
+
+
+def test_direct_pairs_soon_search_for_a_better_endpoint_only_every_five_minutes(monkeypatch):
+    fleet = settled_fleet(v=VPS, a=SiteSpec(3), b=SiteSpec(3))
+    fleet.run(105)
+    assert not suboptimal_pairs(fleet)
+    searches, start_round = [], mesh.Mesh._start_round
+    monkeypatch.setattr(mesh.Mesh, "_start_round", lambda *arguments: searches.append(start_round(*arguments)))
+    fleet.run(200)
+    assert not searches
+    fleet.run(100)
+    assert searches
+
+
+def test_direct_pair_that_fell_back_to_the_relay_does_not_wait_for_the_longest_pause():
+    fleet = settled_fleet(v=VPS, a=SiteSpec(), b=SiteSpec())
+    fleet.stream("a1", "b1", every_s=0.5)
+    fleet.run(38)
+    fleet.blocked = {("a", "b"), ("b", "a")}
+    fleet.run(10)
+    assert fleet.transport("a1", "b1") == "v1"
+    fleet.blocked = set()
+    fleet.run(60)
+    assert fleet.transport("a1", "b1") == "direct"

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip_network
 from typing import Final, NamedTuple
 
@@ -30,6 +31,10 @@ _OVERLAY_PREFIXES: Final = ("tailscale", "cni", "flannel", "cali", "cilium", "ku
 # Name prefixes of interfaces whose addresses cannot be reached from the LAN.
 _INTERNAL_PREFIXES: Final = ("lo", "docker", "podman", "virbr", "lxcbr", "lxdbr", "wg", "tun", "zt", "nebula")
 _MAX_LOCAL: Final = 4
+# `ip_network` formats an address and parses it again, which is slow.
+_host_network: Final = lru_cache(maxsize=256)(ip_network)
+# The transport of each `Rank`.
+_TRANSPORTS: Final = (Transport.LAN, Transport.DIRECT, Transport.DIRECT, Transport.RELAYED)
 
 
 class Rank(IntEnum):
@@ -42,7 +47,7 @@ class Rank(IntEnum):
 
     @property
     def transport(self) -> Transport:
-        return (Transport.LAN, Transport.DIRECT, Transport.DIRECT, Transport.RELAYED)[self]
+        return _TRANSPORTS[self]
 
 
 class Aliases(NamedTuple):
@@ -101,8 +106,8 @@ def forbidden_networks(config: Config, path: PathConfig) -> tuple[Network, ...]:
     return (
         *(network for other in config.paths if other.name in (overlay, path.name) for network in other.networks),
         *(config.roster.networks if config.roster is not None else ()),
-        *map(ip_network, config.addresses),
-        *(ip_network(address) for peer in config.peers for address in peer.addresses),
+        *map(_host_network, config.addresses),
+        *(_host_network(address) for peer in config.peers for address in peer.addresses),
     )
 
 

@@ -38,8 +38,9 @@ and clear `sends`, `moves` and `resets`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache, partial
 from ipaddress import IPv4Address
 from math import inf
 from typing import Final, NamedTuple
@@ -55,7 +56,8 @@ from vagus_protocol.messages import Transport
 from vagus_protocol.probe import name_hash
 
 # Seconds between pings of the endpoint in use. A peer is busy if its traffic uses this path, and idle otherwise.
-# `_IDLE_S` must stay below 30 s, because routers forget an idle UDP flow after that time.
+# `_IDLE_S` must stay below 30 s, because routers forget an idle UDP flow after that time. So may a peer's own
+# firewall, even on a LAN.
 _IDLE_S, _BUSY_S = 20.0, 1.0
 # The pings to idle peers are sent together, at multiples of this many seconds, so that the process wakes up less often.
 _ALIGN_S: Final = 10.0
@@ -74,6 +76,8 @@ _PONG_WITHIN_S: Final = 5.0
 # the peer's router, and that entry blocks the port that the peer needs. The entry expires after 30 s without packets,
 # so most pauses are longer than 30 s.
 _ROUNDS_S: Final = (3.0, 8.0, 35.0, 35.0, 35.0, 35.0, 70.0, 130.0, 300.0)
+# Only a relayed pair needs that many attempts. A direct pair takes the longest pause after this number.
+_DIRECT_ROUNDS: Final = 4
 # To connect directly through two routers, each node first sends a packet that opens a hole in its own router's NAT.
 # Successive attempts use these TTLs for that packet. The packet must expire before it reaches the peer's router, where
 # it could block the port that the peer needs. TTLs 3 and 4 are for homes with two NAT routers in a row.
@@ -160,6 +164,8 @@ class _PendingPing(NamedTuple):
 class _MeshPeer:
     member: MeshMember
     current: Endpoint | None = None
+    # The rank of `current`, which every report and every ping needs.
+    rank: Rank | None = None
     since: float = -inf
     # The time since which the peer has been reachable without a relay. The value is `inf` while the peer is relayed or
     # unreachable.
@@ -219,7 +225,7 @@ class _MeshPeer:
 
     @property
     def relayed(self) -> bool:
-        return self.current is not None and endpoints.is_alias(self.current.address)
+        return self.rank is Rank.RELAYED
 
     @property
     def priority(self) -> Priority:
@@ -270,6 +276,7 @@ class Mesh:
         self._budget = budget
         self._phase = nonce % 1000 / 1000 * _ALIGN_S
         self._host = MeshHost(0)
+        self._is_usable = _usability_test(self._host)
         self._peers: dict[str, _MeshPeer] = {}
         self._by_hash: dict[int, _MeshPeer] = {}
         self._pending: dict[int, _PendingPing] = {}
@@ -291,10 +298,10 @@ class Mesh:
     def transport(self, name: str) -> tuple[Transport | None, str]:
         """Return how the peer is reached, and the name of the relay ("" if there is none)."""
         peer = self._peers.get(name)
-        if peer is None or peer.current is None:
+        if peer is None or peer.current is None or peer.rank is None:
             return None, ""
         relay = self._relay_of(peer.current) if peer.relayed else None
-        return self._rank(peer.current).transport, relay.member.name if relay is not None else ""
+        return peer.rank.transport, relay.member.name if relay is not None else ""
 
     def endpoint(self, name: str) -> Endpoint | None:
         peer = self._peers.get(name)
@@ -313,12 +320,14 @@ class Mesh:
         moved = (host.port, host.local) != (self._host.port, self._host.local)
         relays = [peer.member for peer in self._relays()]
         before, self._peers, self._host = self._peers, {}, host
+        self._is_usable = _usability_test(host)
         for member in members:
             peer = before.get(member.name) or _MeshPeer(member, last_direct=self._cached.get(member.name))
             if peer.member != member:
                 peer.member = member
                 peer.ping_soon(now)
                 peer.restart_rounds(now)
+            peer.rank = None if peer.current is None else self._rank(peer.current)
             self._peers[member.name] = peer
         self._by_hash = {name_hash(name): peer for name, peer in self._peers.items()}
         self.moves = {name: target for name, target in self.moves.items() if name in self._peers}
@@ -367,7 +376,7 @@ class Mesh:
         if peer.relayed and count >= _LOST_TO_FRAGMENT and not self.fragments_relayed:
             self.fragments_relayed = True
             return True
-        if self._rank(peer.current) is Rank.IPV6 and count >= _LOST_TO_AVOID_IPV6 and not peer.avoids_ipv6:
+        if peer.rank is Rank.IPV6 and count >= _LOST_TO_AVOID_IPV6 and not peer.avoids_ipv6:
             # We also stop answering the peer's pings over IPv6. The peer then leaves IPv6 too, even if it runs an older
             # release.
             peer.avoids_ipv6 = True
@@ -550,8 +559,10 @@ class Mesh:
         if not peer.relayed and now - peer.since >= _STABLE_S:
             peer.restart_rounds(now)
         peer.current, peer.since, peer.stalled_since = endpoint, now, inf
+        peer.rank = None if endpoint is None else self._rank(endpoint)
         if peer.relayed or endpoint is None:
             peer.direct_since = inf
+            peer.next_round = min(peer.next_round, max(peer.round_at + self._round_pause(peer), now))
 
     def _track_counters(self, peer: _MeshPeer, state: PeerState, now: float) -> None:
         if state.received != peer.received:
@@ -626,7 +637,7 @@ class Mesh:
             peer.next_round = self._budget.next_turn(Priority.NORMAL, now)
             return
         self._count_round(peer, now)
-        if peer.current is not None and self._rank(peer.current) is not Rank.LAN:
+        if peer.current is not None and peer.rank is not Rank.LAN:
             self._ping(peer, [peer.current], now, candidates=self._own_candidates())
         if peer.member.configured and peer.current not in peer.member.configured:
             # The peer is reached over IPv6 or the LAN. Ping its configured endpoint too, to learn our public IPv4
@@ -640,8 +651,12 @@ class Mesh:
         """
         if not peer.rounds or now - peer.round_at >= 2.0:
             peer.rounds += 1
-        pause = _ROUNDS_S[min(peer.rounds, len(_ROUNDS_S)) - 1]
-        peer.round_at, peer.next_round = now, now + pause * (1.0 if self._node < peer.member.name else _BACKOFF_FACTOR)
+        peer.round_at, peer.next_round = now, now + self._round_pause(peer)
+
+    def _round_pause(self, peer: _MeshPeer) -> float:
+        settled = peer.rounds >= _DIRECT_ROUNDS and peer.direct_since < inf
+        pause = _ROUNDS_S[-1 if settled else min(peer.rounds, len(_ROUNDS_S)) - 1]
+        return pause * (1.0 if self._node < peer.member.name else _BACKOFF_FACTOR)
 
     def _on_candidates(self, peer: _MeshPeer, candidates: tuple[Endpoint, ...], now: float, punch_at: float) -> None:
         if candidates != peer.offered:
@@ -665,9 +680,7 @@ class Mesh:
             Endpoint(candidate.address, self._host.port)
             for peer in self._peers.values()
             for candidate in peer.member.configured
-            if peer.current is not None
-            and self._rank(peer.current) is Rank.LAN
-            and self._rank(candidate) is Rank.DIRECT
+            if peer.rank is Rank.LAN and self._rank(candidate) is Rank.DIRECT
         )
         return list(dict.fromkeys(filter(None, seen)) or shared)[:2]
 
@@ -751,7 +764,7 @@ class Mesh:
         if self._avoids(peer, endpoint):
             return False
         if not endpoints.is_alias(endpoint.address):
-            return endpoints.is_usable(endpoint.address, self._host.forbidden)
+            return self._is_usable(endpoint.address)
         relay = self._relay_of(endpoint)
         if relay is None or relay is peer or relay.relayed:
             return False
@@ -804,3 +817,8 @@ class Mesh:
     def _next_nonce(self) -> int:
         self._nonce += 1
         return self._nonce
+
+
+def _usability_test(host: MeshHost) -> Callable[[Address], bool]:
+    # Each peer adds forbidden networks, so without a cache every ping would cost more in a larger fleet.
+    return lru_cache(maxsize=256)(partial(endpoints.is_usable, forbidden=host.forbidden))
