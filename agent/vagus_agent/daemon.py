@@ -345,7 +345,7 @@ class Agent:
             self._prober.budget,
             self._health.on_restored,
             lambda peer: self._tailscale.public_address(peer),
-            self._restorer.wake,
+            self._on_tunnel_identity,
         )
         self._access = AccessService(
             config,
@@ -561,6 +561,10 @@ class Agent:
             timer.hurry()
         self._membership.on_network_event()
         self._obstacles.schedule_check()
+
+    def _on_tunnel_identity(self) -> None:
+        self._restorer.wake()
+        self._membership.on_network_event()
 
     def _on_restored(self, restored: list[str]) -> None:
         self._health.on_restored(restored)

@@ -65,6 +65,8 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
     # Without this option, a new channel may reuse the previous channel's dead connection.
     ("grpc.use_local_subchannel_pool", 1),
+    # The answers are tiny, so skip the pings that measure the bandwidth. Each would wake grpc's threads again.
+    ("grpc.http2.bdp_probe", 0),
     # grpc's default backoff grows to 2 minutes, but the next probe must notice a member that has recovered.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),

@@ -124,6 +124,8 @@ _RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELR
 _RTM_NEWRULE, _RTM_DELRULE = 32, 33
 _GROUPS: Final = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | (1 << 18)  # links; IPv4 and IPv6 addresses, routes, rules
 _RT_TABLE_COMPAT: Final = 252
+# The family, prefix length and protocol (static) of a route to a relay; see wireguard/relay.py.
+_RELAY_ROUTE: Final = (socket.AF_INET, 16, 4)
 _IFF_UP: Final = 1
 _SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFADDR = 0x8910, 0x8913, 0x8915
 _NO_ROUTE_ERRNOS: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
@@ -387,4 +389,6 @@ def _describe_notifications(data: bytes, settings: SteeringConfig, own_port: int
                     # Default routes matter because a VPN may add its routing rule first and its default route only
                     # later. Some VPNs use two /1 routes instead of a /0.
                     descriptions.append("a default route changed")
+                elif kind == _RTM_DELROUTE and (body[0], body[1], protocol) == _RELAY_ROUTE:
+                    descriptions.append("a static route was removed")
     return descriptions

@@ -30,7 +30,7 @@ from vagus_agent.config import IDLE_INTERVAL_S, Config, PathConfig, Peer
 from vagus_agent.links import pace
 from vagus_agent.links.budget import Priority, ProbeBudget
 from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, LoopLag
-from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, LinkChange, LinkMonitor
+from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.move_checks import MoveChecks, SentProbes, TrafficGap, VerificationResult
 from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.links.stalls import StallLog
@@ -417,7 +417,10 @@ class Prober:
         self._reviewed_at, self._review_due = now, now + _CALM_REVIEW_S
         for link in self.links:
             link.evaluate_loss(now)
-            self._retune(link, now)
+            # Most links of a large fleet are quiet and up, and only `set_pace` changes their intervals.
+            quiet = not link.in_use and link.plain_interval > max(pace.STANDBY_S, self._base_intervals[link.path])
+            if not (quiet and link.state is UP):
+                self._retune(link, now)
             if self._lag.recent_s or link.state is SUSPECT:
                 self._review_soon(now)
 

@@ -28,8 +28,8 @@ CALM_AFTER_S: Final = 30.0
 
 # Read all of the machine's metrics and report them. The controller's charts have one point in this period.
 CALM_REPORT_S: Final = 10.0
-# Look for a change of this node's WireGuard key or port. Netlink announces changes of its addresses.
-OWN_CARD_S: Final = 30.0
+# Read this node's addresses and WireGuard keys although neither netlink nor `TUNNEL_READ` has shown a change.
+OWN_CARD_S: Final = 120.0
 # Check, without writing, that the disk still accepts writes.
 DISK_CHECK_S: Final = 14.0
 

@@ -185,7 +185,7 @@ def _coarse(link: messages.Link) -> messages.Link:
     return replace(
         _without_up_reason(link),
         rtt_s=link.rtt_s and float(f"{link.rtt_s:.3g}"),
-        jitter_s=link.jitter_s and float(f"{link.jitter_s:.2g}"),
+        jitter_s=link.jitter_s and float(f"{link.jitter_s:.{2 if link.jitter_s >= 0.001 else 1}g}"),
         proven_s=_rounded(link.proven_s, 1),
     )
 

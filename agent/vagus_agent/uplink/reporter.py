@@ -41,7 +41,7 @@ from vagus_agent.uplink.membership import Membership
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_protocol import __version__
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
+from vagus_protocol.messages import Etcd, EventKind, LinkState, Report, System, Unwritten
 from vagus_runtime.certificates import CertificateMonitor
 
 
@@ -74,7 +74,8 @@ class ReportSources:
 class Reporter:
     """Collects this node's state once per report interval, and publishes a report whenever one is due.
 
-    `tick` is called in every interval, and `show_status` whenever all metrics are read.
+    `tick` and `show_status` are called whenever all metrics are read. While a link is not up, `tick` is called in
+    every interval.
     """
 
     def __init__(
@@ -130,7 +131,8 @@ class Reporter:
             elif is_cpu_starved(load) != is_cpu_starved(system) or not self._batcher.hold(load, now):
                 system = replace(await sources.system.collect(now), active_mean=load.active_mean)
                 self._report(base_s, system)
-            self._tick()
+            elif any(link.state is not LinkState.UP for link in sources.links.all):
+                self._tick()
             # Rates over a very short time would be noise, so skip a tick that is about to come.
             due = ticks.next_tick(base_s, now + base_s / 4)
             sources.system.schedule_samples(due, base_s)
@@ -169,6 +171,7 @@ class Reporter:
         self._show_status()
         self._health.check_rejected_datagrams(sources.prober.rejected)
         self._look_for_leader()
+        self._tick()
 
     def _update_etcd(self, now: float) -> Etcd | None:
         """Return the latest state of the local etcd member.

@@ -194,7 +194,8 @@ class TunnelReconciler:
             self._surveyed_at = monotonic()
             await self._survey(state, tasks)
         elif ticks.is_due(self._period.calm_s, read_before, self._read_at) and (
-            self._routes or peers.offers_relay(self._path)
+            # The kernel announces the removal of a route, which hurries the timer.
+            (self._routes and self.timer.is_hurried) or peers.offers_relay(self._path)
         ):
             await self._reconcile_relays()
         states = {member.name: state.peers[key] for key, (member, _) in self._members.items() if key in state.peers}
