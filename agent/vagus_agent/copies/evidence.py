@@ -138,7 +138,10 @@ class EvidenceRules:
         unanswered, repeated, muted = self._unanswered, self._repeated, self._muted
         yield unanswered.has(key) + repeated.lacks(key) + repeated.add(key) + muted.renew(key, _NOTIFY_AFTER_MS)
         yield unanswered.add(key)
-        kinds = (self._waiting.has(key), ANSWER_MISSING), (self.doubted.has(key), ANSWER_MISSING), (b"", DOUBT)
+        # On a distant link, the first notification comes before any answer can have arrived.
+        too_early = route.round_trip_ms >= _NOTIFY_AFTER_MS
+        missing = self._waiting.has(key) + (self._not_due.lacks(key) if too_early else b"")
+        kinds = (missing, ANSWER_MISSING), (self.doubted.has(key), ANSWER_MISSING), (b"", DOUBT)
         for condition, kind in kinds:
             notify = packets.notify(self._layout.log_group, Notification(kind, peer, route.path))
             yield muted.lacks(key) + repeated.has(key) + condition + muted.add(key) + notify

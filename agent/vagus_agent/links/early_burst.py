@@ -52,6 +52,9 @@ class EarlyBurst:
         return True
 
     def end(self, now: float, *, needless: bool) -> None:
-        if self.running and needless:
+        if not needless:
+            # When traffic returns to a link that failed, the kernel still misses the old answers and reports that once.
+            self._allowance.add(1, now)
+        elif self.running:
             self._allowance.add(-1, now)
         self.started_at, self.probes_left, self.lost_at = inf, 0, inf

@@ -308,6 +308,16 @@ def test_kernel_reports_that_tcp_data_needs_an_answer(nodes):
         assert until(lambda: client.send(b"data") and list(doubts.read()))[0] == (ANSWER_MISSING, "b", "first")
 
 
+def test_answer_that_cannot_have_arrived_yet_is_not_reported_as_missing(nodes):
+    a, b = nodes
+    a.copy(round_trip_ms=600_000)
+    client, _ = tcp_pair(a, b)
+    b.copy(enabled=False)
+    a.lose_incoming()
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as doubts:
+        assert until(lambda: client.send(b"data") and list(doubts.read()))[0] == (DOUBT, "b", "first")
+
+
 def test_first_packet_after_an_unanswered_one_does_not_wake_the_agent(nodes):
     a, b = nodes
     with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as doubts:

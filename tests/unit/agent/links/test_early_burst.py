@@ -32,6 +32,20 @@ def test_distant_pair_is_ready_to_move_within_the_aim(senders: str, doubting: st
         pair.run(15)
 
 
+def test_false_alarm_after_each_outage_does_not_delay_later_moves() -> None:
+    pair = ProtectedPair(rtt_s=RTT_S).settle()
+    for _ in range(8):
+        pair.cut()
+        pair.run(REPORT_S)
+        report(pair, "a")
+        pair.run(AIM_S - REPORT_S)
+        assert (pair.uses_permit("a"), pair.uses_permit("b")) == (True, True)
+        pair.cut("")
+        pair.run(12)
+        report(pair, "a")
+        pair.run(3)
+
+
 def test_one_way_traffic_before_a_cut_does_not_delay_the_move() -> None:
     pair = ProtectedPair(rtt_s=RTT_S).settle()
     for pause_s in (3, 3, 3, 3, 3, 1):
