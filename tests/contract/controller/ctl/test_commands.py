@@ -26,6 +26,7 @@ from unit.controller.core.incidents.relay_harness import RelayHarness
 from vagus_controller.models.records import DrillRequest, PlanRequest
 from vagus_controller.models.views import FleetView, MoveWarning, WindowView
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_protocol.path_names import name_overlay
 
 SESSION_WARNING = MoveWarning(code="tailscale-session", text="A move resets the open session.")
 
@@ -136,6 +137,13 @@ def test_tables_fit_the_terminal(api_server: ApiServer, ctl: CtlRunner, columns:
         lines = ctl(command, COLUMNS=columns).stdout.splitlines()
         assert lines
         assert max(map(len, lines)) <= int(columns), command
+
+
+@pytest.mark.parametrize("label", ["Tailscale", "overlay"])
+def test_vagusctl_learns_the_first_paths_name_from_the_controller(api_server: ApiServer, label: str) -> None:
+    name_overlay(tailscale=label == "Tailscale")
+    links = subprocess.check_output([PROGRAM, "links"], env=ctl_environment(api_server.url), text=True)
+    assert f"  {label}  up" in links
 
 
 @pytest.mark.parametrize("columns", ["60", "80"])
