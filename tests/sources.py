@@ -10,6 +10,12 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[1]
 _ROOTS = ("agent", "controller", "install", "demo", "protocol", "runtime", "ansible", "packaging")
+# Words that no text may use for Tailscale or the backup. Identifiers such as a--b/overlay and `overlay` do not match.
+OLD_NETWORK_NAME = (
+    r"""(?i)(?<![\w/.`"#-])(?<!--to )"""
+    r"(overlay|primary|fallback|(?<!on )standby(?! controller| add))"
+    r"(?![\w/-]|\.\w)"
+)
 
 
 @cache

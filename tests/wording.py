@@ -86,10 +86,3 @@ NO_RELEASE = "there is no release in"
 UNKNOWN_VARIABLE = "unknown variable"
 JOINED = "added with a join line"
 BRING_BACK = "Restore the host"
-
-# Words that no text may use for Tailscale or the backup. Identifiers such as a--b/overlay and `overlay` do not match.
-OLD_NETWORK_NAME = (
-    r"""(?i)(?<![\w/.`"#-])(?<!--to )"""
-    r"(overlay|primary|fallback|(?<!on )standby(?! controller| add))"
-    r"(?![\w/-]|\.\w)"
-)

@@ -10,8 +10,8 @@ from browser.gallery import capture
 from browser.gallery.site import COLUMNS, GallerySite
 from browser.gallery.situations import SITUATIONS
 from browser.reference_fleet import THREE, MetricsController
+from sources import OLD_NETWORK_NAME
 from vagus_protocol.path_names import name_overlay
-from wording import OLD_NETWORK_NAME
 
 # The situations run on three nodes, to be quick. "bad-day" needs more, and "node-cut" would repeat "three-nodes".
 NAMES = [name for name in SITUATIONS if name not in ("bad-day", "node-cut")]

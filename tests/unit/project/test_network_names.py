@@ -9,8 +9,7 @@ import re
 
 import pytest
 
-from sources import REPOSITORY, parsed, strings
-from wording import OLD_NETWORK_NAME
+from sources import OLD_NETWORK_NAME, REPOSITORY, parsed, strings
 
 CONTROLLER = REPOSITORY / "controller/vagus_controller"
 # The commands that manage standby controllers may say "the standby".
