@@ -72,7 +72,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             remedy = "close it before a drill or switchover"
         case Code.BOUND_SERVICE:
             subject = "services"
-            text = f"the server on port {ports} is bound to {config.paths[0].interface}, so a move cuts it off"
+            text = f"the server on port {ports} is bound to the first path's interface, so a move cuts it off"
             remedy = "let it listen on this node's address instead of the interface (in systemd: not BindToDevice=)"
         case Code.BOUND_DNSMASQ:
             subject = "services"
