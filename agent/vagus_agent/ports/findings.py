@@ -36,7 +36,7 @@ def blocked(block: PortBlock) -> Obstacle:
         elif kind == "iptables":
             remedy += ", and make it permanent in /etc/iptables"
     elif not block.outgoing and {":" in address for address in block.addresses} == {True}:
-        text = f"{traffic} fail over IPv6, so that network may carry only IPv4"
+        text = f"{traffic} fail with IPv6, so that network may carry only IPv4"
         remedy = (
             f"let the network of {block.firewall.interface} carry both nodes' IPv6 addresses, or connect over IPv4."
             " Nebula carries IPv6 only from release 1.10. If the network does carry IPv6, check its access rules"

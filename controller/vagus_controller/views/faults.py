@@ -368,6 +368,11 @@ class _LinkFaults:
         paths = self._engine.fleet.paths_of(pair)
         return bool(paths) and self._engine.failover.intents[pair].path != paths[0]
 
+    def _uses_blocked_path(self, pair: Pair) -> bool:
+        path = self._engine.failover.intent(self._engine.fleet, pair).path
+        verdict = self._engine.links.verdicts.get((pair, path))
+        return verdict is not None and verdict.state == Condition.BLOCKED
+
     def _fault(self, kind: FaultKind, severity: Severity, wording: text.FaultText, group: Group) -> _FaultDraft:
         nodes = _members(self._engine, group.scope, group.targets)
         return _FaultDraft(kind, severity, wording, group.scope, group.targets, nodes, pairs=len(group.pairs))
@@ -392,6 +397,8 @@ class _LinkFaults:
         wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check, lockouts)
         if not path and group.scope == "node" and engine.fleet.nodes.keys().isdisjoint(group.targets):
             wording = text.unreported(group.targets, len(group.pairs))
+        elif not path and all(map(self._uses_blocked_path, group.pairs)):
+            wording = text.only_blocked_path(group.scope, group.targets, wording.advice)
         lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
         fault = self._fault("link", Severity.CRITICAL if lost or traffic.lost else Severity.WARNING, wording, group)
         return fault._replace(

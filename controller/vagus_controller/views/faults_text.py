@@ -267,6 +267,12 @@ def _with_lost(fault: FaultText, traffic: TrafficSummary) -> FaultText:
     return fault._replace(advice=advice, detail=_capitalize(unprotected_text.lost(first)))
 
 
+def only_blocked_path(scope: FaultScope, targets: Sequence[str], advice: str) -> FaultText:
+    """Describe pairs whose best remaining path blocks some ports, but carries their other traffic."""
+    cause = f"No path works fully for {_place(scope, targets)}"
+    return FaultText(cause, advice, "connections to blocked ports fail, and other traffic flows", "Partly cut off")
+
+
 def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
     """Describe nodes that no path reaches, and whose agents have never reported."""
     names = join_names(nodes)

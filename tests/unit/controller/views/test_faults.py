@@ -9,8 +9,10 @@ import pytest
 from browser import scenes
 from browser.reference_fleet import REFERENCE, THREE, SimulatedFleet
 from browser.scenes import run_scene
+from unit.controller.core.survival.survival_harness import SurvivalHarness
 from vagus_controller.history.availability import SLOT_S, Availability, AvailabilitySample
 from vagus_controller.models.records import Severity
+from vagus_controller.views.faults import find_faults
 from vagus_controller.views.grouping import Grouping
 
 AT = 1_800_000_000.0
@@ -37,6 +39,19 @@ def test_dead_overlay_of_one_node_is_shown_as_a_single_fault_with_advice() -> No
     assert totals.overlay_down_s == pytest.approx(41, abs=1)
     assert 0.1 < totals.traffic_down_s < 1
     assert (totals.pairs_moved, totals.nodes_down_s) == (17, 0)
+
+
+@pytest.mark.parametrize(
+    ("backup", "label"), [({"blocked_ports": (8000,)}, "Partly cut off"), ({"state": "down"}, "Cut off")]
+)
+def test_pair_without_tailscale_is_only_partly_cut_off_by_a_blocked_port(backup: dict, label: str) -> None:
+    harness = SurvivalHarness()
+    harness.links["a1--a2", "backup"] = backup
+    harness.run()
+    harness.cut("overlay", "a1--a2")
+    harness.run()
+    [fault] = find_faults(harness.engine, harness.now)
+    assert (fault.severity, fault.label) == (Severity.CRITICAL, label)
 
 
 def test_site_power_loss_is_one_fault_and_not_an_overlay_outage() -> None:
