@@ -68,6 +68,14 @@ def _build(suite: str, root: Path) -> None:
     )
 
 
+def unpacked(suite: str, *packages: str) -> Path:
+    """Return a directory with the files of these Debian packages and their dependencies. No package script is run."""
+    options = ("--mode=root", "--variant=extract", f"--include={','.join(packages)}")
+    argv = [*_UNSHARE, require_program("mmdebstrap", "mmdebstrap"), *options, suite]
+    entry = user_cache("vagus-tests") / f"unpacked-{suite}-{hashlib.sha256(repr(options).encode()).hexdigest()[:12]}"
+    return cached(entry, lambda root: run_checked([*argv, root], f"unpacking packages of {suite}"))
+
+
 def run_checked(argv: Sequence[str | Path], description: str) -> None:
     """Run a local program to completion. If it fails, raise `LabError` with the end of its output."""
     result = subprocess.run(argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True)
