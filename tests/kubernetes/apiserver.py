@@ -1,6 +1,6 @@
 """A real kube-apiserver in a host of the lab, with RBAC and client certificates as k3s and kubeadm set them up.
 
-There is no kubelet: tests write the Nodes themselves.
+Tests either write the Nodes themselves, or run kubelets with kubelet.py.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from kubernetes.programs import programs
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import LabHost
+from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.harness.services import require_program
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -40,7 +41,8 @@ class ApiServer:
         self._openssl("-subj", "/CN=lab", "-addext", "keyUsage=keyCertSign", name="server-ca")
         serving = self.certificate("serving", "/CN=kube-apiserver", f"IP:127.0.0.1,IP:{host.service}")
         self._context = ssl.create_default_context(cafile=self.ca)
-        self._context.load_cert_chain(*self.certificate("client-admin", "/O=system:masters/CN=admin"))
+        admin = self.certificate("client-admin", "/O=system:masters/CN=admin")
+        self._context.load_cert_chain(*admin)
         self.process = host.spawn(
             [
                 str(programs() / "kube-apiserver"),
@@ -49,6 +51,9 @@ class ApiServer:
                 f"--tls-cert-file={serving[0]}",
                 f"--tls-private-key-file={serving[1]}",
                 f"--client-ca-file={self.ca}",
+                f"--kubelet-client-certificate={admin[0]}",
+                f"--kubelet-client-key={admin[1]}",
+                "--kubelet-preferred-address-types=InternalIP",
                 "--authorization-mode=Node,RBAC",
                 "--service-cluster-ip-range=10.43.0.0/16",
                 "--service-account-issuer=lab",
@@ -118,6 +123,21 @@ users:
     {entry("client-key", key)}
 """)
         return file
+
+    def start_proxy(self, host: LabHost, pod_network: str, mode: str) -> LabProcess:
+        # These conntrack limits are machine-wide, so kube-proxy must not change them.
+        untouched = ("conntrack-max-per-core", "conntrack-tcp-timeout-established", "conntrack-tcp-timeout-close-wait")
+        return host.spawn(
+            [
+                str(programs() / "kube-proxy"),
+                f"--kubeconfig={self.kubeconfig(f'proxy-{host.name}', '/CN=system:kube-proxy')}",
+                f"--hostname-override={host.name}",
+                f"--cluster-cidr={pod_network}",
+                f"--proxy-mode={mode}",
+                *(f"--{flag}=0" for flag in (*untouched, "oom-score-adj")),
+            ],
+            name="kube-proxy",
+        )
 
     def api(self, path: str, body: object = None, *, method: str = "") -> Any:
         """Send a request as the administrator: GET by default, or POST with a body. PATCH is a merge patch."""

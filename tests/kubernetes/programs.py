@@ -1,4 +1,4 @@
-"""Installs the Kubernetes programs from conda-forge, because Debian does not package them."""
+"""Installs Kubernetes and Home Assistant from conda-forge and PyPI, because Debian does not package them."""
 
 from __future__ import annotations
 
@@ -6,30 +6,44 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
+from base_root import run_checked
 from build_cache import cached, user_cache
 from vagus_lab.harness.namespaces import LabError
 
 VERSION: Final = "1.34.3"
+HOME_ASSISTANT: Final = "2026.12.2"
+# Home Assistant would download these at run time, for its MQTT integration.
+_MQTT_REQUIREMENTS: Final = ("paho-mqtt==2.1.0", "aiohasupervisor==0.11.0")
 
 
 def programs() -> Path:
-    """Return the folder with kube-apiserver, kube-controller-manager and kube-proxy.
-
-    The first call installs 500 MB.
-    """
-    entry = user_cache("vagus-tests") / f"conda-kubernetes-{VERSION}"
-    return cached(entry, lambda prefix: asyncio.run(_install(prefix, prefix.with_name("downloads")))) / "bin"
+    """Return the folder with kube-apiserver, kube-controller-manager, kube-proxy, kubelet and kubectl."""
+    packages = [f"kubernetes-{part}={VERSION}" for part in ("server", "node", "client")]
+    entry = user_cache("vagus-tests") / f"conda-kubernetes-cluster-{VERSION}"
+    return cached(entry, lambda prefix: asyncio.run(_install(prefix, packages))) / "bin"
 
 
-async def _install(prefix: Path, downloads: Path) -> None:
+def home_assistant_python() -> Path:
+    """Return an interpreter that can import Home Assistant, which needs a newer Python than Debian has."""
+
+    def build(prefix: Path) -> None:
+        asyncio.run(_install(prefix, ["python=3.14", "pip"]))
+        pip = [str(prefix / "bin/python"), "-I", "-m", "pip", "install", "--no-compile", "--no-cache-dir"]
+        run_checked([*pip, f"homeassistant=={HOME_ASSISTANT}", *_MQTT_REQUIREMENTS], "installing Home Assistant")
+
+    return cached(user_cache("vagus-tests") / f"conda-home-assistant-{HOME_ASSISTANT}", build) / "bin/python"
+
+
+async def _install(prefix: Path, packages: list[str]) -> None:
     try:
         import rattler
     except ImportError:
         raise LabError("py-rattler is missing: scripts/test kubernetes installs it") from None
-    packages = await rattler.solve(
+    downloads = prefix.with_name("downloads")
+    records = await rattler.solve(
         ["conda-forge"],
-        [f"kubernetes-server={VERSION}"],
+        packages,
         gateway=rattler.Gateway(downloads / "index"),
         virtual_packages=rattler.VirtualPackage.detect(),
     )
-    await rattler.install(packages, prefix, cache_dir=downloads / "packages", show_progress=False)
+    await rattler.install(records, prefix, cache_dir=downloads / "packages", show_progress=False)

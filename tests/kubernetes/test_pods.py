@@ -11,7 +11,6 @@ import pytest
 
 from kubernetes.apiserver import PORT as API_PORT
 from kubernetes.apiserver import ApiServer
-from kubernetes.programs import programs
 from lab.survival import predicted
 from vagus_lab.fleet import CONTROLLER, pairs, restart_agents, until, until_healthy, until_settled
 from vagus_lab.harness.hosts import LabHost
@@ -42,19 +41,7 @@ class KubernetesLab(ClusterLab):
             api.api("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", endpoints)
         client = self[CLIENT]
         api.add_node(client.name, client.service, f"10.{KINDS[kind]}.{client.number}.0/24")
-        # These conntrack limits are machine-wide, so kube-proxy must not change them.
-        untouched = ("conntrack-max-per-core", "conntrack-tcp-timeout-established", "conntrack-tcp-timeout-close-wait")
-        proxy = client.spawn(
-            [
-                str(programs() / "kube-proxy"),
-                f"--kubeconfig={api.kubeconfig('proxy', '/CN=system:kube-proxy')}",
-                f"--hostname-override={client.name}",
-                f"--cluster-cidr=10.{KINDS[kind]}.0.0/16",
-                f"--proxy-mode={proxy_mode}",
-                *(f"--{flag}=0" for flag in (*untouched, "oom-score-adj")),
-            ],
-            name="kube-proxy",
-        )
+        proxy = api.start_proxy(client, f"10.{KINDS[kind]}.0.0/16", proxy_mode)
         expected = "10.43.0.1", cluster_ip(kind, server), cluster_ip("", server), f"{server.service}"
         until(lambda: all(address in client.run(["nft", "list", "ruleset"]).stdout for address in expected), proxy.tail)
         return api

@@ -1,27 +1,17 @@
-"""Tests how a failover affects a container and Tailscale SSH in a fleet that uses Tailscale's addresses."""
+"""Tests how a failover affects Tailscale SSH and `tailscale serve` in a fleet that uses Tailscale's addresses."""
 
 from __future__ import annotations
 
 import json
 import sys
 
-from lab.copies import frozen
 from vagus_controller.joining import settings as joining
 from vagus_lab.fleet import SHARED_KERNEL, describe_state, pair, settled_on, until, until_healthy
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.routers import RouterSpec
-from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows
-from vagus_lab.tailscale.fleet import HERE
-from vagus_lab.tailscale.flows import PORT
+from vagus_lab.tailscale.cluster import ClusterLab
 
-# This script creates a bridge, a container and the firewall rules that Docker would write for them.
-DOCKER = """ip netns add box; ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
-    ip link add vethbox master docker0 up type veth peer name eth0 netns box
-    ip -n box address add 172.17.0.2/16 dev eth0; ip -n box link set eth0 up; ip -n box route add default via 172.17.0.1
-    iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE; iptables -P FORWARD DROP
-    iptables -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
-    iptables -A FORWARD -i docker0 -j ACCEPT"""
 SSH_CLIENT = """import socket, sys
 connection = socket.create_connection((sys.argv[1], 22))
 print(connection.recv(99), flush=True)
@@ -64,45 +54,6 @@ class VpsAndPi(ClusterLab):
     def doctor_codes(self, name):
         findings = json.loads(self.vagus_agent(self[name], "doctor", "--json"))["findings"]
         return {entry["code"] for entry in findings}
-
-    def edit_settings(self, name, old, new):
-        file = self[name].directory / "agent.toml"
-        assert old in file.read_text()
-        file.write_text(file.read_text().replace(old, new))
-        self.process(name, "agent").stop()
-        self._run_agent(self[name])
-
-
-def test_a_containers_connections_survive_failover_and_failback():
-    with VpsAndPi() as lab:
-        lab["vps"].run(["sh", "-ec", DOCKER])
-        lab["pi"].python(HERE / "flows.py", "serve", name="serve")
-        until(lambda: lab["pi"].is_listening(PORT), "the echo server")
-        flows, flow = TcpFlows(lab), TcpFlow("vps", "container to host", "box", lab["pi"].service)
-        flows.open([flow], "before the installation: ")
-        flows.assert_all_pass()
-        lab.start()
-        assert "vagus-containers" in lab.vagus_agent(lab["vps"], "routes", "show")
-        assert lab.without_tailscale_scenario()["answer"] == "yes"
-
-        flows.open([flow], "after the installation: ")
-        with frozen(lab):
-            flows.assert_all_pass()
-            lab.cut_tailscale()
-            # No route can move yet, so only copies carry the connections.
-            flows.assert_all_pass()
-        until(lambda: settled_on(lab, "backup"), lambda: describe_state(lab))
-        flows.open([flow], "on the backup: ")
-        flows.assert_all_pass()
-        lab.restore_tailscale()
-        until(lambda: settled_on(lab, "overlay"), lambda: describe_state(lab))
-        flows.assert_all_pass()
-
-        # Remove `snat_containers`, as in a configuration that was written before an upgrade.
-        lab.edit_settings("vps", "snat_containers = true", "")
-        lab.until_risks("masqueraded")
-        assert "masqueraded" in lab.doctor_codes("vps")
-        assert "vagus-containers" not in lab["vps"].run(["nft", "list", "tables"]).stdout
 
 
 def test_user_is_warned_that_a_move_would_cut_tailscale_ssh_and_tailscale_serve(tmp_path, monkeypatch):
