@@ -24,6 +24,7 @@ from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
+from vagus_protocol.path_names import path_label
 
 log = logging.getLogger("vagus")
 
@@ -185,7 +186,9 @@ class ObstacleWatch:
             if current != (before.obstacles if before else []):
                 changed.append(link)
                 if current:
-                    log.warning("%s to %s has an obstacle: %s", link.path, link.peer, format_obstacles(current))
+                    log.warning(
+                        "%s to %s has an obstacle: %s", path_label(link.path), link.peer, format_obstacles(current)
+                    )
         # Probe the links whose obstacles have changed. An idle link is probed rarely, so its state may be a minute old
         # and contradict the new obstacles.
         for link in changed:

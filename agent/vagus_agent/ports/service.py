@@ -41,6 +41,7 @@ from vagus_agent.ports.proof import (
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import Etcd, LinkState
+from vagus_protocol.path_names import path_label
 from vagus_protocol.ports import NO_ACCESS_RULES, Answer, Firewall, Query, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
 from vagus_runtime.json_file import JsonFile
@@ -303,7 +304,7 @@ class PortService:
         self._mark_links(name)
         if not blocked:
             del peer.reported[path]
-            log.info("%s to %s: ports are no longer blocked", path, name)
+            log.info("%s to %s: ports are no longer blocked", path_label(path), name)
 
     # --- messages between agents -------------------------------------------------------------------------------------
 

@@ -170,7 +170,7 @@ class Steering:
                 return await self._reconcile(overrides, reason, changed)
             self._overrides = overrides
             if changed:
-                self._log.info("%s → %s%s", peer, paths[peer], f" ({reason})" if reason else "")
+                self._log.info("%s → %s%s", peer, path_label(paths[peer]), f" ({reason})" if reason else "")
             self._last = SteeringOutcome(changed, {**self._last.paths, **paths}, (), self._last.missing)
             return self._last
 

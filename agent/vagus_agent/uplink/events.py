@@ -54,8 +54,9 @@ class EventPublisher:
         The event is sent before it is logged, because a failover may be waiting for it.
         """
         self.seq += 1
-        self._send(report.link_event(self._config, self._session, self.seq, link, siblings))
-        log.info("%s to %s is %s: %s", link.path, link.peer, link.state, link.reason)
+        event = report.link_event(self._config, self._session, self.seq, link, siblings)
+        self._send(event)
+        log.info("%s", event.text)
 
     def warn_rate_limited(self, subject: str, kind: EventKind, text: str, prefix: str = "") -> bool:
         """Publish a warning unless it was published recently, and return whether it was published."""
