@@ -143,7 +143,7 @@ groups:
           description: "Approve with vagusctl approve PAIR."
       - alert: VagusStandbyNotProven
         # "overlay" is the path over Tailscale. If your first path has another name, write that here.
-        expr: vagus_links_unproven{path!="overlay"} > 0
+        expr: vagus_live_links_unproven{path!="overlay"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -19,7 +19,7 @@ from prometheus_client.registry import Collector
 
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import ChannelView, FleetView, NodeView
+from vagus_controller.models.views import ChannelView, FleetView, NodeView, PairView
 from vagus_protocol.messages import Link, LinkState
 from vagus_protocol.metrics import METRICS
 
@@ -109,15 +109,13 @@ class _FleetCollector(Collector):
         for (name, state), count in sorted(counts.items()):
             by_state.add_metric([name, state], count)
         yield by_state
-        meaning = "Links not proven from both ends, except hidden ones and those of nodes that are down or offline"
-        unproven = _gauge("vagus_links_unproven", meaning, "path")
+        yield _unproven("vagus_links_unproven", "Links not proven from both ends, except hidden ones", pairs)
         absent = {node.name for node in self._fleet.nodes if node.liveness.state in ("node down", "offline")}
-        links = (path for pair in pairs if absent.isdisjoint(pair.nodes) for path in pair.paths)
-        for name, count in sorted(
-            Counter(path.path for path in links if not path.proven and path.verdict.state != "hidden").items()
-        ):
-            unproven.add_metric([name], count)
-        yield unproven
+        yield _unproven(
+            "vagus_live_links_unproven",
+            "Unproven links, except those of nodes that are down or offline",
+            [pair for pair in pairs if absent.isdisjoint(pair.nodes)],
+        )
         by_transport = _gauge("vagus_links_by_transport", "Working links by transport", "path", "transport")
         transports = Counter((path.path, path.transport) for pair in pairs for path in pair.paths if path.transport)
         for (name, transport_name), count in sorted(transports.items()):
@@ -257,6 +255,14 @@ def _worst_value(ends: Iterable[Link], field: str) -> float | None:
     values = [getattr(end, field) for end in ends if end.state is not LinkState.DOWN or field == "loss_60s"]
     numbers = [float(value) for value in values if value is not None]
     return max(numbers) if numbers else None
+
+
+def _unproven(name: str, meaning: str, pairs: Iterable[PairView]) -> GaugeMetricFamily:
+    gauge = _gauge(name, meaning, "path")
+    links = (path for pair in pairs for path in pair.paths if not path.proven and path.verdict.state != "hidden")
+    for path, count in sorted(Counter(link.path for link in links).items()):
+        gauge.add_metric([path], count)
+    return gauge
 
 
 def _gauge(name: str, help_text: str, *labels: str) -> GaugeMetricFamily:
