@@ -26,6 +26,15 @@ _PACKAGES: Final = (
     "sed",
     "libstdc++6",
 )
+_ENVIRONMENT: Final = (
+    "PYTHONPATH=/build/tools",
+    "PATH=/usr/bin:/bin:/build/tools/bin",
+    "CC=gcc",
+    # Debugging information only makes compiling slower and the wheels larger.
+    "CPPFLAGS=-g0",
+    # On a 64-bit ARM kernel, Python would name the wheels after the kernel's architecture.
+    "_PYTHON_HOST_PLATFORM=linux-armv7l",
+)
 
 
 def compile_all(wheelhouse: Wheelhouse, target: BuildTarget, sources: Mapping[Requirement, Path]) -> None:
@@ -37,30 +46,27 @@ def compile_all(wheelhouse: Wheelhouse, target: BuildTarget, sources: Mapping[Re
         root.mkdir()
         unpack("armhf", SUITES[target.python], _PACKAGES, wheelhouse.cache, root)
         work.mkdir()
-        wheelhouse.download(
-            [pin.line for pin in lock_release.read_pins((LOCKS / "compile.txt").read_text()) if pin.applies_to(target)],
-            work,
-            "--only-binary=:all:",
-            *target.pip_options(),
-            description="fetching build dependencies",
-        )
+        _install_tools(wheelhouse, target, work)
         with runnable(root, "armhf"):
             for requirement, source in sources.items():
                 wheelhouse.record_build(f"{requirement.sha256}-{target}", _compile(root, work, source, target))
 
 
+def _install_tools(wheelhouse: Wheelhouse, target: BuildTarget, work: Path) -> None:
+    """Install the build tools with this machine's pip. An emulated pip would repeat that slowly for every package."""
+    pins = lock_release.read_pins((LOCKS / "compile.txt").read_text())
+    (work / "requirements").write_text("".join(f"{pin.line}\n" for pin in pins if pin.applies_to(target)))
+    wheelhouse.pip(
+        *("install", "-q", "--no-deps", "--no-compile", "--require-hashes", "--only-binary=:all:"),
+        *("--target", work / "tools", *target.pip_options(), "-r", work / "requirements"),
+        description="fetching build dependencies",
+    )
+
+
 def _compile(root: Path, work: Path, source: Path, target: BuildTarget) -> Path:
     shutil.copyfile(source, work / source.name)
-    tool = next(path for path in work.glob("pip-*.whl"))
-    # On a 64-bit ARM kernel, Python would name the wheels after the kernel's architecture.
-    pip = [
-        "CC=gcc",
-        "_PYTHON_HOST_PLATFORM=linux-armv7l",
-        "python3",
-        f"/build/{tool.name}/pip",
-        "--disable-pip-version-check",
-    ]
-    options = ["--no-deps", "--no-index", "--find-links=/build", "--no-cache-dir", "--wheel-dir=/build/made"]
+    pip = [*_ENVIRONMENT, "python3", "-m", "pip", "--disable-pip-version-check"]
+    options = ["--no-deps", "--no-index", "--no-build-isolation", "--no-cache-dir", "--wheel-dir=/build/made"]
     command = [*pip, "wheel", *options, f"/build/{source.name}"]
     run_in(root, "armhf", command, f"compiling {source.name} for {target}")
     wheels = [path for path in (work / "made").glob("*.whl") if path.name.endswith("_armv7l.whl")]
