@@ -53,8 +53,6 @@ from vagus_lab.harness.services import require_program
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _PREFIX = "vagus-hosts-"
-# systemd-nspawn's exit status when the host asked for a reboot.
-_REBOOT_STATUS = 133
 
 # Unlike in other lab hosts, this script does not mount a new /sys. A new /sys would hide the cgroups that nspawn needs,
 # and nspawn mounts the host's /sys itself.
@@ -82,6 +80,8 @@ class HostPlacement:
     prefixes: Sequence[str] = ()
     # The home whose router the host is behind, as a key of `homes`, or "" for a host with a public address.
     home: str = ""
+    # Replaces `BootedHost`, for example with an emulated machine.
+    host_type: type[BootedHost] | None = None
 
 
 _CUT = "table inet cut {{ chain in {{ type filter hook input priority -20; {packets} drop; }}; }}"
@@ -113,6 +113,10 @@ class BootedHost(LabHost):
     """
 
     init = _INIT
+    # The exit status of `_machine_command` when the host asked for a reboot.
+    reboot_status = 133
+    # The factor by which all timeouts for this host are longer.
+    slowdown = 1
 
     def __init__(self, name: str, number: int, fleet: Hosts, keys: Sequence[lab_hosts.TunnelKey]) -> None:
         super().__init__(HostSpec(name), number, fleet.dir / name, None, keys)
@@ -157,7 +161,12 @@ class BootedHost(LabHost):
         for cgroup in self._cgroups:
             cgroup.mkdir(parents=True, exist_ok=True)
             set_cpu_weight(cgroup.parent, len(self._fleet))
-        nspawn = [
+        argv = ["sh", "-c", _BOOT, "sh", " ".join(map(str, self._cgroups)), *self._machine_command()]
+        self.spawn(argv, name="machine", env={"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"})
+
+    def _machine_command(self) -> list[str]:
+        """Return the command that boots the system and prints its console."""
+        return [
             *(
                 require_program("systemd-nspawn", "systemd-container"),
                 "-q",
@@ -170,25 +179,23 @@ class BootedHost(LabHost):
             *("--network-namespace-path=/proc/self/ns/net", "--capability=CAP_NET_ADMIN,CAP_NET_RAW"),
             *("--console=read-only", "--kill-signal=SIGRTMIN+3"),
         ]
-        argv = ["sh", "-c", _BOOT, "sh", " ".join(map(str, self._cgroups)), *nspawn]
-        self.spawn(argv, name="nspawn", env={"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"})
 
     def wait_for_boot(self) -> None:
         """Wait until ssh answers and systemd has no startup jobs left."""
-        deadline = time.monotonic() + DEFAULT_TIMEOUT_S
+        machine, deadline = self.processes["machine"], time.monotonic() + DEFAULT_TIMEOUT_S * self.slowdown
         while (result := self.ssh("systemctl is-system-running --wait", check=False)).returncode == 255:
-            if not self.processes["nspawn"].alive or time.monotonic() > deadline:
-                raise LabError(f"{self.name} does not boot: {result.stderr.strip()}\n{self.processes['nspawn'].tail()}")
+            if not machine.alive or time.monotonic() > deadline:
+                raise LabError(f"{self.name} does not boot: {result.stderr.strip()}\n{machine.tail()}")
             time.sleep(0.1)
         if result.stdout.strip() not in ("running", "degraded"):
             raise LabError(f"{self.name} is {result.stdout.strip() or result.stderr.strip()} after its boot")
 
     def reboot(self) -> None:
         """Reboot with `systemctl reboot`, and return when the host is up again with fresh kernel state."""
-        nspawn = self.processes["nspawn"]
+        machine = self.processes["machine"]
         self.ssh("systemctl reboot", check=False)
-        if (code := nspawn.wait(DEFAULT_TIMEOUT_S)) != _REBOOT_STATUS:
-            raise LabError(f"{self.name} did not reboot: systemd-nspawn ended with {code}\n{nspawn.tail()}")
+        if (code := machine.wait(DEFAULT_TIMEOUT_S * self.slowdown)) != self.reboot_status:
+            raise LabError(f"{self.name} did not reboot: its process ended with {code}\n{machine.tail()}")
         self.power_cut()
         self.boot()
 
@@ -219,8 +226,9 @@ class BootedHost(LabHost):
             "-o",
             "ControlPersist=yes",
         )
-        argv = ["ssh", *self._fleet.ssh_options, *multiplexing, f"-p{self.ssh_port}", f"root@{self.address}", line]
-        return self._fleet.internet.run(argv, check=check, input=input, timeout_s=timeout_s)
+        options = ("-o", f"ConnectTimeout={5 * self.slowdown}", *self._fleet.ssh_options, *multiplexing)
+        argv = ["ssh", *options, f"-p{self.ssh_port}", f"root@{self.address}", line]
+        return self._fleet.internet.run(argv, check=check, input=input, timeout_s=timeout_s * self.slowdown)
 
     def write(self, path: str, text: str, mode: str = "0644", owner: str = "root:root") -> None:
         """Write a file on the host, creating its parent directories."""
@@ -239,7 +247,7 @@ class BootedHost(LabHost):
 
     def logs(self, lines: int = 60) -> str:
         """Return the last lines of the host's console and journal, for the report of a failed test."""
-        console = self.processes["nspawn"].tail() if "nspawn" in self.processes else "powered off"
+        console = self.processes["machine"].tail() if "machine" in self.processes else "powered off"
         journal = ""
         if self.alive:
             with suppress(LabError):
@@ -317,7 +325,8 @@ class Hosts(dict[str, BootedHost]):
         subprocess.run(keygen, check=True, stdin=subprocess.DEVNULL, capture_output=True)
         keys = lab_hosts.tunnel_keys(2 * len(self._names))
         for number, name in enumerate(self._names, 1):
-            self[name] = BootedHost(name, number, self, keys[2 * number - 2 : 2 * number])
+            host_type = (name in self.placements and self.placements[name].host_type) or BootedHost
+            self[name] = host_type(name, number, self, keys[2 * number - 2 : 2 * number])
         self.internet.start()
         self.internet.ready()
         self.internet.set_up()

@@ -1,5 +1,5 @@
-"""Shows the lab's logs when a test fails, as in tests/lab."""
+"""Shows the hosts' logs when a test fails, as in tests/lab."""
 
-from lab.conftest import logs_of_closed_labs, pytest_runtest_makereport
+from lab.conftest import pytest_runtest_makereport
 
-__all__ = ["logs_of_closed_labs", "pytest_runtest_makereport"]
+__all__ = ["pytest_runtest_makereport"]
