@@ -877,6 +877,9 @@ class LinkMonitor:
         old, self.state, self.since, self.reason = self.state, new, now, reason
         if old in (DOWN, UNKNOWN):
             self._up_since = self.wide_due = now
+            if not self.black_hole:
+                # The ordinary loss that explained these lost probes is forgotten now, so forget them too.
+                self.wide_lost = 0
             if new is UP:
                 self.next_send = min(self.next_send, now + _REPROBE_WITHIN_S)
         if new is DOWN:

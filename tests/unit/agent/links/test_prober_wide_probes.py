@@ -113,6 +113,28 @@ def test_random_packet_loss_is_not_mistaken_for_an_mtu_problem() -> None:
     assert sum(lost_s is not None for lost_s in samples) == 0
 
 
+@pytest.mark.parametrize("small_loss", [0.0, 0.5])
+def test_large_probes_lost_before_an_outage_count_only_if_they_had_proven_a_black_hole(small_loss: float) -> None:
+    net = BlackHoleNetwork(seed=1)
+    net.run(30.0)
+    link = net.probers["a"].links[0]
+    net.black_holes = {("a", "overlay")}
+    net.lost = lambda sender, to, path: sender == "a" and not link.in_burst and net.random.random() < small_loss
+    net.run(25.0)
+    assert net.lost_s("a", "overlay") is not None
+    assert link.black_hole == (small_loss == 0)
+
+    net.lost = lambda sender, to, path: path == "overlay"
+    net.run(2.0)
+    assert link.state is LinkState.DOWN
+    net.lost = lambda sender, to, path: False
+    net.run(3.0)
+    assert link.state is LinkState.UP
+    assert link.black_hole == (net.lost_s("a", "overlay") is not None) == (small_loss == 0)
+    net.run(10.0)
+    assert link.black_hole
+
+
 def test_large_probes_are_not_sent_to_peers_that_do_not_support_them() -> None:
     net = BlackHoleNetwork()
 
