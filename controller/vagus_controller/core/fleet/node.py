@@ -241,10 +241,11 @@ class NodeState:
             self.hold_s = min(self.hold_s, max(at - self.report_at - self.base_interval_s, 0.0))
 
     def only_metrics_changed(self, report: Report) -> bool:
-        """Return whether `report` differs only in its measurements from the report last given to `set_reference`."""
+        """Return whether `report` replaces no link event, and differs from the reference only in its measurements."""
         reference = self._reference
         return (
             reference is not None
+            and not self._events
             and report.interval_s == reference.interval_s
             and (report.etcd is None) is (reference.etcd is None)
             and report.unprotected == reference.unprotected

@@ -171,3 +171,12 @@ def test_link_state_from_the_last_event_of_a_silent_node_expires() -> None:
     harness.run(7.0, "b")
     detector.evaluate(harness.fleet, harness.now)
     assert {verdict.reason for verdict in detector.verdicts.values()} == {"b sees it up, and a is not reporting"}
+
+
+def test_report_that_replaces_a_link_event_counts_as_a_change() -> None:
+    harness = FleetHarness("a", "b")
+    harness.report_all()
+    harness.deliver(event("a", "b", link("b", relay=Relay.DERP), seq=1))
+    _, mark = harness.fleet.changed_since(0)
+    harness.report("a", event_seq=1)
+    assert harness.fleet.changed_since(mark)[0] == ["a"]
