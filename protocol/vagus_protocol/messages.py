@@ -477,6 +477,8 @@ class Tailscale(Message, frozen=True, kw_only=True):
     exit_node: bool = False
     # True if Tailscale is running, but is not connected to its control server. Agents before release 0.5 send False.
     offline: bool = False
+    # The name of the path that Tailscale provides. Agents before release 0.5 do not send it.
+    path: Text = "overlay"
 
 
 class Service(Message, frozen=True, kw_only=True):

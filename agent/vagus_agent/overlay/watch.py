@@ -12,6 +12,8 @@ from math import inf
 from time import monotonic
 from typing import Final
 
+from msgspec.structs import replace
+
 from vagus_agent.config import Address, Config, Network, TailscaleConfig
 from vagus_agent.overlay import events
 from vagus_agent.overlay.checks import TailscaleConnection
@@ -108,7 +110,8 @@ class TailscaleWatch:
         while True:
             before, config = self.status, self._config
             peers = {peer.name: peer.addresses for peer in config.peers}
-            self.status, connections, carried = await probe.read(peers, self._blocked())
+            status, connections, carried = await probe.read(peers, self._blocked())
+            self.status = replace(status, path=settings.path)
             listings = self._peer_list.update(config, self.status, connections, monotonic())
             self._on_listings(settings.path, listings)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}

@@ -5,7 +5,8 @@ export let firstPath = '';
 
 /** @param {Api.NodeView[]} nodes */
 export function learnPathNames(nodes) {
-  overlayIsTailscale ||= nodes.some(({ report, paths }) => report?.tailscale && paths[0] === 'overlay');
+  overlayIsTailscale ||= nodes.some(({ report, paths }) => report?.tailscale && paths[0] === 'overlay'
+    && (report.tailscale.path ?? 'overlay') === 'overlay');
   firstPath = nodes.find(({ paths }) => paths.length)?.paths[0] ?? '';
 }
 

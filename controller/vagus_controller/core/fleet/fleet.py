@@ -338,9 +338,9 @@ class Fleet:
         return found
 
     def overlay_is_tailscale(self) -> bool:
-        """Return whether any node whose first path is "overlay" reports Tailscale's status."""
+        """Return whether any node whose first path is "overlay" reports that Tailscale provides it."""
         return any(
-            state.presence.paths[0].name == OVERLAY
+            state.presence.paths[0].name == state.report.tailscale.path == OVERLAY
             for state in self._nodes.values()
             if state.report and state.report.tailscale and state.presence and state.presence.paths
         )

@@ -23,7 +23,7 @@ from vagus_lab.offline.messages import (
     presence,
     report,
 )
-from vagus_protocol.messages import LinkState, PathOffer, PeerOffer, Presence
+from vagus_protocol.messages import LinkState, PathOffer, PeerOffer, Presence, Tailscale
 
 
 def notice_kinds(harness: FleetHarness) -> list[str]:
@@ -413,3 +413,10 @@ def check_invariants(fleet: Fleet, now: float) -> None:
     for state in fleet.nodes.values():
         assert state.lost_reports >= 0
         assert state.report is None or state.report.session == state.session or state.seq < 0
+
+
+@pytest.mark.parametrize(("path", "expected"), [("overlay", True), ("backup", False)])
+def test_first_path_is_called_tailscale_only_if_tailscale_provides_it(path: str, expected: bool) -> None:
+    harness = FleetHarness("a", "b")
+    harness.report("a", tailscale=Tailscale(backend_state="Running", path=path))
+    assert harness.fleet.overlay_is_tailscale() is expected
