@@ -380,7 +380,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("last-notification-true", _sends_no_update, 63),
     ("last-notification-true", _keeps_predecessors_alert, 163),
     ("alarm-with-cause", _blames_the_other_path, 3),
-    ("no-exception", _raises_on_duplicate_message, 0),
+    ("no-exception", _raises_on_duplicate_message, 7),
 )
 
 
