@@ -119,24 +119,27 @@ class Reporter:
         system: System | None = None
         while True:
             now = monotonic()
-            base_s = base_interval_s(
-                self._config, self._settings.report_settings.interval_s, sources.controllers.session
-            )
             etcd = self._update_etcd(now)
             self._batcher.observe(sources.controllers.calm_load(), sources.links.all, etcd, self._snapshot(), now)
             load = sources.system.read_load(system, now) if system and self._batcher.is_holding(now) else None
             if system is None or load is None:
                 system = await sources.system.collect(now)
-                self._report(base_s, system)
+                self._report(system)
             elif is_cpu_starved(load) != is_cpu_starved(system) or not self._batcher.hold(load, now):
                 system = replace(await sources.system.collect(now), active_mean=load.active_mean)
-                self._report(base_s, system)
+                self._report(system)
             elif any(link.state is not LinkState.UP for link in sources.links.all):
                 self._tick()
+            base_s = self._base_interval_s()
             # Rates over a very short time would be noise, so skip a tick that is about to come.
             due = ticks.next_tick(base_s, now + base_s / 4)
             sources.system.schedule_samples(due, base_s)
             await timer.wait_until(due)
+
+    def _base_interval_s(self) -> float:
+        """Return the current interval. Do not keep it across an `await`, during which the session can change."""
+        configured_s = self._settings.report_settings.interval_s
+        return base_interval_s(self._config, configured_s, self._sources.controllers.session)
 
     def _snapshot(self) -> object:
         """Return the state whose changes a calm node reports at once, other than its load, probes and etcd."""
@@ -153,7 +156,7 @@ class Reporter:
             tailscale and replace(tailscale, key_expires_s=None),
         )
 
-    def _report(self, base_s: float, system: System) -> None:
+    def _report(self, system: System) -> None:
         """Check the node's health, and publish a report if one is due."""
         sources, now = self._sources, monotonic()
         self._health.check_hanging_sources(system)
@@ -164,7 +167,7 @@ class Reporter:
         sources.prober.set_starved(is_cpu_starved(system))
         etcd = sources.etcd.latest(now) if sources.etcd is not None else None
         fixed = self._settings.has_report_interval or not sources.system.counts_tasks
-        if timing := self._batcher.plan(base_s, system, etcd, now, fixed=fixed):
+        if timing := self._batcher.plan(self._base_interval_s(), system, etcd, now, fixed=fixed):
             self._seq += 1
             size = self._publish(self._build(timing, system, etcd, unwritten, now), now)
             self._batcher.record_sent(size, system, etcd, now)
@@ -229,9 +232,11 @@ class Reporter:
         nodes = sources.kubernetes.pop_update(now)
         calm = self._batcher.is_calm(now)
         compress = (calm or len(sources.links.all) > report.FEW_LINKS) and sources.controllers.allows_compression()
-        self._uplink.publish_report(
-            payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm
-        )
+        # The MQTT thread may already have a session that is not known here. The report's interval would not fit it.
+        if sources.controllers.session is not None:
+            self._uplink.publish_report(
+                payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm
+            )
         sources.link_reporter.mark_reported()
         return len(payload)
 

@@ -2,19 +2,57 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import Mock
+
 import pytest
 from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from vagus_agent.config import METERED_REPORT_FACTOR, BrokerConfig
+from vagus_agent.uplink import report
 from vagus_agent.uplink.client import Session
-from vagus_agent.uplink.reporter import base_interval_s
+from vagus_agent.uplink.controllers import ControllerTracker
+from vagus_agent.uplink.reporter import Reporter, base_interval_s
+from vagus_lab.offline import messages as build
+
+CONFIG = replace(AGENT_CONFIG, paths=tuple(replace(path, metered=path.name == "lte") for path in AGENT_CONFIG.paths))
 
 
 @pytest.mark.parametrize(("path", "factor"), [(None, 1), ("", 1), ("backup", 1), ("lte", METERED_REPORT_FACTOR)])
 def test_reports_slow_down_only_while_the_broker_is_reached_over_a_metered_path(
     path: str | None, factor: float
 ) -> None:
-    paths = tuple(replace(offered, metered=offered.name == "lte") for offered in AGENT_CONFIG.paths)
     session = None if path is None else Session(0, BrokerConfig(host="broker", path=path))
-    assert base_interval_s(replace(AGENT_CONFIG, paths=paths), 2.0, session) == 2.0 * factor
+    assert base_interval_s(CONFIG, 2.0, session) == 2.0 * factor
+
+
+@pytest.mark.parametrize(("path", "intervals"), [("lte", [10.0]), ("backup", [2.0]), (None, [])])
+def test_report_uses_the_session_that_exists_after_the_metrics_are_read(monkeypatch, path, intervals):
+    monkeypatch.setattr(report, "encode_report", lambda message: b"%f" % message.interval_s)
+    sources, settings, uplink = Mock(etcd=None, controllers=ControllerTracker()), Mock(), Mock()
+    sources.links.all, sources.tailscale.status, sources.selector.term = [], None, (0, 0)
+    sources.certificates.expiring.return_value = []
+    sources.kubernetes.pop_update.return_value = sources.membership.roster = None
+    settings.report_settings.interval_s = 2.0
+
+    async def connect_while_collecting(now):
+        if path is not None:
+            sources.controllers.on_session(Session(0, BrokerConfig(host="broker", path=path)))
+        return build.system()
+
+    sources.system.collect = connect_while_collecting
+    reporter = Reporter(
+        CONFIG,
+        "session",
+        sources,
+        settings=settings,
+        uplink=uplink,
+        events=Mock(),
+        health=Mock(),
+        show_status=Mock(),
+        tick=lambda: asyncio.current_task().cancel(),
+    )
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(reporter.run())
+    assert [float(call.args[0]) for call in uplink.publish_report.call_args_list] == intervals
