@@ -1,7 +1,8 @@
-"""Estimates how late this machine is running, so that a busy node is not mistaken for a failed link."""
+"""Estimates how late this machine and its peers are running, so that a busy node is not mistaken for a failed link."""
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from vagus_protocol.messages import System
@@ -25,6 +26,10 @@ _STARVED_PSI: Final = 0.7
 # tasks per core must reach `_STARVED_PER_CORE`. The mean keeps a brief peak from counting.
 _STARVED_PER_CORE: Final = 6
 _QUEUED_PSI: Final = 0.3
+# An agent is behind with its packets if they wait longer than this many seconds in its socket.
+_BEHIND_S: Final = 0.04
+# A longer wait counts as this many seconds, so that a slow agent cannot hide a dead path.
+_MAX_BEHIND_S: Final = 1.0
 
 
 def is_cpu_starved(system: System) -> bool:
@@ -62,3 +67,33 @@ class LoopLag:
     def pop_worst(self) -> float:
         worst, self._worst_s = self._worst_s, 0.0
         return worst
+
+
+class AnswerDelay:
+    """Tracks how long a pair's probes and echoes have recently waited for the two agents to read them.
+
+    The round trip leaves this time out. If timeouts did too, every late answer of a slow agent would cause a burst of
+    probes, which would make its next answers later still.
+    """
+
+    __slots__ = ("_peak_s", "_recorded_at")
+
+    def __init__(self) -> None:
+        self._peak_s, self._recorded_at = 0.0, -inf
+
+    def record(self, waited_s: float, now: float) -> None:
+        if waited_s > _BEHIND_S:
+            self._peak_s, self._recorded_at = max(min(waited_s, _MAX_BEHIND_S), self._recent_s(now)), now
+
+    def allowance_s(self, now: float) -> float:
+        """Return how much longer to wait before a probe counts as missed."""
+        recent_s = self._recent_s(now)
+        return 2 * recent_s if recent_s > _BEHIND_S else 0.0
+
+    def is_overloaded(self, now: float) -> bool:
+        """Return whether the agents are so far behind that optional probes must wait."""
+        return self._recent_s(now) > _MAX_BEHIND_S / 2
+
+    def _recent_s(self, now: float) -> float:
+        decay: float = 0.5 ** ((now - self._recorded_at) / _LAG_HALF_LIFE_S)
+        return self._peak_s * decay

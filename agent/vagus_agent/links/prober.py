@@ -21,6 +21,7 @@ answer; see `Prober.on_doubt` and `early_burst.py`. `budget.py` limits the numbe
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from math import inf
 from typing import Final
 
 import msgspec
@@ -29,7 +30,7 @@ from msgspec import Struct
 from vagus_agent.config import IDLE_INTERVAL_S, Config, PathConfig, Peer
 from vagus_agent.links import pace
 from vagus_agent.links.budget import Priority, ProbeBudget
-from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, LoopLag
+from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, AnswerDelay, LoopLag
 from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.move_checks import MoveChecks, SentProbes, TrafficGap, VerificationResult
 from vagus_agent.links.route_check import RouteChecks
@@ -73,6 +74,8 @@ _IPV4_EXTRA_BYTES: Final = 20
 _QUEUED_S: Final = 0.04
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
+# Up to this age in seconds, its echo still shows how far the agents are behind. An older echo may be a replay.
+_OLDEST_ECHO_S: Final = 30.0
 # Each link's loss and probe interval are reviewed at most every `_REVIEW_S` seconds. While nothing changes, the review
 # waits for the next probe, or for `_CALM_REVIEW_S`, so that it does not wake the process.
 _REVIEW_S, _CALM_REVIEW_S = 1.0, 60.0
@@ -119,6 +122,7 @@ class _ProbedPeer(Struct):
     last_seq: int | None = None
     views: Views = ()
     answers_wide: bool = False
+    delay: AnswerDelay = msgspec.field(default_factory=AnswerDelay)
 
 
 class Prober:
@@ -304,7 +308,10 @@ class Prober:
         return {link.state for link in self._peers[carrier.peer].links.values() if link is not carrier} == {DOWN}
 
     def _measuring_interval(self, link: LinkMonitor, plain: float, now: float) -> float:
-        """Return the shortest probe interval that the budget allows for a link that is not steady."""
+        """Return the shortest probe interval that the budget and both agents allow for a link that is not steady."""
+        if self._peers[link.peer].delay.is_overloaded(now):
+            link.rationed_at = now
+            return inf
         if link.state is SUSPECT:
             return plain
         factor = self.budget.slowdown(now, slight=link.slight_loss, running=link.idle_interval < link.calm_interval)
@@ -456,10 +463,13 @@ class Prober:
 
     def _expire(self, seq: int, now: float) -> None:
         probe = self._outstanding[seq]
+        behind_s = self._peers[probe.link.peer].delay.allowance_s(now)
         if probe.missed:
             del self._outstanding[seq]
             if probe.idle:
                 probe.link.on_lost(probe.sent)
+        elif behind_s and (until := probe.sent + probe.link.timeout + behind_s) > now:
+            probe.deadline = until
         elif self.budget.is_congested(now) and not probe.extended and not (probe.link.in_use and probe.link.carries):
             probe.deadline, probe.extended = now + _IDLE_PATIENCE_S, True
         else:
@@ -686,7 +696,9 @@ class Prober:
             return
         probe = self._outstanding.get(packet.seq)
         if probe is None or probe.link is not peer.links[path] or probe.sent_us != packet.sent_us:
-            # Ignore an echo that came too late or arrived on another path.
+            # An echo that came too late or on another path proves nothing about the link.
+            if packet.boot == peer.boot and 0 < now - packet.sent_us / 1e6 < _OLDEST_ECHO_S:
+                peer.delay.record(packet.hold_us / 1e6 + now - arrived, now)
             return
         del self._outstanding[packet.seq]
         if packet.boot != peer.boot:
@@ -694,6 +706,7 @@ class Prober:
             for link in peer.links.values():
                 link.heard_seq = None
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
+        peer.delay.record(now - probe.sent - rtt, now)
         self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
         probe.link.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
