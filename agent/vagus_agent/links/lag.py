@@ -26,7 +26,7 @@ _STARVED_PSI: Final = 0.7
 # tasks per core must reach `_STARVED_PER_CORE`. The mean keeps a brief peak from counting.
 _STARVED_PER_CORE: Final = 6
 _QUEUED_PSI: Final = 0.3
-# An agent is behind with its packets if they wait longer than this many seconds in its socket.
+# Timeouts are extended once a probe and its echo have waited unread in sockets for more than this many seconds.
 _BEHIND_S: Final = 0.04
 # A longer wait counts as this many seconds, so that a slow agent cannot hide a dead path.
 _MAX_BEHIND_S: Final = 1.0
@@ -91,7 +91,7 @@ class AnswerDelay:
         return 2 * recent_s if recent_s > _BEHIND_S else 0.0
 
     def is_overloaded(self, now: float) -> bool:
-        """Return whether the agents are so far behind that optional probes must wait."""
+        """Return whether packets wait so long that the extra probes for measuring loss should pause."""
         return self._recent_s(now) > _MAX_BEHIND_S / 2
 
     def _recent_s(self, now: float) -> float:

@@ -74,7 +74,7 @@ _IPV4_EXTRA_BYTES: Final = 20
 _QUEUED_S: Final = 0.04
 # Seconds after which an unanswered probe is forgotten and counted as lost.
 _FORGET_S: Final = 3.0
-# Up to this age in seconds, its echo still shows how far the agents are behind. An older echo may be a replay.
+# The echo of a forgotten probe is ignored completely after this many seconds, because it may be a replay.
 _OLDEST_ECHO_S: Final = 30.0
 # Each link's loss and probe interval are reviewed at most every `_REVIEW_S` seconds. While nothing changes, the review
 # waits for the next probe, or for `_CALM_REVIEW_S`, so that it does not wake the process.
@@ -308,7 +308,7 @@ class Prober:
         return {link.state for link in self._peers[carrier.peer].links.values() if link is not carrier} == {DOWN}
 
     def _measuring_interval(self, link: LinkMonitor, plain: float, now: float) -> float:
-        """Return the shortest probe interval that the budget and both agents allow for a link that is not steady."""
+        """Return the probe interval for measuring an unsteady link, or `inf` if it may get no extra probes."""
         if self._peers[link.peer].delay.is_overloaded(now):
             link.rationed_at = now
             return inf
@@ -696,7 +696,7 @@ class Prober:
             return
         probe = self._outstanding.get(packet.seq)
         if probe is None or probe.link is not peer.links[path] or probe.sent_us != packet.sent_us:
-            # An echo that came too late or on another path proves nothing about the link.
+            # This echo is too late or arrived on another path. Use it only to learn how slowly the agents read packets.
             if packet.boot == peer.boot and 0 < now - packet.sent_us / 1e6 < _OLDEST_ECHO_S:
                 peer.delay.record(packet.hold_us / 1e6 + now - arrived, now)
             return

@@ -232,7 +232,7 @@ class Reporter:
         nodes = sources.kubernetes.pop_update(now)
         calm = self._batcher.is_calm(now)
         compress = (calm or len(sources.links.all) > report.FEW_LINKS) and sources.controllers.allows_compression()
-        # The MQTT thread may already have a session that is not known here. The report's interval would not fit it.
+        # The report's interval depends on the broker session, so publish only once the MQTT thread has announced one.
         if sources.controllers.session is not None:
             self._uplink.publish_report(
                 payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm

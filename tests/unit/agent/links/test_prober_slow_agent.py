@@ -1,4 +1,4 @@
-"""Tests that an agent which answers slowly is not buried under the probes that its late answers cause."""
+"""Tests that a slow agent's late answers do not cause more probes than it can process."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from unit.agent.links.network_harness import DOWN
 from unit.agent.links.protected_pair import ProtectedPair
 
 SOCKET_PACKETS = 200
-# As in links/udp.py, timeouts wait this long for a socket that has unread packets.
+# While packets are unread, the agent postpones its timeout checks by up to this many seconds, as links/udp.py does.
 BACKLOG_WAIT_S = 0.5
 
 
@@ -36,7 +36,7 @@ class SlowPair(ProtectedPair):
             self.stalled_until["b"] = self.now + self.random.expovariate(1 / self.packet_s)
 
     def stall(self, seconds: float) -> None:
-        """Stop b while a waits for an answer from it."""
+        """Freeze node `b` for `seconds`, and make node `a` probe it during that time."""
         self.stalled_until["b"], self.due["b"] = self.now + seconds, self.now
         self.doubt("a", "b", "overlay")
         self.run(seconds)
