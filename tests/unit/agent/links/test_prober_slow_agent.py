@@ -92,3 +92,13 @@ def test_detection_has_its_usual_speed_ten_seconds_after_a_stall(stall_s):
     pair.doubt("a", "b", "overlay")
     pair.run(1)
     assert pair.detection_s(cut_at) <= 0.385
+
+
+@pytest.mark.parametrize(("stall_s", "overloaded"), [(5, True), (35, False)])
+def test_echo_of_a_forgotten_probe_shows_overload_unless_it_is_old_enough_to_be_a_replay(stall_s, overloaded):
+    pair = SlowPair().settle()
+    delivered_until = pair.now + 0.5
+    pair.lost = lambda sender, to, path: sender == "a" and pair.now > delivered_until
+    pair.stall(stall_s)
+    pair.run(0.1)
+    assert pair.probers["a"]._peers["b"].delay.is_overloaded(pair.now) is overloaded
