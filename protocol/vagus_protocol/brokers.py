@@ -34,6 +34,9 @@ CALM_PING_AFTER_S: Final = 11.0
 PING_WAIT_S: Final = 1.7
 SPREAD_S: Final = 0.3
 CONNECT_S: Final = 1.2
+# The kernel drops the connection if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT), even after the
+# client has closed the socket. Otherwise old reports would arrive when the path returns, and be taken for new ones.
+SEND_TIMEOUT_S: Final = 3.0
 # The MQTT keepalive in seconds. The broker declares a client offline after 1.5 keepalive periods of silence (7.5 s). A
 # client gives up on a silent broker much sooner. The broker's timeout is longer so that a node stays online when it
 # stalls for a few seconds. This value does not affect how fast a client switches brokers.

@@ -18,15 +18,12 @@ import paho.mqtt.client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.reasoncodes import ReasonCode
 
-from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, BrokerWatchdog
+from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, SEND_TIMEOUT_S, BrokerWatchdog
 from vagus_runtime import names, tls
 from vagus_runtime.config import BrokerSettings, MqttSettings
 from vagus_runtime.settings import ConfigError, read_line, typography_hint
 from vagus_runtime.text import UnusableFile
 
-# The kernel closes the connection if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT), instead of
-# retransmitting for minutes on a dead path.
-_USER_TIMEOUT_MS: Final = 3000
 # paho's names for the CONNACK codes with which a broker refuses a user's credentials or permissions.
 _NOT_AUTHORIZED: Final = ("Bad user name or password", "Not authorized", "Banned")
 
@@ -108,7 +105,7 @@ class MqttConnection(mqtt.Client, ABC):
     def _set_socket_options(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
         # Without TCP_NODELAY, a message waits 40 ms or more for the acknowledgement of the previous one.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _USER_TIMEOUT_MS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(1000 * SEND_TIMEOUT_S))
 
     # --- overrides of paho's private methods -------------------------------------------------------------------------
 

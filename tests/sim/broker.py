@@ -12,7 +12,14 @@ from collections.abc import Callable
 from typing import Protocol
 
 from sim.scheduler import Scheduler, SimProcess
-from vagus_protocol.brokers import BACKOFF_CAP_S, BACKOFF_FIRST_S, KEEPALIVE_S, PING_AFTER_S, PING_WAIT_S
+from vagus_protocol.brokers import (
+    BACKOFF_CAP_S,
+    BACKOFF_FIRST_S,
+    KEEPALIVE_S,
+    PING_AFTER_S,
+    PING_WAIT_S,
+    SEND_TIMEOUT_S,
+)
 
 _CONNECT_S = 1.2
 
@@ -43,6 +50,8 @@ class _SimSession:
         # never arrives earlier, so the messages stay in order.
         self.up_at = self.down_at = 0.0
         self.up_held: list[tuple[str, bytes, bool, int]] = []
+        # Whether the client's kernel has stopped retransmitting. Nothing more reaches the broker after that.
+        self.timed_out = False
         self.down_held: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
 
@@ -233,6 +242,12 @@ class SimBroker:
         if session.client.session is session and not self.reachable(session.client.process.name):
             session.client.lose_session("the broker is silent")
 
+    def _kernel_gives_up(self, session: _SimSession, held: list[tuple[str, bytes, bool, int]]) -> None:
+        """Discard the client's messages in `held`, unless the connection has returned and delivered them."""
+        if session.up_held is held:
+            session.up_held, session.timed_out = [], True
+            session.client.process.at_once(self._broken, session, "connection lost")
+
     def _broker_gives_up(self, session: _SimSession) -> None:
         if not self.reachable(session.client.process.name):
             self._expire(session)
@@ -277,9 +292,11 @@ class SimBroker:
         self._scheduler.at(session.up_at, self._up, session, topic, payload, retain, number)
 
     def _up(self, session: _SimSession, topic: str, payload: bytes, retain: bool, number: int) -> None:
-        if not session.at_broker:
+        if not session.at_broker or session.timed_out:
             return
         if session.up_held or not self.reachable(session.client.process.name):
+            if not session.up_held:
+                self._scheduler.after(SEND_TIMEOUT_S, self._kernel_gives_up, session, session.up_held)
             session.up_held.append((topic, payload, retain, number))
             return
         if number == -1:
