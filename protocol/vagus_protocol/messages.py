@@ -801,6 +801,8 @@ class Event(Payload, frozen=True, kw_only=True):
     path: Text = ""
     # A link event includes the current state of every link to the peer, so the controller can decide from one event.
     links: tuple[Link, ...] = ()
+    # True if a newer link event about the same peer is queued behind this one. `links` then describes the past.
+    superseded: bool = False
 
 
 # --- desired and observed ------------------------------------------------------------------------------------------

@@ -29,23 +29,31 @@ class Backlog:
         self._window = window
         self._waiting: deque[tuple[float, Event]] = deque()
         self._in_flight: dict[int, tuple[float, Event]] = {}
+        # The sequence number of the newest link event about each peer.
+        self._newest: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._waiting) + len(self._in_flight)
 
     def add(self, now: float, event: Event) -> None:
+        if event.links:
+            self._newest[event.peer] = event.seq
         self._waiting.append((now, event))
         self._trim()
 
     def peek(self, now: float) -> Event | None:
-        """Return the next event to send, with an updated `age_s`.
+        """Return the next event to send, with `age_s` and `superseded` updated.
 
         Return None if the queue is empty, or if `window` events already wait for an acknowledgement.
         """
         if not self._waiting or len(self._in_flight) >= self._window:
             return None
         since, event = self._waiting[0]
-        return msgspec.structs.replace(event, age_s=round(event.age_s + max(now - since, 0.0), 3))
+        return msgspec.structs.replace(
+            event,
+            age_s=round(event.age_s + max(now - since, 0.0), 3),
+            superseded=bool(event.links) and event.seq < self._newest[event.peer],
+        )
 
     def mark_sent(self, message_id: int) -> None:
         """Record that the event from `peek` was sent as message `message_id`."""

@@ -275,14 +275,14 @@ class Fleet:
                 self._mark_dirty(state.name)
 
     def on_event(self, event: Event, now: float) -> tuple[Notice, ...]:
-        """Store the link states from a link event, if the event is newer than the node's last report."""
+        """Store the link states from a link event, unless a newer report or event replaces them."""
         notices: list[Notice] = []
         state = self._admit(event.node, now, notices)
         if state is None or event.kind is not EventKind.LINK or not event.peer or not event.links:
             return tuple(notices)
         if state.session == "":
             state.session = event.session
-        if event.session != state.session:
+        if event.session != state.session or event.superseded:
             return tuple(notices)
         at = now - event.age_s
         previous = state._events.get(event.peer)

@@ -1,8 +1,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from vagus_agent.uplink.backlog import Backlog
-from vagus_protocol.messages import Event, EventKind
+from vagus_protocol.messages import Event, EventKind, Link, LinkState
 
 
 def event(seq: int, age_s: float = 0.0) -> Event:
@@ -30,6 +31,19 @@ def test_queued_event_is_sent_with_its_age() -> None:
     second = backlog.peek(104.0)
     assert second is not None
     assert (second.seq, second.age_s) == (2, 1.5)
+
+
+def test_link_event_is_superseded_only_by_a_newer_link_event_about_the_same_peer() -> None:
+    backlog = Backlog(limit=10)
+    for seq, peer in enumerate("aba"):
+        link = Link(peer=peer, path="overlay", state=LinkState.DOWN, since_s=0.0)
+        backlog.add(0.0, replace(event(seq), peer=peer, links=(link,)))
+        send_all(backlog, 0.0, seq)
+    backlog.add(0.0, replace(event(3), kind=EventKind.REFLEX, peer="b"))
+    backlog.requeue()
+    for seq, superseded in enumerate([True, False, False, False]):
+        assert backlog.peek(1.0).superseded is superseded
+        backlog.mark_sent(seq)
 
 
 def test_full_backlog_drops_and_counts_the_oldest_events() -> None:
