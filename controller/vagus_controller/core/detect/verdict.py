@@ -41,6 +41,11 @@ class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
     has_session: bool = True
 
 
+class LivenessFacts(Facts, frozen=True, gc=False, kw_only=True):
+    # True if the controller or the agent has only just connected to the broker, and a report may still come in time.
+    awaited: bool = False
+
+
 class LockoutKind(StrEnum):
     EXPIRED = "tailscale-key-expired"
     LOGGED_OUT = "tailscale-logged-out"

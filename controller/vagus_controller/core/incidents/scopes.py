@@ -39,7 +39,7 @@ from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, LivenessFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import CauseView, Severity
 
@@ -186,6 +186,8 @@ def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     state = verdict.state
     if verdict.kind == "controller":
         return "bad" if state == "blind" else "good" if state == "connected" else "unsure"
+    if isinstance(verdict.facts, LivenessFacts) and verdict.facts.awaited:
+        return "unsure"
     if verdict.kind == "liveness":
         return "good" if state == "fresh" else "unsure" if state == "late" else "bad"
     if verdict.kind == "load":

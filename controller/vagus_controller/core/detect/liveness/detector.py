@@ -47,7 +47,7 @@ from vagus_controller.core.detect.liveness.facts import (
     PeerObservation,
     Rebooted,
 )
-from vagus_controller.core.detect.verdict import UNKNOWN_S, ControllerFacts, Facts, Verdict, next_verdict
+from vagus_controller.core.detect.verdict import UNKNOWN_S, ControllerFacts, Facts, LivenessFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, LinkSeen, NodeState
 from vagus_controller.models.records import Severity
@@ -264,6 +264,8 @@ class LivenessDetector:
             if self._should_warn(state, status, contact, now) and not excused(name)
             else _SEVERITY[status]
         )
+        if severity is Severity.UNKNOWN and isinstance(detail, Overdue) and detail.waiting == "session":
+            facts = LivenessFacts(brief=facts.brief, remedy=facts.remedy, awaited=True)
         return next_verdict(previous, "liveness", name, status.value, severity, reason, evidence, now, facts)
 
     def _should_warn(self, state: NodeState, status: LivenessState, contact: Verdict, now: float) -> bool:
