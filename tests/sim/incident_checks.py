@@ -30,7 +30,7 @@ _MINUTE_S: Final = 65.0
 _DRAIN_TIMES_S: Final = (*range(5, 50, 5), *range(50, round(MAX_HOLD_S) + 200, 25))
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws")
 _ETCD_FAULTS: Final = ("etcd_stops", "etcd_starts")
-_UPLINK_FAULTS: Final = ("cut_broker", "restore_broker", "slow_broker", "isolate", "rejoin")
+_UPLINK_FAULTS: Final = ("cut_broker", "restore_broker", "slow_broker", "isolate", "rejoin", "split", "unite")
 _BROKER_FAULTS: Final = ("broker_stops", "broker_starts")
 _CONTROLLER_FAULTS: Final = ("controller_freezes", "controller_thaws")
 

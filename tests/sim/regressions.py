@@ -9,7 +9,7 @@ from sim.schedule import FaultSchedule, ScheduledFault, draw
 from sim.settings import CONTROLLERS, NODES
 
 
-def _schedule(
+def fixed_schedule(
     seed: int, rest: str, *faults: ScheduledFault, nodes: int = 2, controllers: int = 2, reflex: str = "orphaned"
 ) -> FaultSchedule:
     return FaultSchedule(
@@ -26,7 +26,7 @@ def _schedule(
 
 
 REGRESSIONS: Final[dict[str, FaultSchedule]] = {
-    "a controller restored from a backup never resolved a later alert": _schedule(
+    "a controller restored from a backup never resolved a later alert": fixed_schedule(
         8451,
         "healed",
         ScheduledFault(7.3, "cut", ("a", "b", "backup")),
@@ -34,14 +34,14 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(15.0, "controller_starts", ("north", "older")),
         controllers=1,
     ),
-    "two controllers that started together led in the same epoch": _schedule(2751, "healed"),
-    "a standby missed that the leader had died together with the broker": _schedule(
+    "two controllers that started together led in the same epoch": fixed_schedule(2751, "healed"),
+    "a standby missed that the leader had died together with the broker": fixed_schedule(
         0, "leader and broker die", reflex="off"
     ),
-    "agents missed that the leader had died together with the broker": _schedule(
+    "agents missed that the leader had died together with the broker": fixed_schedule(
         0, "nobody leads", ScheduledFault(12.382, "broker_stops"), nodes=3
     ),
-    "an epoch was reused after both controller and broker lost their state": _schedule(
+    "an epoch was reused after both controller and broker lost their state": fixed_schedule(
         0,
         "healed",
         ScheduledFault(8.0, "broker_stops"),
@@ -50,13 +50,13 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(9.0, "controller_starts", ("north", "lost")),
         controllers=1,
     ),
-    "a disconnected leader reused a rival's epoch because their assignments were identical": _schedule(
+    "a disconnected leader reused a rival's epoch because their assignments were identical": fixed_schedule(
         105217,
         "healed",
         ScheduledFault(4.712, "cut_broker", ("north",)),
         ScheduledFault(11.259, "restore_broker", ("north",)),
     ),
-    "an agent that connected before the leader never received its announcement": _schedule(
+    "an agent that connected before the leader never received its announcement": fixed_schedule(
         293,
         "healed",
         ScheduledFault(11.811, "broker_stops"),
@@ -66,7 +66,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(16.6, "restore", ("b", "c", "overlay")),
         nodes=3,
     ),
-    "a node that connected while the leader was offline never received assignments": _schedule(
+    "a node that connected while the leader was offline never received assignments": fixed_schedule(
         3351,
         "healed",
         ScheduledFault(8.629, "agent_crashes", ("b", False)),
@@ -76,7 +76,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(15.248, "restore", ("a", "b", "backup")),
         controllers=1,
     ),
-    "a replayed message from an old leader kept every controller from leading": _schedule(
+    "a replayed message from an old leader kept every controller from leading": fixed_schedule(
         4565,
         "overlay dead",
         ScheduledFault(7.777, "broker_stops"),
@@ -90,7 +90,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(19.863, "replay", ("", 0.3502368814117097)),
         nodes=3,
     ),
-    "an agent missed a path's confirmation because the next move replaced it": _schedule(
+    "an agent missed a path's confirmation because the next move replaced it": fixed_schedule(
         200936,
         "overlay impaired",
         ScheduledFault(4.959, "cut", ("b", "a", "overlay")),
@@ -98,7 +98,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(6.401, "ambush", (0.11990281542236102, "command", "drill", "fleet")),
         ScheduledFault(29.562, "etcd_starts", ("a",)),
     ),
-    "a controller decided on stale reports after it was suspended": _schedule(
+    "a controller decided on stale reports after it was suspended": fixed_schedule(
         200301,
         "overlay impaired",
         ScheduledFault(16.683, "controller_freezes", ("north",)),
@@ -109,7 +109,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         reflex="off",
     ),
     "a pair that got stuck during a critical incident was treated as the same event": replace(
-        _schedule(
+        fixed_schedule(
             683,
             "leader and broker die",
             ScheduledFault(8.556, "interface_gone", ("a", "overlay")),

@@ -80,6 +80,9 @@ class FaultSchedule:
 # Seconds for all programs to start and for one controller to become the leader.
 WARM_UP_S = 7.0
 _PHASE_S = 14.0
+# In one of this many schedules, the faults begin `_CALM_S` seconds later, when the agents hold their reports back.
+_CALM_EVERY = 11
+_CALM_S = 40.0
 
 END_STATES = (
     *("healed",) * 6,
@@ -120,6 +123,8 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
         end_state, kinds = "healed", _FENCING
     faults: list[ScheduledFault] = []
     warm_up = rng.choice((1.0, WARM_UP_S, WARM_UP_S))
+    if seed % _CALM_EVERY == _CALM_EVERY - 1:
+        warm_up += _CALM_S
     count = rng.randint(1, 7)
     if fencing:
         # Force a move first. Otherwise old messages would assign the same paths as new ones, and replays would be
