@@ -178,6 +178,8 @@ def test_node_with_an_expired_key_fails_over_and_is_named(lab: JoinedLab) -> Non
     expiry.write_text("2019-01-01T00:00:00Z")
     try:
         assert_fails_over_and_is_named(lab, "the Tailscale key of pi1 has expired")
+        peers = json.loads(lab.tailscale(lab["vps"], "status", "--json").stdout)["Peer"].values()
+        assert [peer["HostName"] for peer in peers if peer.get("Expired")] == ["pi1"]
     finally:
         expiry.unlink()
 

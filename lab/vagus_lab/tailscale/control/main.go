@@ -137,7 +137,13 @@ func main() {
 					update := customMap(control, node.Key, strings.Fields(string(hidden)), acl)
 					text, _ := json.Marshal(update)
 					last, _ := sent.Load(node.Key)
-					if update != nil && last != string(text) && !exists(file+".deleted") && control.AddRawMapResponse(node.Key, update) {
+					if update == nil || last == string(text) || exists(file+".deleted") {
+						continue
+					}
+					// The test server's clock stands in 2020, and at that date clients do not drop expired peers.
+					now := time.Now()
+					update.ControlTime = &now
+					if control.AddRawMapResponse(node.Key, update) {
 						sent.Store(node.Key, string(text))
 					}
 				} else if len(acl) > 0 && string(acl) != filters[node.Key] {
