@@ -80,7 +80,7 @@ class FaultSchedule:
 # Seconds for all programs to start and for one controller to become the leader.
 WARM_UP_S = 7.0
 _PHASE_S = 14.0
-# In one of this many schedules, the faults begin `_CALM_S` seconds later, when the agents hold their reports back.
+# Every `_CALM_EVERY`th schedule delays its faults by `_CALM_S` seconds, until idle agents report less often.
 _CALM_EVERY = 11
 _CALM_S = 40.0
 

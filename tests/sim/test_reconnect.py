@@ -9,7 +9,7 @@ from sim.schedule import ScheduledFault
 from sim.world import World
 
 SEEDS = range(12)
-# A run repairs everything after its last fault. This one changes nothing, and only delays that repair.
+# The simulation repairs everything after the last fault. This harmless fault postpones that repair.
 END = ScheduledFault(150.0, "restore_broker", ("b",))
 
 
