@@ -316,6 +316,7 @@ class Controller:
             self.clock.save()
             self._archive.stop()
             await self.notifications.stop()
+            self.state.save_incidents_whole()
             self._store.stop()
 
     def _read_accounts(self) -> AccessManager:

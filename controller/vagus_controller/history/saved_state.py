@@ -9,6 +9,7 @@ from typing import Final
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
+from vagus_controller.history import incident_parts
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.views.guide import Guide
@@ -23,6 +24,7 @@ class StatePersistence:
         self._store = store
         self._engine = engine
         self._availability = availability
+        self._incidents: bytes | None = None
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
 
@@ -30,7 +32,7 @@ class StatePersistence:
         """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt."""
         load, engine = self._store.load_state, self._engine
         self.guide.restore(load("guide"), first_start=load("controller") is None)
-        if (saved := load("incidents")) is not None and (error := engine.incidents.restore(saved, monotonic())):
+        if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, monotonic())):
             log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
         if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
             log.error("the saved state is corrupt (%s): starting from the broker's retained messages", error)
@@ -40,11 +42,25 @@ class StatePersistence:
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
             log.error("the availability history is corrupt (%s); starting a new one", error)
 
+    def _load_incidents(self) -> bytes | None:
+        if (head := self._store.load_state("incidents")) is None:
+            return None
+        state, missing = incident_parts.join(head, self._store.load_parts("incidents"))
+        if missing:
+            log.error("%d parts of the saved incidents are corrupt: ongoing incidents will be reopened", missing)
+        return state
+
     def save_engine(self) -> None:
         self._store.save_state("controller", self._engine.dump_state(monotonic()))
 
     def save_incidents(self, state: bytes) -> None:
-        self._store.save_state("incidents", state)
+        self._incidents = state
+        self._store.save_state("incidents", state, incident_parts.split)
+
+    def save_incidents_whole(self) -> None:
+        """Save the last incident state in one piece, so that it survives a rollback to a release before 0.6."""
+        if self._incidents is not None:
+            self._store.save_state("incidents", self._incidents)
 
     def wait_for_incidents(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` for the incident state to reach the disk. Return True if the state is on disk."""

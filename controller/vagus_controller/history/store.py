@@ -13,12 +13,14 @@ import logging
 import sqlite3
 import threading
 import time
+import zlib
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 import sqlalchemy as sa
-from sqlalchemy.engine import Engine, make_url
+from sqlalchemy.engine import Connection, Engine, make_url
 from sqlalchemy.exc import SQLAlchemyError
 
 from vagus_controller.core.incidents.incident import shift_timestamps
@@ -43,6 +45,14 @@ _STOP_WAIT_S: Final = 5.0
 _PRUNE_INTERVAL_S: Final = 600.0
 _PRUNE_EVERY_ROWS: Final = 1000
 _RETRY_S: Final = 2.0
+
+# Splits a value into a head and named parts. Parts with the same name must have the same content.
+Splitter = Callable[[bytes], tuple[bytes, dict[str, bytes]]]
+
+
+class _UnsavedState(NamedTuple):
+    value: bytes
+    split: Splitter | None
 
 
 class _RowShift(NamedTuple):
@@ -77,7 +87,7 @@ class HistoryStore:
         self._ledger = Journal(journals.ledger, LedgerEntry)
         self._incidents = Journal(journals.incidents, IncidentView)
         self._journals: tuple[Journal[Any], ...] = (self._events, self._ledger, self._incidents)
-        self._unsaved: dict[str, bytes] = {}
+        self._unsaved: dict[str, _UnsavedState] = {}
         self._shifts: list[_RowShift] = []
         self._lock = threading.Lock()
         self._wake = threading.Condition(self._lock)
@@ -258,13 +268,15 @@ class HistoryStore:
         newest = self.events(HistoryQuery(1, before=before))
         return newest[0].at if newest else 0.0
 
-    def save_state(self, key: str, value: bytes) -> None:
+    def save_state(self, key: str, value: bytes, split: Splitter | None = None) -> None:
         """Store `value` under `key`. The value is in memory at once, and the writer thread syncs it to disk soon after.
 
         This method does not wait for the disk. A write to an SD card can take seconds, which would delay a failover.
+
+        With `split`, only the value's head and its new parts are written. `load_state` and `load_parts` read them.
         """
         with self._lock:
-            self._unsaved[key] = value
+            self._unsaved[key] = _UnsavedState(value, split)
             self._wake.notify()
 
     def open_entries(self, open_outcomes: Collection[str]) -> list[LedgerEntry]:
@@ -286,9 +298,17 @@ class HistoryStore:
     def load_state(self, key: str) -> bytes | None:
         with self._lock:
             if key in self._unsaved:
-                return self._unsaved[key]
+                return self._unsaved[key].value
         rows = self._read(sa.select(journals.state.c.value).where(journals.state.c.key == key))
         return bytes(rows[0]["value"]) if rows else None
+
+    def load_parts(self, key: str) -> dict[str, bytes]:
+        """Return the parts on disk of the value under `key`, by name. Damaged parts are left out."""
+        parts = {}
+        for row in self._read(sa.select(journals.state).where(journals.state.c.key.startswith(f"{key}/"))):
+            with suppress(zlib.error):
+                parts[row["key"].removeprefix(f"{key}/")] = zlib.decompress(row["value"])
+        return parts
 
     # --- the HistoryReader protocol ----------------------------------------------------------------------------------
 
@@ -386,8 +406,7 @@ class HistoryStore:
                 connection.commit()
             try:
                 for key, value in unsaved.items():
-                    connection.execute(sa.delete(journals.state).where(journals.state.c.key == key))
-                    connection.execute(sa.insert(journals.state).values(key=key, value=value))
+                    self._write_value(connection, key, value)
                 connection.commit()
             finally:
                 connection.rollback()
@@ -398,6 +417,17 @@ class HistoryStore:
                 if self._unsaved.get(key) is value:
                     del self._unsaved[key]
             self._saved.notify_all()
+
+    def _write_value(self, connection: Connection, key: str, unsaved: _UnsavedState) -> None:
+        head, parts = unsaved.split(unsaved.value) if unsaved.split else (unsaved.value, {})
+        table, wanted = journals.state, {f"{key}/{name}": part for name, part in parts.items()}
+        stored = set(connection.scalars(sa.select(table.c.key).where(table.c.key.startswith(f"{key}/"))))
+        for outdated in stored - wanted.keys():
+            connection.execute(sa.delete(table).where(table.c.key == outdated))
+        rows = [{"key": name, "value": zlib.compress(part)} for name, part in wanted.items() if name not in stored]
+        insert = self._database.insert(table)
+        upsert = insert.on_conflict_do_update(index_elements=["key"], set_={"value": insert.excluded.value})
+        connection.execute(upsert, [{"key": key, "value": head}, *rows])
 
     def _write_batch(self) -> bool:
         """Write one batch of rows in a transaction, and return whether more rows are waiting."""

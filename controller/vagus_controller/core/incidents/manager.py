@@ -51,6 +51,8 @@ class _SavedIncidentState(msgspec.Struct):
     unsent: list[Notification]
     # The Unix time of the save, or None if it is unknown. All other times are saved as ages.
     saved_at: float | None = None
+    # The monotonic time from which the ages are counted. `history/incident_parts.py` needs it.
+    saved_monotonic: float = 0.0
 
 
 class IncidentManager:
@@ -118,6 +120,7 @@ class IncidentManager:
             notices=self.policy.snapshot(now, final=final),
             unsent=self._outbox.unsent(),
             saved_at=None if offset is None else now + offset,
+            saved_monotonic=now,
         )
         self._outbox.save_incidents(msgspec.json.encode(saved))
         for view in self._changed.values():
