@@ -1,74 +1,51 @@
-"""Inject random faults for an hour, and check for avoidable traffic gaps and for memory growth in the daemons.
+"""Inject overlapping faults into a fleet on real Tailscale, and check its notifications, its traffic and its memory.
 
-A fault starts every 5 to 30 s and is repaired automatically. The lab knows what it broke, so it knows which paths
-worked for each pair at each moment. A gap (an interruption of a pair's traffic) counts only while some path had worked
-long enough for both ends to prove it. There are three kinds of gap:
+After a single blip, storms of up to three faults at once alternate with calm periods. Test datagrams show which paths
+worked for each pair at each moment. Each notification is compared with that true state.
+
+A gap (an interruption of a pair's traffic) counts only while some path had worked long enough for both ends to prove
+it. There are three kinds of gap:
 
   led        the controller, the broker and both agents were running
   alone      the controller or the broker was down, so the agents had to move the traffic by themselves
   headless   one of the pair's agents was dead or frozen; nothing can help, so these are shown but not judged
-
-Agents and the controller are killed only in the first quarter of the run, because frequent restarts would hide memory
-growth.
 """
 
 from __future__ import annotations
 
 import argparse
-import dataclasses
-import heapq
-import itertools
+import os
 import random
+import shutil
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+import tempfile
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import table
-from vagus_lab.harness import HostSpec, Lab
-from vagus_lab.harness.measure import UdpStream
+import msgspec
 
-_PIS = ("pi-a", "pi-b", "pi-c")
-_NODES = ("vps", *_PIS)
-_HOSTS = (HostSpec("vps", "cloud", frozenset({"broker", "controller"})), *(HostSpec(name, name) for name in _PIS))
-_PAIRS = tuple(itertools.combinations(sorted(_NODES), 2))
-_STREAM_S = 0.02
+import table
+from vagus_lab.harness import Lab
+from vagus_lab.soak import schedule
+from vagus_lab.soak.fleet import VPS, SoakLab, fault_choices
+from vagus_lab.soak.judge import CHECKS, PATHS, FailedCheck, Pair, judge
+from vagus_lab.soak.recording import PAIRS, SHORTEST_GAP_S, SoakRecording, Span
+from vagus_lab.soak.traffic import ROUTED
+
 # Once a path has worked for this many seconds, we expect both ends to have tested it and reported it as usable.
 _PROVEN_AFTER_S = 8.0
 # A daemon still counts as down for this many seconds after its restart, because it needs time to catch up.
 _AFTERMATH_S = 10.0
-_SETTLE_S = 30.0
 _WARM_UP_S = 600.0
-_KILL_PHASE_SHARE = 0.25
-
-Span = tuple[float, float]
-
-
-@dataclasses.dataclass
-class SoakFault:
-    """A fault that the soak test injects.
-
-    `broken_paths` lists each (pair, path) that it breaks. `leaderless` is true if it stops the controller or the
-    broker. `headless` lists the nodes whose agents it stops.
-    """
-
-    description: str
-    do: Callable[[], object]
-    undo: Callable[[], object]
-    broken_paths: frozenset[tuple[tuple[str, str], str]] = frozenset()
-    leaderless: bool = False
-    headless: frozenset[str] = frozenset()
-    start: float = 0.0
-    end: float = float("inf")
+_HISTORY_S = 30
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
         prog="scripts/soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--minutes", type=float, default=60.0)
+    parser.add_argument("--minutes", type=float, default=60.0, help="for how long new faults start (default 60)")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
     parser.add_argument(
         "--led", type=float, default=1.0, metavar="S", help="longest outage allowed with a controller (default 1.0)"
@@ -81,44 +58,64 @@ def main() -> None:
         help="longest outage allowed without a controller (default 12)",
     )
     parser.add_argument("--json", type=Path, metavar="FILE")
+    parser.add_argument("--faults", default="", help="inject these faults instead: 'KIND:NODES:START:SECONDS …'")
+    parser.add_argument("--out", type=Path, metavar="FOLDER", help="where to save the record (default: a new folder)")
     options = parser.parse_args()
-    print(f"seed {options.seed}", file=sys.stderr, flush=True)
-    # Return to the overlay quickly after a repair. Otherwise the next cut would find the pair still on the backup.
-    damping = {"half_life_s": 30.0, "longest_hold_s": 10.0}
-    settings = {"failover": {"failback_hold_s": 10.0, "max_moves": 100_000, "damping": damping}}
-    with Lab(_HOSTS, controller=settings) as lab, ExitStack() as stack:
-        lab.start_broker()
-        lab.start_agents()
-        lab.start_controller()
-        lab.wait_routed()
-        time.sleep(_PROVEN_AFTER_S)
-        streams = {pair: stack.enter_context(UdpStream(lab, *pair, interval_s=_STREAM_S)) for pair in _PAIRS}
-        started_at, wall = time.monotonic(), time.time()
-        sizes: dict[str, list[tuple[float, int]]] = {}
-        faults = _inject_faults(lab, random.Random(options.seed), started_at, options.minutes * 60, sizes)
-        time.sleep(_SETTLE_S)
-        ended_at = time.monotonic()
-        settled = all(
-            item["observed"][0] == item["observed"][1] == item["assigned"] for item in lab.api("/api/v1/fleet")["pairs"]
-        )
-        gaps = [
-            (kind, seconds, pair, at - started_at)
-            for pair, stream in streams.items()
-            for kind, seconds, at in _find_gaps(pair, stream, faults, started_at, ended_at)
-        ]
-        bounds = {"led": options.led, "alone": options.alone}
-        too_long = [item for item in gaps if item[1] > bounds.get(item[0], float("inf"))]
-        history = {
-            f"{'--'.join(pair)} at {at:.0f} s": _controller_history(lab, wall + at) for _, _, pair, at in too_long
-        }
-    _report(options, faults, gaps, sizes, started_at, settled, history)
+    if not 0 < options.minutes < float("inf"):
+        parser.error("--minutes must be a number above 0")
+    choices = fault_choices(options.minutes * 60)
+    try:
+        faults = schedule.parse(options.faults, choices) or schedule.draw(options.seed, options.minutes * 60, choices)
+        out = options.out or Path(tempfile.mkdtemp(prefix="vagus-soak-"))
+        out.mkdir(parents=True, exist_ok=True)
+    except ValueError as error:
+        parser.error(f"--faults {error}")
+    except OSError as error:
+        parser.error(f"--out {error.filename}: {error.strerror}; choose another folder")
+    print(f"seed {options.seed}, record in {out}", file=sys.stderr, flush=True)
+    # As in the lab's tests. Otherwise the whole fleet gets the CPU share of a single process.
+    os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
+    with SoakLab() as lab:
+        try:
+            lab.start()
+            failures = _run(lab, faults, options, out)
+        finally:
+            for log in lab.dir.glob("*/*.log"):
+                shutil.copy(log, out / f"{log.parent.name}-{log.name}")
+    if failures:
+        replay = f"scripts/soak --minutes {options.minutes:g} --faults '{schedule.to_text(faults)}'"
+        raise SystemExit("\n".join(("", *failures, f"The record is in {out}. To replay the faults:", replay)))
 
 
-def _controller_history(lab: Lab, at: float) -> list[str]:
-    """Return the controller's events and decisions within 15 s of the Unix time `at`, to explain a long gap."""
+def _run(lab: SoakLab, faults: Sequence[schedule.TimedFault], options: argparse.Namespace, out: Path) -> list[str]:
+    """Play the faults, save the record, print the figures, and return the failures."""
+    recording = SoakRecording(lab)
+    try:
+        recording.play(faults, schedule.CALM_S)
+    finally:
+        record = recording.record()
+        (out / "record.json").write_bytes(msgspec.json.encode(record))
+        (out / "timeline.txt").write_text(f"0 s is the Unix time {recording.wall:.1f}\n{record.timeline()}\n")
+    with (out / "controller.txt").open("w") as file:
+        for start in range(-_HISTORY_S, len(record.states), _HISTORY_S):
+            file.writelines(f"{line}\n" for line in _controller_history(lab, recording.wall, start))
+    pairs = lab.api("/api/v1/fleet")["pairs"]
+    settled = all(item["observed"][0] == item["observed"][1] == item["assigned"] for item in pairs)
+    gaps = [(kind, seconds, pair, at) for pair in PAIRS for kind, seconds, at in _find_gaps(pair, recording)]
+    bounds = {"led": options.led, "alone": options.alone}
+    history = {
+        f"{'--'.join(pair)} at {at:.0f} s": _controller_history(lab, recording.wall + at, -_HISTORY_S / 2)
+        for kind, seconds, pair, at in gaps
+        if seconds > bounds.get(kind, float("inf"))
+    }
+    return _report(options, recording, judge(record), gaps, settled, history)
+
+
+def _controller_history(lab: Lab, at: float, start: float) -> list[str]:
+    """Return the controller's events and decisions for `_HISTORY_S`, from `start` seconds after the Unix time `at`."""
     lines = []
     for resource in ("events", "ledger"):
-        query = f"since={at - 15:.3f}&until={at + 15:.3f}&limit=200"
+        query = f"since={at + start:.3f}&until={at + start + _HISTORY_S:.3f}&limit=1000"
         for entry in lab.api(f"/api/v1/{resource}?{query}"):
             text = (
                 entry["text"] if resource == "events" else f"{entry['action']}: {entry['reason']} → {entry['outcome']}"
@@ -127,129 +124,23 @@ def _controller_history(lab: Lab, at: float) -> list[str]:
     return sorted(lines, key=lambda line: float(line.split()[0]))
 
 
-# --- fault injection -------------------------------------------------------------------------------------------------
-
-
-def _inject_faults(
-    lab: Lab, rng: random.Random, started_at: float, seconds: float, sizes: dict[str, list[tuple[float, int]]]
-) -> list[SoakFault]:
-    """Inject and repair random faults for `seconds`, and return them. All faults are repaired by the end."""
-    faults: list[SoakFault] = []
-    repairs: list[tuple[float, int, SoakFault]] = []
-    due, sample, end = started_at + rng.uniform(5, 15), started_at, started_at + seconds
-    while repairs or time.monotonic() < end:
-        now = time.monotonic()
-        if repairs and now >= repairs[0][0]:
-            fault = heapq.heappop(repairs)[2]
-            fault.undo()
-            fault.end = time.monotonic()
-        elif now >= due and now < end:
-            due = now + rng.uniform(5, 30)
-            active = {fault.description for _, _, fault in repairs}
-            fault = _random_fault(lab, rng, allow_kills=now - started_at < seconds * _KILL_PHASE_SHARE)
-            # Allow only one active fault of each kind, because repairing one could also repair the other.
-            if not any(fault.description.split()[0] == other.split()[0] for other in active):
-                fault.start = time.monotonic()
-                fault.do()
-                print(f"  {now - started_at:6.0f} s: {fault.description}", file=sys.stderr, flush=True)
-                faults.append(fault)
-                heapq.heappush(repairs, (now + rng.uniform(3, 25), len(faults), fault))
-        elif now >= sample:
-            sample = now + 10
-            _sample_memory(lab, sizes, now)
-        else:
-            time.sleep(0.1)
-    return faults
-
-
-def _random_fault(lab: Lab, rng: random.Random, *, allow_kills: bool) -> SoakFault:
-    host, path, pair = rng.choice(_NODES), rng.choice(("overlay", "overlay", "backup")), rng.choice(_PAIRS)
-    nodes = rng.choice(((), (host,), pair, pair))
-    cut = _affected_pairs(nodes)
-    broken_paths = frozenset((affected, path) for affected in cut)
-
-    def kill_agent() -> object:
-        return lab.process(host, "agent").kill()
-
-    makers: tuple[Callable[[], SoakFault], ...] = (
-        lambda: SoakFault(
-            f"{path}-cut {' '.join(nodes) or 'everywhere'}",
-            lambda: lab.cut(path, *nodes),  # type: ignore[arg-type]
-            lambda: lab.restore(path, *nodes),  # type: ignore[arg-type]
-            broken_paths,
-        ),
-        lambda: SoakFault(
-            f"{path}-cut one way {' '.join(pair)}",
-            lambda: lab.cut(path, *pair, one_way=True),  # type: ignore[arg-type]
-            lambda: lab.restore(path, *pair),  # type: ignore[arg-type]
-            frozenset({(pair, path)}),
-        ),
-        lambda: SoakFault(
-            f"degrade {' '.join(pair)}",
-            lambda: lab.degrade(*pair, delay_s=0.05),
-            lambda: lab.restore("overlay", *pair),
-            frozenset({(pair, "overlay")}),
-        ),
-        lambda: SoakFault(f"agent-kill {host}", kill_agent, lambda: lab.start_agents(host), headless=frozenset({host})),
-        lambda: SoakFault(
-            f"agent-freeze {host}",
-            lambda: lab.process(host, "agent").freeze(),
-            lambda: lab.process(host, "agent").thaw(),
-            headless=frozenset({host}),
-        ),
-        lambda: SoakFault("controller-kill", lab.kill_controller, lab.start_controller, leaderless=True),
-        lambda: SoakFault("broker-kill", lab.kill_broker, lab.start_broker, leaderless=True),
-    )
-    # Path cuts are the main subject of this test, so they make up about half of all faults.
-    return rng.choices(makers, weights=(5, 1, 1, allow_kills, 1, allow_kills, 1))[0]()
-
-
-def _affected_pairs(nodes: Sequence[str]) -> list[tuple[str, str]]:
-    if len(nodes) == 2:
-        return [(nodes[0], nodes[1])]
-    return [pair for pair in _PAIRS if not nodes or nodes[0] in pair]
-
-
-def _sample_memory(lab: Lab, sizes: dict[str, list[tuple[float, int]]], now: float) -> None:
-    """Record the resident memory in KiB of every running daemon, keyed by program, host and process ID."""
-    for host in lab.hosts.values():
-        for name in ("agent", "controller"):
-            process = host.processes.get(name)
-            if process is None or not process.alive:
-                continue
-            for line in Path(f"/proc/{process.pid}/status").read_text().splitlines():
-                if line.startswith("VmRSS:"):
-                    sizes.setdefault(f"{name} {host.name} {process.pid}", []).append((now, int(line.split()[1])))
-
-
-# --- results ---------------------------------------------------------------------------------------------------------
-
-
-def _find_gaps(
-    pair: tuple[str, str], stream: UdpStream, faults: Sequence[SoakFault], started_at: float, ended_at: float
-) -> Iterator[tuple[str, float, float]]:
+def _find_gaps(pair: Pair, recording: SoakRecording) -> Iterator[tuple[str, float, float]]:
     """Yield (kind, seconds, start) for each interruption of a pair's stream that lasted at least 0.25 s.
 
     Time counts only if a failover could have helped, so one path must have worked for at least `_PROVEN_AFTER_S`.
     """
-    bad = {
-        path: [(fault.start, fault.end + _PROVEN_AFTER_S) for fault in faults if (pair, path) in fault.broken_paths]
-        for path in _PATHS
-    }
-    leaderless = [(fault.start, fault.end + _AFTERMATH_S) for fault in faults if fault.leaderless]
-    headless = [(fault.start, fault.end + _AFTERMATH_S) for fault in faults if fault.headless & set(pair)]
-    arrivals = [
-        started_at,
-        *(earlier.arrived for earlier in stream.arrivals() if started_at <= earlier.arrived <= ended_at),
-        ended_at,
-    ]
-    for earlier, later in itertools.pairwise(arrivals):
-        if later - earlier < 0.25:
-            continue
+    bad = {path: [(start, end + _PROVEN_AFTER_S) for start, end in recording.silences(pair, path)] for path in PATHS}
+    leaderless, headless = [], []
+    for fault, (start, end) in recording.faults.items():
+        if VPS in schedule.nodes_with([fault], ("controller-", "broker-", *schedule.OFFLINE)):
+            leaderless.append((start, end + _AFTERMATH_S))
+        if schedule.nodes_with([fault], schedule.NO_AGENT).intersection(pair):
+            headless.append((start, end + _AFTERMATH_S))
+    for earlier, later in recording.silences(pair, ROUTED):
         # Subtract the periods in which both paths were broken or only just repaired. No failover could have helped
         # then.
         for start, end in _subtract((earlier, later), _intersect(bad["overlay"], bad["backup"])):
-            if end - start < 0.25:
+            if end - start < SHORTEST_GAP_S:
                 continue
             kind = "led"
             if any(low < end and start < high for low, high in headless):
@@ -257,9 +148,6 @@ def _find_gaps(
             elif any(low < end and start < high for low, high in leaderless):
                 kind = "alone"
             yield kind, end - start, start
-
-
-_PATHS = ("overlay", "backup")
 
 
 def _intersect(spans: Sequence[Span], other_spans: Sequence[Span]) -> list[Span]:
@@ -281,13 +169,19 @@ def _subtract(span: Span, holes: Sequence[Span]) -> list[Span]:
 
 def _report(
     options: Any,
-    faults: Sequence[SoakFault],
+    recording: SoakRecording,
+    failed_checks: Sequence[FailedCheck],
     gaps: Sequence[tuple[str, float, tuple[str, str], float]],
-    sizes: dict[str, list[tuple[float, int]]],
-    started_at: float,
     settled: bool,
     history: dict[str, list[str]],
-) -> None:
+) -> list[str]:
+    faults, sizes, sent = recording.faults, recording.sizes, recording.notifications
+    critical, per_fault = sum(item.critical for item in sent), len(sent) / len(faults)
+    table.show(
+        f"{len(sent)} notifications ({critical} critical) for {len(faults)} faults: {per_fault:.2f} per fault",
+        ["check", "failures"],
+        [[check, sum(failed.check == check for failed in failed_checks)] for check in CHECKS],
+    )
     rows = []
     for kind, bound in (("led", options.led), ("alone", options.alone), ("headless", None)):
         durations = sorted(seconds for gap_kind, seconds, _, _ in gaps if gap_kind == kind)
@@ -306,15 +200,16 @@ def _report(
         options.json,
         {
             "seed": options.seed,
-            "faults": [f"{fault.start - started_at:.0f} s: {fault.description}" for fault in faults],
+            "faults": [f"{start:.0f} s: {fault}" for fault, (start, _) in faults.items()],
+            "notifications": [item._asdict() for item in sent],
+            "notifications_per_fault": per_fault,
+            "failed_checks": [str(failed) for failed in failed_checks],
             "silences": [
                 {"while": kind, "seconds": seconds, "pair": "--".join(pair), "at": at}
                 for kind, seconds, pair, at in gaps
             ],
             "growth": growth,
-            "resident_kib": {
-                daemon: [(round(at - started_at), size) for at, size in samples] for daemon, samples in sizes.items()
-            },
+            "resident_kib": {daemon: [(round(at), size) for at, size in samples] for daemon, samples in sizes.items()},
             "told": history,
             "settled": settled,
         },
@@ -329,8 +224,7 @@ def _report(
         failures.append("the two ends of a pair did not end on their assigned path")
     for label, lines in history.items():
         print(f"\n{label}, as the controller has it:", *lines, sep="\n  ", file=sys.stderr)
-    if failures:
-        raise SystemExit("\n".join(failures))
+    return [*map(str, failed_checks), *failures]
 
 
 if __name__ == "__main__":

@@ -1,0 +1,1 @@
+"""Long runs under overlapping faults. `scripts/soak` and the simulation share the schedules and the judge."""

@@ -1,0 +1,317 @@
+"""Compares each notification with the true state of the fleet at the time it was sent. It does no I/O.
+
+The judge reads what the owner reads: the severity, the title and the text. It uses none of the controller's code.
+docs/contributing/benchmarks.md lists the checks.
+
+A statement counts as false only if it was false throughout the last `LAG_S` seconds. `_knowable_outages` leaves out
+the outages that no controller could report. Not knowing never excuses a false statement.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import combinations
+from typing import Final, NamedTuple
+
+# The longest time that a change takes to reach a notification: 10 s until the next ping to a peer without an agent,
+# 10 s until a calm agent reports, and 5 s to confirm the change and deliver the notification.
+LAG_S: Final = 25.0
+OUTAGE_S: Final = 120.0
+# A minute, less the seconds that a node needs to reconnect and to prove its paths once its line is back.
+LONGEST_BLIP_S: Final = 50.0
+PATHS: Final = ("overlay", "backup")
+
+_PATH_WORDS: Final = {"overlay": "tailscale|overlay|every path", "backup": "backup|every path"}
+_REASSURANCE: Final = re.compile(r"no traffic is lost|not urgent", re.IGNORECASE)
+_INTERRUPTION: Final = re.compile(r"is interrupted|no traffic gets through|cannot be reached", re.IGNORECASE)
+_UNCERTAIN: Final = re.compile(r"\b(whether|if)\b", re.IGNORECASE)
+
+Pair = tuple[str, str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class TrueState:
+    """The fleet at one moment. The two nodes of a pair are sorted."""
+
+    at: float
+    faults: tuple[str, ...] = ()
+    # Nodes without power or without a network.
+    unreachable: frozenset[str] = frozenset()
+    # Nodes whose agent is not running, or has no way to the broker's machine.
+    silent: frozenset[str] = frozenset()
+    # Each (pair, path) that carries no packets in at least one direction.
+    dead_links: frozenset[tuple[Pair, str]] = frozenset()
+    # Pairs whose traffic does not arrive in at least one direction, over the routes that their kernels use.
+    interrupted: frozenset[Pair] = frozenset()
+    quorum_lost: bool = False
+    controller_down: bool = False
+    # The broker is not running, or its machine has no network.
+    broker_down: bool = False
+
+    def __str__(self) -> str:
+        lists = {
+            "faults": self.faults,
+            "unreachable": self.unreachable,
+            "silent": self.silent,
+            "dead links": [f"{a}--{b}/{path}" for (a, b), path in self.dead_links],
+            "interrupted": ["--".join(pair) for pair in self.interrupted],
+        }
+        flags = [name for name in ("quorum_lost", "controller_down", "broker_down") if getattr(self, name)]
+        parts = [f"{name}: {' '.join(sorted(items))}" for name, items in lists.items() if items]
+        return "; ".join(parts + flags) or "healthy"
+
+
+class SentNotification(NamedTuple):
+    """`incident` is 0 for a summary."""
+
+    at: float
+    incident: int
+    critical: bool
+    title: str
+    text: str
+
+    @property
+    def resolves(self) -> bool:
+        return "This problem is over" in self.text
+
+    def lines(self, *labels: str) -> str:
+        """Return the lines of the text that start with one of `labels`."""
+        return "\n".join(line for line in self.text.splitlines() if line.startswith(labels))
+
+    def __str__(self) -> str:
+        return f"{self.title}\n{self.text}".replace("\n", "\n      ")
+
+
+@dataclass(frozen=True)
+class RunRecord:
+    """`sites` maps each node to its site. `states` has an entry for about every second. Both lists are in order."""
+
+    sites: Mapping[str, str]
+    states: Sequence[TrueState]
+    notifications: Sequence[SentNotification]
+    etcd_members: tuple[str, ...] = ()
+
+    def between(self, start: float, end: float) -> list[TrueState]:
+        return [state for state in self.states if start <= state.at <= end]
+
+    def timeline(self) -> str:
+        """Return the changes of the true state and the notifications, in order."""
+        previous = ["", *map(str, self.states)]
+        changes = [state for state, before in zip(self.states, previous, strict=False) if str(state) != before]
+        lines = [(state.at, f"truth: {state}") for state in changes]
+        lines += [(sent.at, f"sent (incident {sent.incident}): {sent}") for sent in self.notifications]
+        return "\n".join(f"{at:5.0f} s {line}" for at, line in sorted(lines))
+
+
+class FailedCheck(NamedTuple):
+    """For a missed outage, `notification` is the latest one, if there is any."""
+
+    check: str
+    reason: str
+    state: TrueState
+    notification: SentNotification | None
+
+    def __str__(self) -> str:
+        sent = f"sent at {self.notification.at:.0f} s: {self.notification}" if self.notification else "nothing was sent"
+        return f"{self.check} at {self.state.at:.0f} s: {self.reason}\n    truth: {self.state}\n    {sent}"
+
+
+class _Subject(NamedTuple):
+    """What a text is about. `nodes` and `named_pairs` appear in it, and `pairs` adds all pairs that they imply."""
+
+    nodes: frozenset[str]
+    named_pairs: frozenset[Pair]
+    pairs: frozenset[Pair]
+    paths: frozenset[str]
+    etcd: bool
+    controller: bool
+
+    def own_pairs(self, state: TrueState) -> set[Pair]:
+        """Leave out the pairs with an unreachable node that the text does not name, since it has its own incident."""
+        return {pair for pair in self.pairs if (state.unreachable - self.nodes).isdisjoint(pair)} | self.named_pairs
+
+
+def judge(record: RunRecord) -> list[FailedCheck]:
+    failures = list(_missed_outages(record))
+    quiet_until = _end_of_first_blip(record.states)
+    for sent in record.notifications:
+        recent = record.between(sent.at - LAG_S, sent.at) or [TrueState(at=sent.at)]
+        for check, find in _STATEMENT_CHECKS.items():
+            if reasons := set.intersection(*(set(find(record, sent, state)) for state in recent)):
+                failures.append(FailedCheck(check, ", ".join(sorted(reasons)), recent[-1], sent))
+        if sent.at < quiet_until:
+            failures.append(FailedCheck("noisy-blip", "nothing but a single blip has happened", recent[-1], sent))
+    return sorted(failures, key=lambda failure: failure.state.at)
+
+
+def _subject(text: str, sites: Mapping[str, str]) -> _Subject:
+    text = text.lower()
+    paths = frozenset(path for path, words in _PATH_WORDS.items() if re.search(words, text))
+    node = rf"\b({'|'.join(map(re.escape, sites))})\b"
+    # A title lists the part of a wide fault that remains after "now only".
+    places = re.sub(r".*\(now only", "", text)
+    for site in set(sites.values()):
+        places = re.sub(rf"\b{re.escape(site)}\b", ", ".join(name for name in sites if sites[name] == site), places)
+    group = re.compile(rf"{node} ↔ {node}|between (sites )?({node}, )*{node} and {node}(, {node}(?=,| is| has))*")
+    named = {pair for match in group.finditer(places) for pair in _pairs_across(match[0], node)}
+    nodes = frozenset(re.findall(node, group.sub("", places)))
+    everywhere = bool(paths and not nodes and not named) or "across the fleet" in places
+    implied = {pair for pair in combinations(sorted(sites), 2) if everywhere or nodes.intersection(pair)}
+    return _Subject(nodes, frozenset(named), frozenset(named | implied), paths, "etcd" in text, "controller" in text)
+
+
+def _pairs_across(phrase: str, node: str) -> list[Pair]:
+    """Return the pairs in a phrase such as "x ↔ y" or "between x, y and z"."""
+    left, right = (re.findall(node, side) for side in re.split(" and | ↔ ", phrase))
+    return [(min(a, b), max(a, b)) for a in left for b in right]
+
+
+# --- statements: each check yields the reasons why the notification is false in one state -----------------------------
+
+
+def _false_reassurance(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    if _REASSURANCE.search(sent.text):
+        subject = _subject(sent.title, record.sites)
+        yield from (f"{a}--{b} is interrupted" for a, b in subject.own_pairs(state) & state.interrupted)
+        if subject.etcd and state.quorum_lost:
+            yield "etcd has no quorum"
+
+
+def _false_critical(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    if sent.critical and not sent.resolves:
+        subject = _subject(f"{sent.title}\n{sent.lines('Impact')}", record.sites)
+        lost_contact = subject.controller and _has_lost_contact(record, state)
+        # If the broker's machine is cut off, the controller cannot tell that from the loss of all other nodes.
+        pairs = subject.pairs if state.broker_down else subject.own_pairs(state)
+        if not (pairs & state.interrupted or (subject.etcd and state.quorum_lost) or lost_contact):
+            yield "its subject has no outage"
+        elif "lost quorum" in sent.title and not state.quorum_lost:
+            yield "etcd has quorum"
+
+
+def _false_interruption(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    for sentence in () if sent.resolves else (sent.title, *sent.lines("Impact").split(". ")):
+        if _INTERRUPTION.search(sentence) and not _UNCERTAIN.search(sentence):
+            subject = _subject(sentence, record.sites)
+            yield from (f"{a}--{b} has traffic" for a, b in subject.named_pairs - state.interrupted)
+            if state.interrupted.isdisjoint(subject.pairs or _subject(sent.title, record.sites).pairs):
+                yield "all of that traffic flows"
+
+
+def _false_recovery(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    claims = [sent.title] if sent.resolves else re.findall(r"\w+ between \S+ and \S+|\S+", sent.lines("Recovered"))
+    for claim in claims:
+        subject = _subject(claim, record.sites)
+        if subject.paths:
+            yield from _unrecovered_links(record, sent, subject, state)
+            continue
+        yield from (f"{node} is unreachable" for node in subject.nodes & state.unreachable)
+        yield from (f"{a}--{b} is interrupted" for a, b in subject.named_pairs & state.interrupted)
+        if re.search("agent|reporting", claim + sent.lines("Reported as", "Problem")):
+            yield from (f"{node} does not report" for node in subject.nodes & state.silent)
+        if subject.etcd and state.quorum_lost:
+            yield "etcd has no quorum"
+        if subject.controller and state.broker_down:
+            yield "the broker is down"
+
+
+def _unrecovered_links(record: RunRecord, sent: SentNotification, subject: _Subject, state: TrueState) -> Iterator[str]:
+    """Yield the dead links that contradict a recovery.
+
+    "Tailscale on x has recovered" can be true while one of x's links is dead for another reason. That link must have
+    failed after the incident was first reported, or belong to another incident that the owner knows.
+    """
+    links = {(pair, path) for pair in subject.own_pairs(state) for path in subject.paths}
+    if dead := links & state.dead_links:
+        if dead != links or any(state.unreachable.intersection(pair) for pair, _ in dead):
+            reported_at = next(other.at for other in record.notifications if other.incident == sent.incident)
+            dead = dead.intersection(*(past.dead_links for past in record.between(reported_at - LAG_S, sent.at)))
+        if dead != links:
+            for other in _open_notifications(record, sent.at):
+                known = _subject(other.title, record.sites)
+                dead -= {(pair, path) for pair in known.pairs for path in known.paths or PATHS}
+    yield from (f"{a}--{b}/{path} is dead" for (a, b), path in dead)
+
+
+_STATEMENT_CHECKS: Final = {
+    "false-reassurance": _false_reassurance,
+    "false-recovery": _false_recovery,
+    "false-critical": _false_critical,
+    "false-interruption": _false_interruption,
+}
+CHECKS: Final = (*_STATEMENT_CHECKS, "missed-outage", "noisy-blip")
+
+# --- too few and too many notifications ------------------------------------------------------------------------------
+
+
+def _open_notifications(record: RunRecord, at: float) -> list[SentNotification]:
+    """Return the latest notification of each incident that the owner believes to be open."""
+    latest: dict[int, SentNotification] = {}
+    for sent in (sent for sent in record.notifications if sent.at <= at):
+        if sent.incident:
+            latest[sent.incident] = sent
+        elif "reported earlier is resolved" in sent.text:
+            latest = {number: other for number, other in latest.items() if f"Incident {number}:" in sent.text}
+    return [sent for sent in latest.values() if not sent.resolves]
+
+
+def _has_lost_contact(record: RunRecord, state: TrueState) -> bool:
+    return state.broker_down or 2 * len(state.silent) > len(record.sites)
+
+
+def _knowable_outages(record: RunRecord, state: TrueState) -> Iterator[tuple[str, ...]]:
+    """Yield each outage as its kind and its nodes, if a running controller gets reports that show the outage."""
+    if state.controller_down:
+        return
+    if state.broker_down or len(state.silent) == len(record.sites):
+        yield from [("broker",)] * state.broker_down
+        return
+    yield from (("node", node) for node in state.unreachable)
+    for pair in state.interrupted:
+        if state.unreachable.isdisjoint(pair) and not state.silent.issuperset(pair):
+            yield "pair", *pair
+    # Members that do not report might have a quorum among themselves.
+    if state.quorum_lost and 2 * len(state.silent.intersection(record.etcd_members)) < len(record.etcd_members):
+        yield ("etcd",)
+
+
+def _mentions(record: RunRecord, sent: SentNotification, outage: tuple[str, ...], state: TrueState) -> bool:
+    subject = _subject(f"{sent.title}\n{sent.lines('Impact', 'New', 'Details', 'Also')}", record.sites)
+    if subject.controller and _has_lost_contact(record, state):
+        return True
+    match outage:
+        case ("node", node):
+            return node in subject.nodes
+        case ("pair", a, b):
+            return (a, b) in subject.pairs or bool(re.search(r"and \d+ more", sent.lines("Impact")))
+    return outage == ("etcd",) and subject.etcd
+
+
+def _missed_outages(record: RunRecord) -> Iterator[FailedCheck]:
+    """Find the outages without an open critical alert. That includes those whose alert was closed or downgraded."""
+    since: dict[tuple[str, ...], float] = {}
+    for state in record.states:
+        alerts = [sent for sent in _open_notifications(record, state.at) if sent.critical]
+        since = {
+            outage: since.get(outage, state.at)
+            for outage in _knowable_outages(record, state)
+            if not any(_mentions(record, sent, outage, state) for sent in alerts)
+        }
+        if missed := sorted(outage for outage, start in since.items() if state.at - start >= OUTAGE_S):
+            since |= dict.fromkeys(missed, float("inf"))
+            latest = next((sent for sent in reversed(record.notifications) if sent.at <= state.at), None)
+            reason = f"no critical alert for {OUTAGE_S:.0f} s about {', '.join(map(' '.join, missed))}"
+            yield FailedCheck("missed-outage", reason, state, latest)
+
+
+def _end_of_first_blip(states: Sequence[TrueState]) -> float:
+    """Return the time until which the fleet has had at most one blip. A repeated blip may send a warning."""
+    faults: set[str] = set()
+    troubled = [state for state in states if state.faults or state.dead_links]
+    for state in troubled:
+        faults.update(state.faults)
+        if len(faults) > 1 or state.quorum_lost or state.at - troubled[0].at > LONGEST_BLIP_S:
+            return state.at
+    return float("inf")
