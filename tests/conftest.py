@@ -59,19 +59,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--results-fd", type=int, help="append the results to this file descriptor, for scripts/test")
 
 
+def _group(item: pytest.Item) -> str:
+    return group_of(item.nodeid, getattr(item, "fixturenames", ()), slow=item.get_closest_marker("slow") is not None)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if group := config.getoption("group"):
-        items[:] = [item for item in items if group_of(item.nodeid, getattr(item, "fixturenames", ())) == group]
+        items[:] = [item for item in items if _group(item) == group]
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
-    """Let one xdist worker collect at a time, so that in a fresh clone only the first has to compile byte code."""
+    """Let one xdist worker collect before the others, so that in a fresh clone only that one compiles byte code."""
     if not hasattr(session.config, "workerinput"):
         return (yield)
-    with Path(session.config.option.basetemp).with_name("collecting").open("w") as lock_file:
+    with Path(session.config.option.basetemp).with_name("collecting").open("a") as lock_file:
         fcntl.flock(lock_file, fcntl.LOCK_EX)
-        return (yield)
+        if os.fstat(lock_file.fileno()).st_size == 0:
+            lock_file.write("done")
+            return (yield)
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,6 +1,7 @@
 """Divides the default tiers into two groups: `quick`, which plain `scripts/test` runs, and `rest`.
 
-Every test is in exactly one group. A new unit or contract test is quick, and a new test in any other tier is not.
+Every test is in exactly one group. A unit or contract test is quick, unless it is marked `slow` or its file is listed
+here. A test in any other tier is not.
 """
 
 from __future__ import annotations
@@ -10,6 +11,12 @@ from typing import Final
 
 # A real failover and failback over WireGuard. This fleet needs nothing to be built first.
 FAILOVER: Final = "tests/lab/test_failover.py::test_total_overlay_outage_moves_every_pair_and_keeps_connections"
+# The files in tests/unit that consist mostly of long simulations.
+SLOW_UNITS: Final = (
+    "controller/core/incidents/test_correlation_invariants.py",
+    "controller/core/incidents/test_grace.py",
+    "controller/views/test_faults.py",
+)
 # The files and folders in tests/contract that take too long for the quick group. Find them with `-- --durations=20`.
 SLOW_CONTRACTS: Final = (
     "agent/collectors/test_etcd.py",
@@ -22,8 +29,10 @@ SLOW_CONTRACTS: Final = (
     "controller/api/test_join_site.py",
     "controller/api/test_oidc.py",
     "controller/api/test_openapi.py",
+    "controller/api/test_refusals.py",
     "controller/api/test_settings_routes.py",
     "controller/clock/",
+    "controller/ctl/test_commands.py",
     "controller/maintenance/test_backup.py",
     "controller/mqtt/test_home_assistant.py",
     "controller/test_full_disk.py",
@@ -34,8 +43,10 @@ SLOW_CONTRACTS: Final = (
 )
 
 
-def group_of(test_id: str, fixtures: Collection[str]) -> str:
-    """Return the group of the test that has this pytest node ID and uses these fixtures."""
+def group_of(test_id: str, fixtures: Collection[str], *, slow: bool = False) -> str:
+    """Return the group of the test that has this pytest node ID and these fixtures, and may be marked `slow`."""
+    if slow or test_id.removeprefix("tests/unit/").startswith(SLOW_UNITS):
+        return "rest"
     if test_id.startswith("tests/contract/"):
         # The quick group does not install PostgreSQL.
         slow = "postgresql" in fixtures or test_id.removeprefix("tests/contract/").startswith(SLOW_CONTRACTS)

@@ -304,6 +304,7 @@ def test_preflight_validates_controller_settings_with_the_controller_parser() ->
 
 @given(name=st.text(alphabet="abz09._-/+# Ä", min_size=1, max_size=70))
 @settings(max_examples=examples(100))
+@pytest.mark.slow
 def test_inventory_accepts_exactly_the_node_names_the_protocol_allows(name: str) -> None:
     _, problems = read_fleet({"tokyo": {"vagus_node_name": name}})
     refused = any("is not a valid node name" in problem for problem in problems)

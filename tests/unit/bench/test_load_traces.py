@@ -45,6 +45,7 @@ def test_generated_spikes_appear_in_the_trace_task_counts(machine: str) -> None:
         assert 8 <= spike.tasks <= 30 * max(node.cores, 4) / 4
 
 
+@pytest.mark.slow
 def test_detector_finds_and_classifies_spikes_on_each_machine_type() -> None:
     """The seeds differ from those behind the published figures. Each node runs only a few hours, for speed."""
     results = []
@@ -91,6 +92,7 @@ def test_simulated_requests_take_longer_when_other_work_takes_the_cpu() -> None:
     ("machine", "findings", "notifications"),
     [("steal, 2 cores", 5, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
 )
+@pytest.mark.slow
 def test_busy_machines_cause_few_false_alarms_in_two_days(machine: str, findings: int, notifications: int) -> None:
     result = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]
     assert result.notified is not None

@@ -60,6 +60,18 @@ def imports() -> list[Import]:
     return [imported for importer, code in trees().items() for imported in _imports(importer, code, lazy=False)]
 
 
+@cache
+def imports_by_importer() -> dict[str, list[Import]]:
+    grouped = defaultdict(list)
+    for statement in imports():
+        grouped[statement.importer].append(statement)
+    return grouped
+
+
+def imports_in(package: str) -> list[Import]:
+    return [item for importer, items in imports_by_importer().items() if is_in(importer, package) for item in items]
+
+
 def _imports(importer: str, node: ast.AST, *, lazy: bool) -> Iterator[Import]:
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.Import):
@@ -350,15 +362,13 @@ _ALSO_PURE = {
 def test_pure_modules_import_only_pure_modules(package: str) -> None:
     """A decision must depend only on its inputs, including the time passed as `now`, so that tests can replay it."""
     assert package in sources()
+    pure_prefixes = [f"{module}." for module in (*_PURE, *PURE_MODULES)]
     found = []
-    for statement in imports():
-        if not is_in(statement.importer, package):
-            continue
+    for statement in imports_in(package):
         extra = [name for user, names in _ALSO_PURE.items() if is_in(statement.importer, user) for name in names]
-        is_allowed = any(is_in(statement.module, module) for module in (*_PURE, *PURE_MODULES, *extra))
+        is_allowed = f"{statement.module}.".startswith((*pure_prefixes, *(f"{name}." for name in extra)))
         # `from vagus_agent import config` also counts as an import of `vagus_agent`, so allow parent packages.
-        is_parent = any(module.startswith(statement.module + ".") for module in PURE_MODULES)
-        if not is_allowed and not is_parent:
+        if not is_allowed and not any(module.startswith(statement.module + ".") for module in PURE_MODULES):
             found.append(str(statement))
     assert not found, "only pure modules are allowed here: " + "; ".join(found)
 

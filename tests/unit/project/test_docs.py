@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import argparse
 import re
 import shlex
 import shutil
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -179,6 +181,11 @@ PARSERS = {
 }
 
 
+@cache
+def parser_of(program: str) -> argparse.ArgumentParser:
+    return PARSERS[program]()
+
+
 def commands() -> Iterator[tuple[str, list[str]]]:
     """Yield (document name, arguments) for every vagus command in the docs' code blocks and inline code."""
     for document in DOCUMENTS:
@@ -219,7 +226,7 @@ def command_error(command: list[str]) -> str:
             return "its parser does not take that" if exit_error.code else ""
     if program in PARSERS:
         try:
-            PARSERS[program]().parse_args(arguments)
+            parser_of(program).parse_args(arguments)
         except SystemExit as exit_error:
             return "its parser does not take that" if exit_error.code else ""
         return ""

@@ -42,6 +42,7 @@ def report(**changes: Any) -> bytes:
 
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
+@pytest.mark.slow
 def test_every_message_survives_encoding_and_decoding(kind: type[Payload], data: st.DataObject) -> None:
     message = data.draw(messages(kind))
     assert decode(encode(message), kind) == message

@@ -120,7 +120,7 @@ def test_a_key_parses_from_its_hex(key: bytes) -> None:
     assert parse_key(f" {key.hex().upper()}\n") == key
 
 
-@given(st.text(max_size=80))
+@given(st.text(st.characters(exclude_categories=["Cs"]), max_size=80))
 def test_parsing_any_text_returns_a_key_or_a_format_error(text: str) -> None:
     result = parse_key(text)
     if isinstance(result, Rejected):

@@ -70,6 +70,7 @@ def collect_output(program: str, file: Path) -> str:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.slow
 def test_secret_in_any_setting_is_never_printed(program: str, tmp_path: Path) -> None:
     file, base, leaks = tmp_path / "settings.toml", example(program), []
     keys = list(walk_keys(PROGRAMS[program][0], base))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 
+import pytest
+
 from unit.agent.links.network_harness import KEY, UP, ProbeNetwork, config
 from vagus_agent.links.budget import DEPTH, Priority, ProbeBudget, tokens_per_s
 from vagus_agent.links.pace import PROTECTED_S
@@ -13,6 +15,7 @@ from vagus_protocol.discovery import Endpoint
 WORKERS = tuple(f"n{number:02}" for number in range(17))
 
 
+@pytest.mark.slow
 def test_server_with_heavy_loss_stays_under_its_ceiling_and_is_calm_a_minute_later() -> None:
     network = ProbeNetwork(("server", *WORKERS), delay=lambda *_: 0.04)
     for name, prober in network.probers.items():

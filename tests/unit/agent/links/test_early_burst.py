@@ -93,6 +93,7 @@ def test_short_stall_of_one_path_or_long_stall_of_all_marks_no_link_down(paths, 
     assert pair.down_changes() == pair.down_changes("backup") == []
 
 
+@pytest.mark.slow
 def test_false_alarms_on_lossy_paths_mark_no_link_down() -> None:
     pair = ProtectedPair(rtt_s=RTT_S).settle()
     pair.lost = lambda *_: pair.random.random() < 0.05

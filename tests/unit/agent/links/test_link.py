@@ -158,6 +158,7 @@ def test_link_recovers_only_after_several_consecutive_replies() -> None:
     assert all(0.75 <= up <= 1.3 for up in ups)
 
 
+@pytest.mark.slow
 def test_random_packet_loss_does_not_take_a_link_down() -> None:
     """With 5% loss in each direction for half an hour, the two ends never mark a link down at the same time."""
     network = healthy_network()
@@ -206,6 +207,7 @@ def stall_tunnel(network: ProbeNetwork, seconds: float) -> None:
     network.run(seconds + 2)
 
 
+@pytest.mark.slow
 def test_probe_rate_stays_bounded_when_all_links_are_unstable() -> None:
     """A link that misses a reply gets extra probes, whose load can make other links miss replies.
 

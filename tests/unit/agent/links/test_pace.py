@@ -49,6 +49,7 @@ def detection_times(network: ProbeNetwork, since: float, node: str) -> dict[str,
     }
 
 
+@pytest.mark.slow
 def test_eighteen_idle_nodes_come_up_quickly_and_use_little_bandwidth() -> None:
     network = ProbeNetwork(NAMES)
     set_pace(network)

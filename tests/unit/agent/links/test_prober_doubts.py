@@ -173,6 +173,7 @@ def test_warning_is_heeded_right_after_the_peer_has_changed_what_it_announces_ab
     assert pair.detection_s(cut_at) < 0.7
 
 
+@pytest.mark.slow
 def test_lasting_slight_loss_is_still_reported_while_its_probes_are_rationed() -> None:
     pair = ProtectedPair().settle()
     pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < 0.02

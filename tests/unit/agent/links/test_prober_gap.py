@@ -58,6 +58,7 @@ def test_interruption_spans_the_whole_measurement_when_no_probe_returns() -> Non
 
 
 @given(st.floats(0.002, 0.15), st.floats(0.002, 0.15))
+@pytest.mark.slow
 def test_latency_difference_between_paths_is_not_an_interruption(overlay: float, backup: float) -> None:
     network = healthy_network()
     network.delay = lambda sender, to, path: overlay if path == "overlay" else backup

@@ -91,6 +91,7 @@ def test_one_probe_that_overtakes_several_others_counts_as_one_reordering() -> N
     assert link.reordered == 2
 
 
+@pytest.mark.slow
 def test_link_of_unknown_state_neither_opens_nor_closes_an_incident() -> None:
     harness, link = IncidentHarness(CITIES), (("berlin-1", "tokyo-1"), "backup")
     harness.unknown_for_s = 20.0
@@ -113,6 +114,7 @@ def test_dead_link_at_startup_is_not_blamed_on_a_node_that_reports_late() -> Non
 
 
 @pytest.mark.parametrize(("install_s", "incidents"), [(300, 0), (1000, 1)])
+@pytest.mark.slow
 def test_newly_added_node_causes_no_incident_while_it_is_being_installed(install_s, incidents):
     harness = IncidentHarness({"home": ("a", "b")})
     harness.fleet._expected = frozenset(harness.names)

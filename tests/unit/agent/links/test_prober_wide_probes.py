@@ -103,6 +103,7 @@ def test_large_probes_are_sent_rarely_and_together_with_regular_probes() -> None
     assert len(net.send_times) <= len(plain_send_times) + len(net.wide_sizes)
 
 
+@pytest.mark.slow
 def test_random_packet_loss_is_not_mistaken_for_an_mtu_problem() -> None:
     net = BlackHoleNetwork(seed=3)
     net.lost = lambda sender, to, path: net.random.random() < 0.1
@@ -201,6 +202,7 @@ def test_large_probes_are_sent_again_when_the_tunnel_endpoint_changes() -> None:
     assert link.black_hole, "only a reply proves that the new endpoint works"
 
 
+@pytest.mark.slow
 def test_randomly_lost_large_probes_are_not_blamed_on_their_size() -> None:
     net = BlackHoleNetwork(seed=3)
     net.lost = lambda sender, to, path: net.random.random() < 0.15

@@ -204,13 +204,15 @@ def test_malformed_tailscale_status_yields_a_readable_error(response: bytes, exp
     assert relays == {}
 
 
+# The same as the default alphabet, which Hypothesis takes seconds to compute.
+CHARACTERS = st.characters(exclude_categories=["Cs"])
 JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20) | st.just(JUST_NOW),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=10), inner, max_size=3),
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text(CHARACTERS, max_size=20) | st.just(JUST_NOW),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(CHARACTERS, max_size=10), inner, max_size=3),
     max_leaves=8,
 )
 FIELDS = st.sampled_from(sorted(peer())).flatmap(lambda name: st.fixed_dictionaries({name: JSON}))
-TEXTS = st.text(max_size=2000)
+TEXTS = st.text(CHARACTERS, max_size=2000)
 ANSWERS = (
     st.binary(max_size=200)
     | JSON.map(lambda value: json.dumps(value).encode())

@@ -180,6 +180,7 @@ def test_status_page_is_cached_for_a_few_seconds() -> None:
     assert operator.calls == 2
 
 
+@pytest.mark.slow
 def test_uptime_is_computed_in_the_background_and_then_shown() -> None:
     async def scenario() -> None:
         operator = CountingOperator()

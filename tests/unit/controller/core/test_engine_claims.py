@@ -125,6 +125,7 @@ def test_other_addresses_are_left_for_the_agents_to_check(joined: str, added: st
     assert (harness.addresses_of_a(), harness.roster().joined) == ((joined, added), ("b", "c"))
 
 
+@pytest.mark.slow
 def test_address_that_the_controller_refuses_is_one_warning_and_no_outage() -> None:
     harness = JoinedFleet()
     harness.announce("a", LAPTOP)

@@ -103,6 +103,7 @@ def test_days_of_downtime_appear_as_a_gap_in_charts(make_harness: HarnessFactory
     assert loads[72] == 1.0
 
 
+@pytest.mark.slow
 def test_clock_set_back_merges_samples_instead_of_overwriting_them(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(7200)
@@ -119,6 +120,7 @@ def test_clock_set_back_merges_samples_instead_of_overwriting_them(make_harness:
     assert harness.loads(START + 7260, START + 8940, 60) == [5.0] * 28, "and after the hour that came twice, all is new"
 
 
+@pytest.mark.slow
 def test_clock_years_ahead_damages_neither_old_nor_new_samples(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(3600)
@@ -134,6 +136,7 @@ def test_clock_years_ahead_damages_neither_old_nor_new_samples(make_harness: Har
     assert harness.loads(START, START + 3600, 3600) == [1.0]
 
 
+@pytest.mark.slow
 def test_old_rows_are_pruned_by_each_resolutions_retention(
     make_harness: HarnessFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,6 +153,7 @@ def test_old_rows_are_pruned_by_each_resolutions_retention(
     assert harness.row_count("hour") == 1, "the six hours in which it stopped"
 
 
+@pytest.mark.slow
 def test_oldest_rows_are_pruned_when_archive_exceeds_size_limit(
     make_harness: HarnessFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

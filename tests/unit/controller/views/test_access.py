@@ -21,6 +21,7 @@ def view_of(fleet):
 
 
 @pytest.mark.parametrize("state", ["unrestricted", "enforced", "unknown", "of a later release"])
+@pytest.mark.slow
 def test_nothing_is_shown_while_the_backup_follows_the_rules(state):
     fleet = fleet_with(Access(state=state))
     assert (view_of(fleet).faults, fleet.survival()) == ((), fleet_with(None).survival())

@@ -99,6 +99,7 @@ def test_temperature_over_threshold_is_reported_only_when_it_lasts() -> None:
     assert harness.machine_verdict() == ("", "")
 
 
+@pytest.mark.slow
 def test_sensor_uses_its_default_threshold_unless_one_is_configured() -> None:
     harness = ThresholdHarness()
     harness.system_overrides = {"sensors": {"nvme_temperature": 73.85, "fan_speed": 8020.0, "of_a_newer_agent": 1e9}}

@@ -115,6 +115,7 @@ def record_for_order(order: Sequence[str], gap_s: float, **settings: Any) -> Fai
         pytest.param(("b's move",), 0.0, id="both ends move"),
     ],
 )
+@pytest.mark.slow
 def test_failover_record_is_the_same_for_every_message_order(others: tuple[str, ...], gap_s: float) -> None:
     names = ("a's event", "b's event", "a's move", *others)
     expected = record_for_order(names, gap_s)
@@ -133,6 +134,7 @@ def test_failover_by_the_agents_is_recorded_even_if_settings_restrict_moves(sett
         assert [entry[0] for entry in record.ledger] == ["failover"], order
 
 
+@pytest.mark.slow
 def test_move_during_a_short_outage_seen_by_one_end_is_recorded_as_a_failover() -> None:
     for order in permutations(range(4)):
         harness = MessageOrderHarness()

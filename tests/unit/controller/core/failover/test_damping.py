@@ -27,6 +27,7 @@ def moves(decisions: list[Decision]) -> list[Decision]:
 
 
 @pytest.mark.parametrize(("failback_hold_s", "half_cycle_s"), list(product((60.0, 5.0, 0.0), (20, 40))))
+@pytest.mark.slow
 def test_a_link_that_flaps_for_an_hour_settles_on_the_backup(half_cycle_s: int, failback_hold_s: float) -> None:
     harness = PolicyHarness(failback_hold_s=failback_hold_s)
     harness.run(60)
@@ -41,6 +42,7 @@ def test_a_link_that_flaps_for_an_hour_settles_on_the_backup(half_cycle_s: int, 
     assert harness.failover.damping.reusable_in(PAIR, harness.now) > 0
 
 
+@pytest.mark.slow
 def test_damped_pair_returns_to_its_primary_path_after_the_flapping_ends() -> None:
     harness = PolicyHarness(failback_hold_s=5.0)
     for _ in range(45):
@@ -93,6 +95,7 @@ def test_a_damped_pair_leaves_a_dead_path_at_once() -> None:
         assert (decision.urgent, decision.path, harness.path) == (True, path, path)
 
 
+@pytest.mark.slow
 def test_wait_before_failback_doubles_if_the_path_fails_again_soon() -> None:
     harness = PolicyHarness(failback_hold_s=10.0, damping=config.DampingConfig(half_life_s=1.0))
     for hold in (10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600):
@@ -234,6 +237,7 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
 
 
 @given(st.lists(st.tuples(STATES, STATES, st.integers(1, 90)), max_size=60), st.integers(1, 12))
+@pytest.mark.slow
 def test_number_of_moves_never_exceeds_the_configured_limit(
     steps: list[tuple[LinkState, LinkState, int]], max_moves: int
 ) -> None:
@@ -253,6 +257,7 @@ def test_number_of_moves_never_exceeds_the_configured_limit(
 
 @settings(max_examples=examples(15))
 @given(st.lists(st.tuples(st.integers(1, 10), st.integers(1, 300)), min_size=1, max_size=8))
+@pytest.mark.slow
 def test_damping_limits_moves_per_hour_for_any_flapping_pattern(cycles: list[tuple[int, int]]) -> None:
     """The wait before a failback and its doubling are turned off, so that only damping limits the moves."""
     harness = PolicyHarness(failback_hold_s=0.0, max_moves=100_000, damping=config.DampingConfig(longest_hold_s=0.0))

@@ -244,6 +244,7 @@ def test_absurdly_small_probe_interval_does_not_crash_evaluation() -> None:
     assert failover.links.status(harness.fleet, PAIR, "overlay", harness.now).figures.reading is not None
 
 
+@pytest.mark.slow
 def test_equal_random_loss_on_both_paths_never_causes_a_move() -> None:
     """Both paths between two etcd members lose 5% each way for two hours, so their measured loss differs by chance."""
     harness = harness_with_baseline()
@@ -268,6 +269,7 @@ def test_path_that_was_always_slow_is_not_degraded() -> None:
     assert kinds(harness.run(600)) == []
 
 
+@pytest.mark.slow
 def test_higher_latency_becomes_the_baseline_only_after_hours() -> None:
     harness = harness_with_baseline()
     harness.link_fields["backup"] |= {"rtt_s": 0.100}
@@ -358,11 +360,13 @@ def run_degraded_fleet(share: float, count: int = 9) -> tuple[list[Decision], in
     return decisions, len(pairs)
 
 
+@pytest.mark.slow
 def test_degraded_pairs_fail_over_if_they_are_a_small_part_of_the_fleet() -> None:
     decisions, pairs = run_degraded_fleet(0.2)
     assert kinds(decisions) == ["failover"] * round(0.2 * pairs)
 
 
+@pytest.mark.slow
 def test_degraded_pairs_do_not_move_when_there_are_too_many_of_them() -> None:
     decisions, pairs = run_degraded_fleet(0.6)
     assert {decision.kind for decision in decisions} == {"hold"}
@@ -394,6 +398,7 @@ STATES = st.sampled_from([UP, UP, UP, DOWN])
     st.booleans(),
     st.sampled_from(["", "blind", "paused"]),
 )
+@pytest.mark.slow
 def test_pair_only_ever_leaves_a_degraded_path_for_one_that_is_up(
     steps: list[tuple[dict[str, object], dict[str, object], object, object, int]], members: bool, forbidden: str
 ) -> None:

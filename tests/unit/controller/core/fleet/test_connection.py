@@ -109,6 +109,7 @@ def test_change_of_relay_is_sent_to_open_web_pages_at_once() -> None:
 # --- Incidents -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_pairs_that_are_always_on_derp_are_healthy_also_after_a_restart() -> None:
     harness = RelayHarness()
     for _ in range(2):
@@ -119,6 +120,7 @@ def test_pairs_that_are_always_on_derp_are_healthy_also_after_a_restart() -> Non
         harness.restart()
 
 
+@pytest.mark.slow
 def test_slow_or_degraded_link_is_reported_even_when_relayed() -> None:
     harness = RelayHarness()
     harness.run(130)
@@ -131,6 +133,7 @@ def test_slow_or_degraded_link_is_reported_even_when_relayed() -> None:
 
 
 @pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.slow
 def test_falling_back_to_a_slower_relay_opens_an_incident_that_ends_by_itself(restart: bool) -> None:
     harness = RelayHarness()
     harness.run(130)
@@ -153,6 +156,7 @@ def test_fallback_to_equally_fast_relay_opens_no_incident() -> None:
     assert not harness.published
 
 
+@pytest.mark.slow
 def test_a_backup_that_changes_its_transport_or_relay_is_no_incident() -> None:
     harness = RelayHarness()
     for fields in (LAN, DIRECT, VIA_VPS, VIA_VPS | {"relayed_by": "austin-2", "rtt_s": 0.4}):
@@ -172,6 +176,7 @@ def test_probes_reordered_when_a_relayed_link_becomes_direct_open_no_incident() 
 @pytest.mark.parametrize(
     ("sites", "delay_s"), [(FIVE_NODES, 0), (FIVE_NODES, 4), (FIVE_NODES, 25), (EIGHTEEN_NODES, 0)]
 )
+@pytest.mark.slow
 def test_links_through_a_dead_relay_belong_to_the_incident_of_that_relay(
     sites: dict[str, tuple[str, ...]], delay_s: int
 ) -> None:
@@ -192,6 +197,7 @@ def test_links_through_a_dead_relay_belong_to_the_incident_of_that_relay(
 
 
 @pytest.mark.parametrize("sites", [FIVE_NODES, EIGHTEEN_NODES])
+@pytest.mark.slow
 def test_dead_tunnel_on_a_relay_opens_only_one_incident(sites: dict[str, tuple[str, ...]]) -> None:
     harness = RelayHarness(sites)
     harness.cut_relayed()

@@ -158,6 +158,7 @@ def liveness_states(harness: DuplicateAgentHarness, notifications: NotificationH
 
 
 @pytest.mark.parametrize("seed", share(range(8)))
+@pytest.mark.slow
 def test_two_agents_with_the_same_name_cause_one_notification(seed: int) -> None:
     notifications, harness = make_harnesses(seed=seed)
     assert harness.brokers is not None
@@ -194,6 +195,7 @@ def test_stopping_one_of_two_agents_with_the_same_name_is_not_taken_for_a_reboot
 
 
 @pytest.mark.parametrize("seed", share(range(4)))
+@pytest.mark.slow
 def test_duplicate_agents_on_two_brokers_remain_one_open_incident(seed: int) -> None:
     """The agents collide once a minute. The first collision looks like a reboot; the second reveals the duplicate."""
     notifications, harness = make_harnesses(brokers=2, seed=seed)

@@ -293,6 +293,7 @@ def test_peer_missing_from_configuration_forms_no_pair() -> None:
     assert harness.fleet.pairs() == [("a", "b")]
 
 
+@pytest.mark.slow
 def test_flood_of_unknown_nodes_uses_bounded_memory() -> None:
     harness = FleetHarness(nodes=("a",))
     for number in range(5_000):

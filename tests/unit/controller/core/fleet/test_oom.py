@@ -31,6 +31,7 @@ def cluster() -> EtcdHarness:
     return cluster
 
 
+@pytest.mark.slow
 def test_low_memory_is_a_warning_that_does_not_flap(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(0.99))
     [opened] = cluster.collect_notifications(40)
@@ -62,6 +63,7 @@ def test_configured_memory_threshold_replaces_the_default(
     assert cluster.summary[1] is severity
 
 
+@pytest.mark.slow
 def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(kills=2))
     [opened] = cluster.collect_notifications(10)
@@ -77,6 +79,7 @@ def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None
 
 @pytest.mark.parametrize("low_before", [False, True])
 @pytest.mark.parametrize("counter_lag_s", [-10.0, 0.0, 2.0, 10.0])
+@pytest.mark.slow
 def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     cluster: EtcdHarness, counter_lag_s: float, low_before: bool
 ) -> None:
@@ -100,6 +103,7 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     assert cluster.summary[0].startswith(f"etcd quorum is at risk: etcd on a does not answer, {KILLED}")
 
 
+@pytest.mark.slow
 def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: EtcdHarness) -> None:
     cluster.stop_etcd("a")
     cluster.add_report_fields("a", system=memory(kills=1))

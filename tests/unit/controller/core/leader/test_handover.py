@@ -187,6 +187,7 @@ def crash_points(failing_node: str = "") -> Iterator[HandoverHarness]:
 
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
+@pytest.mark.slow
 def test_plan_completes_after_controller_crash_at_any_step(takeover: str) -> None:
     resumed = 0
     for harness in crash_points():
@@ -214,6 +215,7 @@ def test_plan_completes_after_controller_crash_at_any_step(takeover: str) -> Non
 
 
 @pytest.mark.parametrize("takeover", ["standby", "disk", "bare"])
+@pytest.mark.slow
 def test_failing_plan_is_fully_rolled_back_after_a_controller_crash_at_any_step(takeover: str) -> None:
     for harness in crash_points(failing_node="b"):
         in_orders = harness.orders().plan is not None
@@ -369,6 +371,7 @@ def test_resumed_plan_starts_no_new_moves_during_a_pause(takeover: str) -> None:
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
 @pytest.mark.parametrize(("scope", "target"), [("fleet", ""), ("site", "a"), ("node", "a")])
+@pytest.mark.slow
 def test_pause_survives_takeover_and_expires_on_time(takeover: str, scope: str, target: str) -> None:
     harness = HandoverHarness()
     harness.pause(scope, target, for_s=60.0)
@@ -446,6 +449,7 @@ def test_fleet_view_of_a_standby_controller_names_the_leader() -> None:
     assert (shown.leads, shown.standing) == (False, f"brain {wording.LEADER} {leader.leadership.epoch}")
 
 
+@pytest.mark.slow
 def test_active_pause_is_republished_with_its_remaining_time() -> None:
     harness = HandoverHarness()
     harness.run(REFRESH_S * 2)
@@ -622,6 +626,7 @@ def test_pause_made_while_disconnected_is_published_on_reconnect() -> None:
 
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
+@pytest.mark.slow
 def test_manual_switchover_survives_a_change_of_leader(takeover: str) -> None:
     for confirmed in (True, False):
         harness = HandoverHarness()
@@ -638,6 +643,7 @@ def test_manual_switchover_survives_a_change_of_leader(takeover: str) -> None:
 
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
 @pytest.mark.parametrize("after_s", [0.0, 2.0, 5.5, 7.0])
+@pytest.mark.slow
 def test_drill_is_aborted_and_reported_when_controller_stops(takeover: str, after_s: float) -> None:
     harness = HandoverHarness()
     harness.commands.drill(DrillRequest(scope="fleet", reason="to know"), harness.now, who="ops")

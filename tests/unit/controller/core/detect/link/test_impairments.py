@@ -102,6 +102,7 @@ def test_symmetric_loss_is_reported_as_degraded(harness: ImpairedLinkHarness) ->
 
 
 @pytest.mark.parametrize(("reverse_loss", "max_detections", "min_detections"), [(0.25, 1, 0), (0.0, 40, 40)])
+@pytest.mark.slow
 def test_one_way_loss_is_detected_quickly_without_false_positives(
     reverse_loss: float, max_detections: int, min_detections: int
 ) -> None:
@@ -291,6 +292,7 @@ REPORT_SEQUENCES = st.lists(
 
 
 @given(REPORT_SEQUENCES)
+@pytest.mark.slow
 def test_link_returns_to_up_after_any_sequence_of_reports(steps: list[Any]) -> None:
     harnesses = FleetHarness(A, B), FleetHarness(A, B)
     links = [LinkDetector(fleet_harness.config) for fleet_harness in harnesses]

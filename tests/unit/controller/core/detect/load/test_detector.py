@@ -80,6 +80,7 @@ def test_state_does_not_flap_while_the_load_hovers_near_the_threshold() -> None:
     assert states.count("normal") == states.index("spike")
 
 
+@pytest.mark.slow
 def test_two_second_load_peak_each_hour_is_not_a_spike() -> None:
     machine = LoadHarness()
     states = []

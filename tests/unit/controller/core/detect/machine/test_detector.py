@@ -113,6 +113,7 @@ def test_incident_about_an_unwritable_disk_ends_when_the_agent_on_that_node_stop
     assert "machine a unwritable-disk" not in harness.open_codes
 
 
+@pytest.mark.slow
 def test_incident_about_overheating_survives_a_controller_restart() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.throttling["a"] = HOT
@@ -144,6 +145,7 @@ def test_incident_about_overheating_survives_a_controller_restart() -> None:
         ({"a", "b", "c"}, {("a", "b"): (8, 8), ("b", "c"): (8, 8)}, "b", "packets to a, c are delayed by"),
     ],
 )
+@pytest.mark.slow
 def test_network_stalls_are_attributed_to_a_single_node(
     wifi: set[str], stall_counts: dict[tuple[str, str], tuple[int, int]], node: str, expected: str
 ) -> None:

@@ -820,6 +820,7 @@ def test_etcd_certificate_that_expires_soon_or_lacks_an_address_is_reported(
 
 
 @given(st.lists(st.tuples(st.sampled_from(DB), ETCD_REPORTS, st.sampled_from((0.0, 2.0, 9.0))), max_size=20))
+@pytest.mark.slow
 def test_quorum_is_healthy_again_after_healthy_reports_whatever_reports_came_before(steps: list[Any]) -> None:
     harnesses = QuorumHarness(*DB), QuorumHarness(*DB)
     for harness in harnesses:

@@ -18,6 +18,7 @@ from vagus_protocol.messages import EtcdMember
     [(K3S, 5.0), (K3S_NAMES, 5.0), ({"election_s": 10.0}, 10.0), ({"reads_failing_s": 2.0}, 1.0)],
     ids=["k3s", "k3s with old agents", "k3s with a longer election timeout", "etcd's defaults"],
 )
+@pytest.mark.slow
 def test_election_with_a_split_vote_is_not_a_lost_quorum(defaults: dict[str, Any], election_s: float) -> None:
     cluster = EtcdHarness(defaults)
     cluster.stop_etcd("a")

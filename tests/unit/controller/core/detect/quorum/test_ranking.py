@@ -163,6 +163,7 @@ def test_each_etcd_problem_alone_sets_headline_and_notification(problem: EtcdPro
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS, ids=lambda each: each.name)
+@pytest.mark.slow
 def test_more_serious_of_two_etcd_problems_is_reported_first(first: EtcdProblemCase, second: EtcdProblemCase) -> None:
     cluster = healthy_cluster()
     for problem in sorted((second, first), key=lambda case: case.name != "churning"):
