@@ -14,7 +14,7 @@ from vagus_lab.fleet import fleet, until, until_healthy, until_settled
 from vagus_lab.harness import TcpStream, UdpStream
 from vagus_lab.tailscale.reference import ReferenceLab
 
-COMMITS = {"0.3.0": "e7067cb60534", "0.4.0": "909896fe3c26"}
+COMMITS = {"0.3.0": "e7067cb60534", "0.4.0": "909896fe3c26", "0.5.0": "69275031a091"}
 OLD_NODES = ("a1", "c1")
 # Each pair has one node of each release.
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
@@ -28,7 +28,7 @@ def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path
         lab.start(*(lab.hosts.keys() - set(OLD_NODES)))
         with monkeypatch.context() as patch:
             patch.setenv("PYTHONPATH", os.pathsep.join(str(old / part) for part in ("agent", "protocol", "runtime")))
-            # The earlier releases do not know this setting.
+            # Releases before 0.5 do not know this setting.
             lab.start_agents(*OLD_NODES, settings={"tailscale": {"enforce_access": None}})
         until_healthy(lab)
         assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == version} == set(OLD_NODES)
