@@ -300,6 +300,8 @@ def wait_until_proven() -> dict[str, Any]:
 
 def request(path: str, body: bytes | None = None) -> bytes:
     context = ssl.create_default_context(cadata=PARAMETERS["ca"])
+    # Python 3.13 would reject a CA from a plain `openssl req -x509`.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     url = urllib.parse.urlsplit(f"{PARAMETERS['url']}/{path}")
     if PARAMETERS.get("loopback"):
         # The certificate names only the public address. It must still come from the fleet's own CA.

@@ -30,7 +30,10 @@ class BrokerCertificates(NamedTuple):
 
 
 def create_certificates(folder: Path) -> BrokerCertificates:
-    """Create a CA and a server certificate for 127.0.0.1 and localhost with `openssl`."""
+    """Create a CA and a server certificate for 127.0.0.1 and localhost with `openssl`.
+
+    Like many users' CAs, this one has no key usage extension.
+    """
 
     def openssl(*arguments: str) -> None:
         subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True, timeout=20)

@@ -78,6 +78,17 @@ def context(ca_file: str = "", cert_file: str = "", key_file: str = "") -> ssl.S
                     f"{key_file or cert_file} is protected by a passphrase: remove it with `openssl pkey -in FILE "
                     "-out NEW`"
                 ) from None
+    return allow_plain_cas(ssl_context)
+
+
+def allow_plain_cas(ssl_context: ssl.SSLContext) -> ssl.SSLContext:
+    """Make the context accept a CA from a plain `openssl req -x509`, and return the context.
+
+    Since Python 3.13, certificates must have extensions such as the key usage, which that command leaves out. An
+    upgrade of the operating system would then cut a fleet off from its broker. The chain, the dates, the name and all
+    extensions that are present are still verified.
+    """
+    ssl_context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return ssl_context
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import urllib.error
 import urllib.request
 from typing import Any
@@ -25,8 +26,13 @@ class Api:
         """Read the API token. Raises ApiError if it cannot be read."""
         self._url = url.rstrip("/")
         self._actor = actor
+        context = ssl.create_default_context()
+        # Python 3.13 would reject a CA from a plain `openssl req -x509`.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         # Ignore any proxy set in the environment, because the controller is local.
-        self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        self._opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
         try:
             with open(token_file, encoding="ascii") as stream:
                 self._token = stream.read().strip()

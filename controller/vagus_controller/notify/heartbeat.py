@@ -27,6 +27,7 @@ from vagus_controller.config import HeartbeatConfig
 from vagus_controller.models.views import HeartbeatView
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError, read_line
+from vagus_runtime.tls import allow_plain_cas
 
 # Request timeout in seconds. vagusctl waits only a limited time for a heartbeat test, and this timeout must be shorter.
 TIMEOUT_S: Final = 8.0
@@ -129,7 +130,7 @@ def _load_http_client() -> ssl.SSLContext:
     # httpx and httpcore log request URLs, and the heartbeat URL is a secret.
     for name in ("httpx", "httpcore"):
         logging.getLogger(name).setLevel(logging.WARNING)
-    tls = ssl.create_default_context()
+    tls = allow_plain_cas(ssl.create_default_context())
     httpx.AsyncHTTPTransport(verify=tls)
     return tls
 

@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.records import Severity
+from vagus_controller.notify import apprise_tls
 from vagus_controller.notify.markup import format_message
 from vagus_runtime.settings import ConfigError, read_line
 
@@ -125,6 +126,7 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     # Import Apprise lazily, so that a controller without channels saves half a second and 20 MB of memory.
     from apprise import Apprise, NotificationManager
 
+    apprise_tls.allow_plain_cas()
     scheme, separator, _ = url.partition("://")
     manager = NotificationManager()  # type: ignore[no-untyped-call]
     example = "an Apprise URL such as tgram://BOT_TOKEN/CHAT_ID or mailto://USER:PASSWORD@example.org"

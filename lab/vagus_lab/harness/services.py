@@ -140,8 +140,10 @@ def _write_certificates(directory: Path, addresses: Sequence[str]) -> None:
     openssl = require_program("openssl", "openssl")
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30"]
     (directory / "san.cnf").write_text("subjectAltName=" + ",".join(f"IP:{address}" for address in addresses) + "\n")
+    # Tests also run releases before 0.6, which need this extension on Python 3.13.
+    usage = ["-addext", "keyUsage=critical,keyCertSign"]
     steps = [
-        ["req", "-x509", *key, "-subj", "/CN=vagus lab CA", "-keyout", "ca.key", "-out", "ca.pem"],
+        ["req", "-x509", *key, *usage, "-subj", "/CN=vagus lab CA", "-keyout", "ca.key", "-out", "ca.pem"],
         ["req", "-new", *key[:-2], "-subj", "/CN=broker", "-keyout", "broker.key", "-out", "broker.csr"],
         [
             "x509",
