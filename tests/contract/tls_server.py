@@ -8,12 +8,44 @@ import ssl
 import subprocess
 import threading
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from tempfile import TemporaryDirectory
+
+_CA_SETTINGS = """\
+[ca]
+default_ca = test
+[test]
+database = {folder}/index
+new_certs_dir = {folder}
+rand_serial = yes
+default_md = sha256
+policy = names
+[names]
+commonName = supplied
+"""
 
 
 def openssl(*arguments: object) -> None:
     result = subprocess.run(["openssl", *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False)
     assert result.returncode == 0, result.stderr
+
+
+def _sign(request: Path, extensions: Path, days: int, out: Path, key: Path, issuer: Path | None = None) -> None:
+    """Write a certificate that expires in `days`, which may be negative. Without `issuer`, it is self-signed.
+
+    Only `openssl ca` can set a date in the past on both Debian 12 and 13.
+    """
+    now = datetime.now(UTC)
+    start, end = (f"{now + timedelta(days=offset):%Y%m%d%H%M%SZ}" for offset in (min(0, days - 1), days))
+    with TemporaryDirectory() as folder:
+        Path(folder, "index").touch()
+        Path(folder, "settings").write_text(_CA_SETTINGS.format(folder=folder))
+        openssl(
+            *("ca", "-batch", "-notext", "-config", f"{folder}/settings", "-in", request, "-extfile", extensions),
+            *("-keyfile", key, *(("-cert", issuer) if issuer else ("-selfsign",))),
+            *("-startdate", start, "-enddate", end, "-out", out),
+        )
 
 
 def issue_certificate(root: Path, name: str, days: int, issuer: str = "", *, ca: bool = False) -> str:
@@ -27,8 +59,7 @@ def issue_certificate(root: Path, name: str, days: int, issuer: str = "", *, ca:
     openssl("req", "-new", "-key", key, "-subj", f"/CN={name}", "-out", request)
     authority = "basicConstraints=critical,CA:true\nkeyUsage=keyCertSign\n"
     extensions.write_text(authority if ca else "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
-    signer = ("-CA", root / f"{issuer}.crt", "-CAkey", root / f"{issuer}.key") if issuer else ("-signkey", key)
-    openssl("x509", "-req", "-in", request, *signer, "-days", days, "-extfile", extensions, "-out", out)
+    _sign(request, extensions, days, out, root / f"{issuer or name}.key", root / f"{issuer}.crt" if issuer else None)
     return str(out)
 
 
@@ -47,7 +78,7 @@ def tls_server(root: Path, days: int, names: str, *, client: bool = False) -> It
         "-out",
         csr,
     )
-    openssl("x509", "-req", "-in", csr, "-signkey", key, "-days", days, "-extfile", san, "-out", crt)
+    _sign(csr, san, days, crt, key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(crt, key)
     if client:
