@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -26,7 +27,16 @@ def unit_file(unit: str) -> Path:
 def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
     program = shutil.which("systemd-analyze")
     assert program is not None, "systemd-analyze is missing: apt-get install systemd"
-    return subprocess.run([program, *arguments], capture_output=True, text=True, timeout=60, check=False)
+    # systemd 257 needs its runtime directory even offline, and a container may lack it. Only a user manager's
+    # directory can be moved. That manager gives the same scores once it has the system's default for KeyringMode.
+    scope = "--system" if Path("/run/systemd").is_dir() else "--user"
+    with TemporaryDirectory() as home:
+        defaults = Path(home, ".config/systemd/user/service.d/defaults.conf")
+        defaults.parent.mkdir(parents=True)
+        defaults.write_text("[Service]\nKeyringMode=private\n")
+        environment = {"HOME": home, "XDG_RUNTIME_DIR": home}
+        command = [program, scope, *arguments]
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
 
 def exposure(unit: Path) -> float:
