@@ -8,8 +8,12 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
+
+from vagus_lab.polling import until
 
 _CLONE_NEWNET = 0x40000000
+_IFA_F_NODAD, _RTF_LOCAL = 0x02, 0x80000000
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -56,7 +60,22 @@ class Netns:
             ["nsenter", f"--net={self.path}", *command], capture_output=True, text=True, timeout=20, check=False
         )
         assert result.returncode == 0, f"{' '.join(command)}: {result.stderr or result.stdout}"
+        if any("nodad" in argument for argument in command):
+            self.wait_for_addresses()
         return result.stdout
+
+    def wait_for_addresses(self) -> None:
+        until(lambda: not self._unrouted_addresses(), self._unrouted_addresses)
+
+    def _unrouted_addresses(self) -> set[str]:
+        """Return the `nodad` addresses that cannot receive yet. The kernel adds their local routes a moment later."""
+        with self.inside():
+            addresses, routes = (
+                [line.split() for line in Path("/proc/thread-self/net", name).read_text().splitlines()]
+                for name in ("if_inet6", "ipv6_route")
+            )
+        local = {route[0] for route in routes if int(route[8], 16) & _RTF_LOCAL}
+        return {address[0] for address in addresses if int(address[4], 16) & _IFA_F_NODAD} - local
 
     def ip(self, *lines: str) -> str:
         """Run `ip` in the namespace once per line, and return the combined output."""

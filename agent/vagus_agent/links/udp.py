@@ -496,6 +496,9 @@ def _open_bound_socket(main: socket.socket, interface: str, peer: tuple[str, int
         sock.bind(main.getsockname())
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
         sock.connect((peer[0], _DISCARD_PORT))
+        # `connect` caches the route, and the kernel would keep using it after a better one appears in another table.
+        # Setting this option clears the cache, and sending to an explicit address never fills it again.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 0)
     except OSError:
         sock.close()
         raise

@@ -106,13 +106,13 @@ def harness(tmp_path: Path) -> Iterator[ClusterHarness]:
         for device in ("tailscale0", "wg0"):
             node.ip(f"link add {device} mtu 1400 type veth peer name {device} mtu 1400 netns {peer.path}")
             for host, end in ((node, 1), (peer, 2)):
-                host.ip(f"link set {device} up", f"address add fe80::{end}/64 dev {device}")
+                host.ip(f"link set {device} up", f"address add fe80::{end}/64 dev {device} nodad")
         for host, own in ((node, OWN), (peer, PEER)):
             host.ip(*(f"address add {address} dev {device}" for address in own for device in ("lo", "tailscale0")))
-        node.ip("address add 10.88.0.1/24 dev wg0", "address add fd88::1/64 dev wg0")
+        node.ip("address add 10.88.0.1/24 dev wg0", "address add fd88::1/64 dev wg0 nodad")
         node.ip(f"link add cni0 up type veth peer name eth0 netns {pod.path}")
-        node.ip("address add 10.42.1.1/24 dev cni0", "address add fd42:0:0:1::1/64 dev cni0")
-        pod.ip("link set eth0 up", "address add 10.42.1.2/24 dev eth0", "address add fd42:0:0:1::2/64 dev eth0")
+        node.ip("address add 10.42.1.1/24 dev cni0", "address add fd42:0:0:1::1/64 dev cni0 nodad")
+        pod.ip("link set eth0 up", "address add 10.42.1.2/24 dev eth0", "address add fd42:0:0:1::2/64 dev eth0 nodad")
         pod.ip("route add default via 10.42.1.1", "route add default via fd42:0:0:1::1")
         for tool, pods, service, server in zip(
             ("iptables", "ip6tables"), ("10.42.0.0/16", "fd42::/56"), SERVICE, PEER, strict=True

@@ -34,6 +34,7 @@ def configure(netns, *commands):
         subprocess.run(
             ["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True, timeout=DEFAULT_TIMEOUT_S
         )
+    netns.wait_for_addresses()
 
 
 class CopyNode:

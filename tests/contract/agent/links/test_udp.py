@@ -166,3 +166,23 @@ def test_ipv6_probes_leave_from_the_probe_port_which_still_gets_the_replies() ->
                 other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 with pytest.raises(OSError, match="in use"):
                     other.bind(("fd99::1", 5180))
+
+
+def test_ipv6_probes_use_a_route_that_appears_after_their_socket_was_opened() -> None:
+    with closing(Netns()) as here, closing(Netns()) as there, here.inside():
+        here.ip(f"link add lan0 up type veth peer lan0 netns {there.path}")
+        for number, netns in enumerate((here, there), 1):
+            netns.ip("link set lan0 up", f"address add fd01::{number}/64 dev lan0 nodad")
+            netns.ip(f"address add fd99::{number} dev lo nodad")
+        here.ip("-6 rule add table 5180", "route add default via fd01::dead")
+        with (
+            udp._open_socket(ip_address("fd99::1"), 5180) as main,
+            udp._open_bound_socket(main, "lan0", ("fd99::2", 5180)) as bound,
+            there.socket(socket.AF_INET6, socket.SOCK_DGRAM) as peer,
+        ):
+            peer.bind(("fd99::2", 5180))
+            peer.settimeout(30)
+            bound.sendto(b"lost", ("fd99::2", 5180))
+            here.ip("route add fd99::2 via fd01::2 table 5180")
+            bound.sendto(b"probe", ("fd99::2", 5180))
+            assert peer.recv(16) == b"probe"

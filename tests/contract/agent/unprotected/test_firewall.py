@@ -211,13 +211,13 @@ def network():
         for device in ("tailscale0", "wg0"):
             node.ip(f"link add {device} type veth peer name {device} netns {peer.path}")
             for host, end in ((node, 1), (peer, 2)):
-                host.ip(f"link set {device} up", f"address add fe80::{end}/64 dev {device}")
+                host.ip(f"link set {device} up", f"address add fe80::{end}/64 dev {device} nodad")
         for host, own in ((node, OWN), (peer, PEER)):
             host.ip(*(f"address add {address} dev {device}" for address in own for device in ("lo", "tailscale0")))
-        node.ip("address add 10.88.0.1/24 dev wg0", "address add fd88::1/64 dev wg0")
+        node.ip("address add 10.88.0.1/24 dev wg0", "address add fd88::1/64 dev wg0 nodad")
         node.ip(f"link add br0 up type veth peer name eth0 netns {inner.path}")
-        node.ip("address add 172.17.0.1/16 dev br0", "address add fd17::1/64 dev br0")
-        inner.ip("link set eth0 up", "address add 172.17.0.2/16 dev eth0", "address add fd17::2/64 dev eth0")
+        node.ip("address add 172.17.0.1/16 dev br0", "address add fd17::1/64 dev br0 nodad")
+        inner.ip("link set eth0 up", "address add 172.17.0.2/16 dev eth0", "address add fd17::2/64 dev eth0 nodad")
         inner.ip("route add default via 172.17.0.1", "route add default via fd17::1")
         harness = ForwardingNetwork(node, peer, inner, stack)
         harness.route_via("tailscale0")
