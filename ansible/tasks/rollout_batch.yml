@@ -33,6 +33,11 @@
       ignore_errors: true
       ignore_unreachable: true
 
+    - name: Show the installer's notes
+      ansible.builtin.debug:
+        msg: "{{ (_vagus_rollout_switched.stdout | from_json).notes }}"
+      when: (_vagus_rollout_switched.stdout | default('{}', true) | from_json).notes is defined
+
     - name: The new release is running
       ansible.builtin.include_tasks: tasks/restart.yml
       loop: "{{ vagus_rollout_services }}"

@@ -627,6 +627,12 @@ def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
     return "" if output == f"vagus-agent {version}" else f"it reports version {output!r}"
 
 
+def saved_firewall_problems(venv: Path) -> list[str]:
+    """Return the release's warnings about the host's saved firewall. Releases before 0.6 have none."""
+    command = [str(venv / "bin/python"), "-I", "-m", "vagus_agent.diagnostics.saved_firewall"]
+    return _run(command, venv).stdout.splitlines()
+
+
 def _site_packages(venv: Path, python: str) -> list[Path]:
     """Return the site-packages directories that `python` can use, starting with its own."""
     candidates = (venv / f"lib/python3.{minor}/site-packages" for minor in range(_minor(python), 0, -1))
@@ -1015,6 +1021,8 @@ class Installer:
         if not self.check:
             self.tree.activate(version)
             self._switch_access_units(version, leaving)
+            if self.settings is not None:
+                self.notes += saved_firewall_problems(self.tree.path(version))
 
     def roll_back(self) -> str:
         if self.previous is None:

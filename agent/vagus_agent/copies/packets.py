@@ -31,8 +31,6 @@ ORIGINAL, COPY, ASKING_COPY = 0b010111, 0b010011, 0b110011
 _DSCP_BITS: Final = 0b111111
 # The bits that both kinds of copy have in common.
 _COPY_BITS: Final = _DSCP_BITS & ~(COPY ^ ASKING_COPY)
-# The bits that all three marks have in common.
-_TWIN_BITS: Final = _COPY_BITS & ~(COPY ^ ORIGINAL)
 
 _META_RANDOM: Final = 24
 _IPV4_CHECKSUM: Final = 10
@@ -78,11 +76,12 @@ class PacketFields:
         # The position of the DSCP field in the first two bytes of the IP header.
         self._dscp_shift = 2 if version == 4 else 6
 
-    def is_copy(self) -> bytes:
-        return self._dscp(_COPY_BITS) + nft.equals(self._shifted(COPY))
+    def is_copy(self, *, negated: bool = False) -> bytes:
+        return self._dscp(_COPY_BITS) + nft.equals(self._shifted(COPY), negated=negated)
 
     def is_unmarked(self) -> bytes:
-        return self._dscp(_TWIN_BITS) + nft.equals(self._shifted(COPY & _TWIN_BITS), negated=True)
+        # One mask for all three marks would have a gap. nft 1.1.3 lists such a mask in a form that it cannot load.
+        return self.is_copy(negated=True) + self.has_dscp(ORIGINAL, negated=True)
 
     def has_dscp(self, value: int, *, negated: bool = False) -> bytes:
         return self._dscp(_DSCP_BITS) + nft.equals(self._shifted(value), negated=negated)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -75,11 +74,3 @@ def _check_state(access: Access, tunnels: str) -> Iterator[Finding]:
         case AccessState.UNKNOWN:
             text = "this node has no access rules from Tailscale yet, so it is unknown whether the backup bypasses them"
             yield Finding("note", _SUBJECT, text, code="access-unknown", implied=True)
-
-
-def find_saved_table(file: str, ruleset: str) -> Iterator[Finding]:
-    """Yield a problem if the firewall's `ruleset` contains the table, as it does after `nft list ruleset > FILE`."""
-    if re.search(rf"^[ \t]*table inet {TABLE} \{{", ruleset, re.MULTILINE):
-        text = f"{file} contains the table {TABLE}, so a firewall reload can bring back outdated access rules"
-        remedy = f"delete that table from the file, and test it with `nft -c -f {file}`"
-        yield Finding("problem", _SUBJECT, text, remedy, "access-table-saved")

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from math import ceil
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.copies.table import TABLE
 from vagus_agent.diagnostics import volume
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus
 from vagus_agent.links.obstacle import Obstacle
@@ -62,20 +60,6 @@ def unavailable(error: str, missing: Sequence[str] | None) -> Obstacle:
             "that no other program uses the NFLOG group with the number of probe.port"
         )
     return _obstacle("copies-unavailable", f"packet copies are unavailable, because {cause}. {_FALLBACK}", remedy)
-
-
-def find_saved_table(file: str, ruleset: str) -> Iterator[Obstacle]:
-    """Yield a problem if the firewall's `ruleset` contains the table, as it does after `nft list ruleset > FILE`.
-
-    The saved rules name interfaces by their index, which may belong to another interface after a reboot.
-    """
-    if re.search(rf"^[ \t]*table ip6? {TABLE} \{{", ruleset, re.MULTILINE):
-        yield _obstacle(
-            "copies-table-saved",
-            f"{file} contains the table {TABLE}, which may copy packets to the wrong interface after a boot",
-            f"delete every table named {TABLE} from the file, and test it with `nft -c -f {file}`. The agent "
-            "creates the table itself",
-        )
 
 
 def find_notes(config: Config, agent: AgentStatus, copies: Copies) -> Iterator[Obstacle]:

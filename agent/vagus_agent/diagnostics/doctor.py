@@ -26,6 +26,7 @@ from vagus_agent.diagnostics import (
     doctor_text,
     outages,
     probe_rules,
+    saved_firewall,
     status,
     volume,
 )
@@ -97,7 +98,7 @@ async def run_checks(config: Config) -> list[Finding]:
         *check_claims(config),
         *_check_pressure(),
         *(_check_networkd() if config.steering.enabled else ()),
-        *check_saved_ruleset(),
+        *saved_firewall.check(),
         _estimate_volume(config),
     ]
     findings += await check_brokers(config)
@@ -431,17 +432,6 @@ def _check_networkd() -> Iterator[Finding]:
             f"put {' and '.join(missing)} under [Network] in /etc/systemd/networkd.conf.d/vagus.conf, and run "
             "`systemctl restart systemd-networkd`",
         )
-
-
-def check_saved_ruleset(file: Path = Path("/etc/nftables.conf")) -> list[Finding]:
-    try:
-        ruleset = file.read_text(errors="replace")
-    except OSError:
-        return []
-    return [
-        *_as_problems(copy_checks.find_saved_table(str(file), ruleset)),
-        *access_checks.find_saved_table(str(file), ruleset),
-    ]
 
 
 def _check_interfaces(config: Config, facts: HostFacts) -> Iterator[Finding]:

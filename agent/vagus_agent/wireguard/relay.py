@@ -20,7 +20,6 @@ Every call blocks briefly and may raise OSError.
 from __future__ import annotations
 
 import socket
-import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
@@ -33,7 +32,7 @@ from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.netlink import attribute, nested
 from vagus_agent.wireguard.endpoints import Aliases
 
-_META_PROTOCOL: Final = 1
+_META_PROTOCOL, _META_IIF = 1, 4
 # Offsets in the IPv4 header.
 _PROTOCOL, _SOURCE, _DESTINATION = 9, 12, 16
 # The relay's table has two nftables rules for each node, plus this many other rules: one in the base chain, and a final
@@ -59,10 +58,7 @@ def install(interface: str, aliases: Aliases, members: Sequence[IPv4Address]) ->
         *nft.recreate_table(table_name(interface)),
         (nft.NEW_CHAIN, name + attribute(nfta.CHAIN_NAME, "ingress") + hook + attribute(nfta.CHAIN_TYPE, "filter")),
         *((nft.NEW_CHAIN, name + attribute(nfta.CHAIN_NAME, chain)) for chain in ("senders", "receivers")),
-        *(
-            (nft.NEW_RULE, nft.rule(table_name(interface), chain, rule))
-            for chain, rule in _rules(socket.if_nametoindex(interface), aliases, members)
-        ),
+        *((nft.NEW_RULE, nft.rule(table_name(interface), chain, rule)) for chain, rule in _rules(aliases, members)),
     )
 
 
@@ -80,10 +76,11 @@ def counters(interface: str, members: int) -> list[int] | None:
     return counts if (len(rules), len(counts)) == (2 * members + _FIXED_RULES, members) else None
 
 
-def _rules(index: int, aliases: Aliases, members: Sequence[IPv4Address]) -> Iterator[tuple[str, bytes]]:
+def _rules(aliases: Aliases, members: Sequence[IPv4Address]) -> Iterator[tuple[str, bytes]]:
     ipv4 = nft.meta(_META_PROTOCOL) + nft.equals(b"\x08\x00")
     udp = _match_field(_PROTOCOL, bytes([socket.IPPROTO_UDP]))
-    forward = nft.load(struct.pack("=I", index)) + nft.expression("fwd", nft.u32(nfta.FWD_SREG_DEV, nft.REGISTER))
+    # The packet leaves where it arrived. `nft` would list a fixed index as a name, which it cannot load at boot.
+    forward = nft.meta(_META_IIF) + nft.expression("fwd", nft.u32(nfta.FWD_SREG_DEV, nft.REGISTER))
     to_alias = _match_field(_DESTINATION, aliases.network.network_address.packed[:2])
     yield "ingress", ipv4 + to_alias + nft.verdict(nft.GOTO, "senders")
     for member in members:

@@ -115,3 +115,8 @@
   when:
     - not ansible_check_mode
     - vagus_common_activate | default(true)
+
+- name: Show the installer's notes
+  ansible.builtin.debug:
+    msg: "{{ (_vagus_common_active.stdout | from_json).notes }}"
+  when: (_vagus_common_active.stdout | default('{}', true) | from_json).notes is defined

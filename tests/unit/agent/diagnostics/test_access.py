@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from access_samples import PI, VPS, filter_rule, policy, settings
 from vagus_agent.access.plan import unmanaged_paths
 from vagus_agent.config import PathConfig, TailscaleConfig
-from vagus_agent.diagnostics import access_rules, doctor, doctor_text
+from vagus_agent.diagnostics import access_rules, doctor_text, saved_firewall
 from vagus_agent.diagnostics.access_checks import check_access
 from vagus_protocol.messages import Access, AccessState
 
@@ -54,9 +54,7 @@ def test_unmanaged_backup_is_reported_unless_the_policy_allows_everything():
 
 def test_table_in_the_saved_firewall_is_a_problem(tmp_path):
     (tmp_path / "nftables.conf").write_text("flush ruleset\ntable inet vagus-access {\n}\n")
-    assert [finding.code for finding in doctor.check_saved_ruleset(tmp_path / "nftables.conf")] == [
-        "access-table-saved"
-    ]
+    assert [finding.code for finding in saved_firewall.check(tmp_path / "nftables.conf")] == ["access-table-saved"]
 
 
 def test_listing_shows_what_each_peer_may_reach():

@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from vagus_agent.config import Config, CopiesConfig, EtcdConfig, MqttConfig, PathConfig, SteeringConfig
-from vagus_agent.diagnostics import copy_checks, doctor
+from vagus_agent.diagnostics import copy_checks, doctor, saved_firewall
 from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.kernel import host
 from vagus_protocol.messages import Copies, CopyState, CopySupport, Etcd, EtcdMember, Link, LinkState, PeerCopies
@@ -142,7 +142,7 @@ def test_table_in_the_saved_firewall_is_a_problem(tmp_path: Path, ruleset: str |
     file = tmp_path / "nftables.conf"
     if ruleset is not None:
         file.write_text(ruleset)
-    found = [(finding.state, finding.code) for finding in doctor.check_saved_ruleset(file)]
+    found = [(finding.state, finding.code) for finding in saved_firewall.check(file)]
     assert found == [("problem", "copies-table-saved")] * saved
 
 

@@ -1,0 +1,76 @@
+"""Finds vagus' tables in a firewall that was saved with `nft list ruleset > FILE`.
+
+One rule that `nft` rejects keeps the whole file from loading. Whether that happens at the next boot cannot be tested
+now, because it depends on which interfaces exist by then. Every saved table is therefore a problem.
+
+install-release runs this module after an upgrade, and shows each line of its output.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shlex
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.diagnostics.finding import Finding
+
+FILE: Final = Path("/etc/nftables.conf")
+_TABLE: Final = re.compile(r"^([ \t]*)table \w+ (vagus-(?:copies|access|pods|containers|relay-\S+)) \{", re.MULTILINE)
+_INCLUDE: Final = re.compile(r'^[ \t]*include[ \t]+"([^"\n\0]+)"', re.MULTILINE)
+_NO_FIREWALL: Final = "so this host may boot without its firewall"
+
+
+def check(main: Path = FILE) -> list[Finding]:
+    """Return a problem for each of vagus' tables in `main` or in a file that it includes."""
+    findings = []
+    for file, ruleset in _read(main, main.parent, set()):
+        for indent, table in dict.fromkeys(_TABLE.findall(ruleset)):
+            subject, code, effect = _effect(table)
+            script = f"/^{indent}table [a-z6]* {table} {{$/,/^{indent}}}/d"
+            delete = shlex.join(["sed", "-i", script, str(file)])
+            remedy = (
+                f"delete the table with `{delete}`, and test the firewall with `nft -c -f {main}`. The agent creates "
+                "the table itself"
+            )
+            findings.append(Finding("problem", subject, f"{file} contains the table {table}. {effect}", remedy, code))
+    return findings
+
+
+def _effect(table: str) -> tuple[str, str, str]:
+    """Return the finding's subject and code, and the harm that the saved table can do."""
+    if table == "vagus-copies":
+        effect = (
+            f"Debian 13 cannot load it if it was saved there under vagus 0.5, {_NO_FIREWALL}. It may also copy packets "
+            "to the wrong interface"
+        )
+        return "copies", "copies-table-saved", effect
+    if table == "vagus-access":
+        return "access rules", "access-table-saved", "A firewall reload can bring back outdated access rules"
+    if table.startswith("vagus-relay-"):
+        return "firewall", "relay-table-saved", f"It cannot load before its interface exists, {_NO_FIREWALL}"
+    return "firewall", "nat-table-saved", "A firewall reload can bring back outdated NAT rules"
+
+
+def _read(file: Path, folder: Path, seen: set[Path]) -> Iterator[tuple[Path, str]]:
+    """Yield the file and all that it includes, each with its text. Relative names are looked up in `folder`."""
+    file = Path(os.path.realpath(file))
+    try:
+        if file in seen or not file.is_file():
+            return
+        ruleset = file.read_text(errors="replace")
+    except OSError:
+        return
+    seen.add(file)
+    yield file, ruleset
+    for pattern in _INCLUDE.findall(ruleset):
+        for included in sorted(glob.glob(pattern, root_dir=folder)):
+            yield from _read(folder / included, folder, seen)
+
+
+if __name__ == "__main__":
+    sys.stdout.writelines(f"{finding.text}. To fix this, {finding.remedy}\n" for finding in check())

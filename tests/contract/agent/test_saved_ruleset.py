@@ -1,0 +1,102 @@
+"""Tests that a firewall that was saved with `nft list ruleset` still loads, with each of vagus' tables in it."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from contextlib import closing
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from access_samples import VPS, filter_rule, policy, settings
+from contract.netns import Netns
+from vagus_agent.access import table as access_table
+from vagus_agent.access.plan import plan_access
+from vagus_agent.cluster import containers, firewall, snat
+from vagus_agent.cluster.plan import INPUT, Admission, SnatRule
+from vagus_agent.copies import table as copies_table
+from vagus_agent.copies.plan import CopyRoute, TableLayout
+from vagus_agent.diagnostics import saved_firewall
+from vagus_agent.netfilter.masquerade import Masquerade
+from vagus_agent.wireguard import endpoints, relay
+
+TUNNEL = "wg-vagus"
+ADD_TUNNEL = f"link add {TUNNEL} type veth peer tailscale0"
+# Prefixes that end inside a byte and at its end, and the longest address.
+NETWORKS = tuple(map(ip_network, ("10.42.0.0/16", "100.64.0.0/10", "fd42::/57", ":".join(["fdab"] * 8))))
+
+
+def install_copies(_):
+    peers = ("1.pi_a-b", "x" * 63)
+    layout = TableLayout((4, 6), ("tailscale0", TUNNEL), dict.fromkeys(peers, NETWORKS), 5180)
+    plain = CopyRoute("overlay", "tailscale0", "backup", 3, 1280)
+    unusual = plain._replace(standby_is_narrower=True, round_trip_ms=300, lead_ms=10, probe_lost=True)
+    copies_table.install(layout)
+    copies_table.set_copying(layout, {peers[0]: [plain], peers[1]: [unusual]}, [2380])
+
+
+def install_access(_):
+    rules = filter_rule(VPS.values(), first=22, last=80), filter_rule(first=443), filter_rule(protocols=[47, 132])
+    access_table.install(plan_access(settings(), policy(*rules)))
+
+
+def install_pods(_):
+    kinds = ("to", "marked", "leaving", "entering")
+    snat.install([SnatRule(kind, network, network[0]) for kind in kinds for network in NETWORKS])
+
+
+def install_containers(_):
+    containers.reconcile(settings(), [Masquerade((network,), (network,)) for network in NETWORKS], adopt=False)
+
+
+def install_admission(netns):
+    netns.run("nft", f"table ip filter {{ chain {INPUT} {{ ip saddr 100.64.0.0/10 drop; }}; }}")
+    firewall.reconcile(firewall.read(), [Admission(INPUT, TUNNEL)])
+
+
+def install_relay(_):
+    relay.install(TUNNEL, endpoints.aliases(ip_address("10.88.0.1")), [ip_address(f"10.88.0.{n}") for n in (2, 3)])
+
+
+def listing(*installers):
+    with closing(Netns()) as netns, netns.inside():
+        netns.ip(ADD_TUNNEL)
+        netns.run("nft", "table inet host { chain input { type filter hook input priority 0; policy drop; }; }")
+        for install in installers:
+            install(netns)
+        return netns.run("nft", "list ruleset")
+
+
+@pytest.mark.parametrize(
+    "install", [install_copies, install_access, install_pods, install_containers, install_admission, install_relay]
+)
+def test_saved_rules_load_before_the_tunnels_exist(install, tmp_path):
+    # Before Linux 6.16, the relay's hook needs its interface. None of its rules may.
+    saved = listing(install).replace(f'hook ingress device "{TUNNEL}"', 'hook ingress device "lo"')
+    assert "vagus" in saved
+    (tmp_path / "saved").write_text(saved)
+    with closing(Netns()) as rebooted:
+        rebooted.run("nft", "-f", str(tmp_path / "saved"))
+        assert rebooted.run("nft", "list ruleset").splitlines() == saved.splitlines()
+
+
+@pytest.mark.parametrize("name", ["nftables.conf", "my rules/saved.nft"])
+def test_doctors_commands_repair_a_ruleset_that_release_0_5_saved(name, tmp_path):
+    saved = listing(install_copies, install_access, install_pods, install_containers, install_relay)
+    main = tmp_path / "nftables.conf"
+    main.write_text(f'include "{tmp_path}/my rules/*.nft"\n')
+    (tmp_path / "my rules").mkdir()
+    # This is how Debian 13 lists a rule of release 0.5.
+    (tmp_path / name).write_text(saved.replace("chain send {\n", "chain send {\n\t\t@nh,12,4 != 0x13 accept\n"))
+    with closing(Netns()) as rebooted:
+        with pytest.raises(AssertionError, match="exceeds valid range"):
+            rebooted.run("nft", "-f", str(main))
+        findings = saved_firewall.check(main)
+        kinds = ("copies", "access", "nat", "nat", "relay")
+        assert [finding.code for finding in findings] == [f"{kind}-table-saved" for kind in kinds]
+        for finding in findings:
+            subprocess.run(["sh", "-c", re.findall("`(.*?)`", finding.remedy)[0]], check=True)
+        assert saved_firewall.check(main) == []
+        rebooted.run("nft", "-f", str(main))
+        assert rebooted.run("nft", "list ruleset") == listing()
