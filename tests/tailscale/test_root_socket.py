@@ -1,6 +1,8 @@
-"""Tests the access rules on a version of Tailscale that shows them only to root."""
+"""Tests the access rules when Tailscale shows them only to root, as it does from 1.106 on."""
 
 from __future__ import annotations
+
+from pathlib import Path
 
 from access_samples import filter_rule
 from vagus_agent.overlay.netmap import ROOT_SOCKET
@@ -10,18 +12,18 @@ from vagus_lab.tailscale.policy import Attempt, answered, serve, set_rules
 from vagus_lab.tailscale.programs import programs
 
 OPEN, CLOSED = 7101, 7102
-
-
-class NewTailscaleLab(ClusterLab):
-    tailscale_version = "v1.106.5"
+SOCKET = "/run/without-netmap.sock"
 
 
 def test_backup_stays_closed_with_an_error_until_the_root_socket_gives_the_rules():
-    with NewTailscaleLab([], size=3, etcd=False) as lab:
+    with ClusterLab([], size=3, etcd=False) as lab:
         vps, a1 = lab["vps"], lab["a1"]
         lab.start_broker()
         lab.start_controller()
-        lab.start_agents("vps", "a1")
+        a1.python(Path(__file__).with_name("hide_netmap.py"), SOCKET, name="hide-netmap")
+        until(lambda: a1.run(["test", "-S", SOCKET], check=False).returncode == 0, SOCKET)
+        lab.start_agents("vps")
+        lab.start_agents("a1", settings={"tailscale": {"socket": SOCKET}})
 
         def report():
             return next((entry["report"] for entry in fleet(lab)["nodes"] if entry["name"] == "a1"), None) or {}
@@ -34,7 +36,7 @@ def test_backup_stays_closed_with_an_error_until_the_root_socket_gives_the_rules
         assert not answered(lab, [allowed, refused])
 
         # This does what vagus-netmap.socket does. tests/rollout runs the unit itself.
-        command = [str(programs(lab.tailscale_version) / "tailscale"), "debug", "netmap"]
+        command = [str(programs() / "tailscale"), "debug", "netmap"]
         a1.spawn(["systemd-socket-activate", "--accept", "--inetd", f"--listen={ROOT_SOCKET}", *command], name="netmap")
         set_rules(lab, {"a1": [filter_rule([vps.service], first=OPEN)]})
         until(lambda: answered(lab, [allowed]), "the allowed port answers")

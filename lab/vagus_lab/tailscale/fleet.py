@@ -15,7 +15,7 @@ from typing import Final
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab, hosts
 from vagus_lab.harness.hosts import LabHost, PathName
-from vagus_lab.tailscale.programs import VERSION, programs
+from vagus_lab.tailscale.programs import programs
 
 HERE: Final = Path(__file__).parent
 # The simulated internet uses addresses that look public (RFC 5737), like those of real homes. This matters because
@@ -29,7 +29,6 @@ class TailscaleLab(Lab):
     # One-way delay from each host to the internet, in seconds. The delay is needed because Tailscale stops looking for
     # a better route once its current route takes less than 5 ms.
     distance_s = 0.01
-    tailscale_version = VERSION
 
     def _set_up(self, new_hosts: Sequence[LabHost]) -> None:
         self._prepare_tailnet(new_hosts)
@@ -45,7 +44,7 @@ class TailscaleLab(Lab):
 
     def _prepare_tailnet(self, new_hosts: Sequence[LabHost]) -> None:
         """Disable DNS on the hosts, and start Tailscale's servers unless they are running."""
-        self._programs = programs(self.tailscale_version)
+        self._programs = programs()
         empty_resolv_conf = self.dir / "resolv.conf"
         empty_resolv_conf.touch()
         for host in (self.internet, *new_hosts):

@@ -21,23 +21,21 @@ GO: Final = "1.26.8"
 _OMITTED_FEATURES: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
 
 
-def programs(version: str = VERSION) -> Path:
+def programs() -> Path:
     """Return the folder with tailscale, tailscaled and control. Building them on first use takes some minutes."""
-    return build(
-        Path(__file__).with_name("control"), f"tailscale-{version}", "tailscale", "tailscaled", version=version
-    )
+    return build(Path(__file__).with_name("control"), f"tailscale-{VERSION}", "tailscale", "tailscaled")
 
 
-def build(module: Path, label: str = "", *tailscale_programs: str, version: str = VERSION) -> Path:
+def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
     """Build one of our Go modules and the named Tailscale programs if needed, and return their cache folder."""
 
     def compile_into(folder: Path) -> None:
         folder.mkdir()
         # Build at low priority, because other tests may be running.
-        go = ("nice", "-n", "19", _go())
+        go = ("nice", "-n", "19", "env", f"GOTOOLCHAIN=go{GO}", _go())
         tags = ",".join(f"ts_omit_{part}" for part in _OMITTED_FEATURES)
-        if packages := [f"tailscale.com/cmd/{name}@{version}" for name in tailscale_programs]:
-            _run(*go, "install", "-tags", tags, *packages, cwd=folder, GOBIN=str(folder), GOTOOLCHAIN="auto")
+        if packages := [f"tailscale.com/cmd/{name}@{VERSION}" for name in tailscale_programs]:
+            _run(*go, "install", "-tags", tags, *packages, cwd=folder, GOBIN=str(folder))
         _run(*go, "build", "-buildvcs=false", "-tags", tags, "-o", str(folder / module.name), ".", cwd=module)
 
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(module.iterdir()))).hexdigest()
@@ -45,7 +43,7 @@ def build(module: Path, label: str = "", *tailscale_programs: str, version: str 
 
 
 def _go() -> str:
-    """Return the path of a Go 1.21 or later, which can download the required toolchain by itself.
+    """Return the path of a Go 1.21 or later, which can download the pinned toolchain by itself.
 
     Debian 12's Go is older, so in that case download a toolchain first.
     """
