@@ -160,7 +160,7 @@ class NotificationPipeline:
         self._ticked_at = at
         world = self._harness.incident_harness
         now = world.now + at
-        world.incidents.on_verdicts([replace(verdict, since=world.now + verdict.since)])
+        world.feed(replace(verdict, since=world.now + verdict.since))
         notifications = self._harness.notifier.tick(world.incidents.tick(now, NOON + at), now, NOON + at, leads=True)
         self.sent += [(at, notification.title) for notification in notifications if notification.what != "over"]
 

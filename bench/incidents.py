@@ -14,6 +14,7 @@ from typing import Any
 
 import table
 from vagus_controller.config import FailoverConfig
+from vagus_controller.core.assessment.rating import Assessor
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -41,7 +42,8 @@ class Ring:
         self.links, self.liveness = LinkDetector(config), LivenessDetector(config)
         ids = itertools.count(1)
         failover = FailoverPolicy(FailoverConfig(), self.links)
-        self.incidents = Incidents(self.fleet, failover, frozenset, lambda _above: next(ids), dict)
+        self.assessor = Assessor(self.fleet, failover)
+        self.incidents = Incidents(self.fleet, failover, frozenset, lambda _above: next(ids), self.assessor)
 
     def run(self, seconds: float, dead: str = "") -> dict[str, list[float]]:
         """Simulate `seconds` with the path `dead` down, and return the CPU milliseconds of each tick."""
@@ -56,7 +58,9 @@ class Ring:
             self.liveness.evaluate(self.fleet, self.now)
             self.links.evaluate(self.fleet, self.now)
             detected_at = process_time()
-            self.incidents.on_verdicts((observer, *self.liveness.updates, *self.links.updates))
+            verdicts = (observer, *self.liveness.updates, *self.links.updates)
+            self.assessor.update(verdicts, self.now)
+            self.incidents.on_verdicts(verdicts)
             self.incidents.tick(self.now, self.now)
             self.incidents.briefs(self.now)
             cpu_ms["detectors"].append((detected_at - started_at) * 1000)

@@ -306,7 +306,7 @@ class HomeAssistantConfig(Section, frozen=True, kw_only=True):
     prefix: str = "homeassistant"
 
 
-class Channel(Section, frozen=True, kw_only=True):
+class Channel(Section, frozen=True, kw_only=True, omit_defaults=True):
     """A destination for incident notifications."""
 
     name: str
@@ -322,6 +322,8 @@ class Channel(Section, frozen=True, kw_only=True):
     # afterwards if they are still open.
     quiet: tuple[str, ...] = ()
     quiet_severities: tuple[Literal["unknown", "warning", "critical"], ...] = ("critical",)
+    # A node or line that is back within this many seconds causes no notification. A lost quorum does not wait.
+    wait_s: float = 60.0
     # Seconds between reminders for an open incident that nobody has acknowledged. 0 disables reminders.
     repeat_s: float = 14_400.0
     # Whether to send a notification when an incident ends.

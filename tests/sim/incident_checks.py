@@ -104,7 +104,7 @@ class IncidentChecks:
             for trouble in view.troubles
             if trouble.severity is Severity.CRITICAL and not trouble.over
         }
-        self._unnotified[key] += any(kind != "link" for kind, _ in critical - self._critical.get(key, critical))
+        self._unnotified[key] += bool(critical - self._critical.get(key, critical))
         self._critical[key] = critical
         if view.state == "open" and self._notified.get(key, (None, False))[1]:
             self._reopened.add(key)
@@ -117,7 +117,7 @@ class IncidentChecks:
 
     def notification(self, controller: SimController, notification: Notification) -> None:
         self._inbox.read(notification)
-        if notification.what == "summary":
+        if notification.what == "summary" or notification.blips:
             return
         key = (controller.name, controller.disk_generation, notification.incident)
         last, self._last[key] = self._last.get(key, notification), notification

@@ -137,6 +137,7 @@ def controller_config(name: str, mode: str = "auto", adopts: bool = True) -> con
         ),
         drill=controller.DrillConfig(schedule=DRILLS),
         notify=controller.NotifyConfig(
-            channel=(controller.Channel(name="people", severities=("unknown", "warning", "critical")),)
+            # These faults last only seconds, so the default wait would leave few notifications to check.
+            channel=(controller.Channel(name="people", severities=("unknown", "warning", "critical"), wait_s=0.0),)
         ),
     )

@@ -46,6 +46,7 @@ class ChannelChangeAsk(RequestModel, frozen=True, kw_only=True):
     sites: Sites | UnsetType = UNSET
     quiet: QuietHours | UnsetType = UNSET
     quiet_severities: Severities | UnsetType = UNSET
+    wait_s: Annotated[float, Meta(ge=0, le=3600)] | UnsetType = UNSET
     repeat_s: RepeatInterval | UnsetType = UNSET
     recovery: bool | UnsetType = UNSET
 

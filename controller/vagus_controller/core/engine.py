@@ -5,7 +5,8 @@ goes to an outbox, an object that the caller provides.
 
 Each message updates the `Fleet`, the controller's model of the nodes and links. The detectors read that model and
 produce verdicts. The failover policy then chooses each pair's path, and the engine publishes the choices in `Desired`
-messages. Verdicts and moves are also grouped into incidents, and incidents cause notifications.
+messages. The assessment rates the verdicts by their effect. Its problems are grouped into incidents, and incidents
+cause notifications.
 
 The caller is the daemon, or a simulation in virtual time. The caller creates an `Engine` with an `IncidentOutbox`, and
 then calls these methods:
@@ -34,6 +35,9 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core import engine_text
+from vagus_controller.core.assessment.conditions import Conditions
+from vagus_controller.core.assessment.problem import Assessment
+from vagus_controller.core.assessment.rating import Assessor
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
@@ -188,15 +192,17 @@ class Engine:
             self.outbox,
             self._invalidate_old_orders,
         )
+        self._conditions = Conditions(self.fleet, self.failover, self.cluster)
+        self._assessor = Assessor(self.fleet, self.failover)
         self._grace = GracePeriods(self.fleet, self.quorum, now)
         tracker = Incidents(
             self.fleet,
             self.failover,
             self.members,
             outbox.new_incident_id,
-            self.drills.unfit,
+            self._assessor,
             self.quorum.missing,
-            self._grace.covers,
+            self._thresholds,
         )
         notification_policy = NotificationPolicy(
             config.notify,
@@ -692,7 +698,9 @@ class Engine:
         verdicts = (
             *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
+            *self._conditions.evaluate(self.drills.unfit(), self.incidents.tracker.pop_restored(), now),
         )
+        self._assessor.update(verdicts, now)
         self.outbox.verdicts(self._grace.filter(verdicts, now))
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
@@ -744,6 +752,11 @@ class Engine:
 
     # --- Incidents ---------------------------------------------------------------------------------------------------
 
+    @property
+    def assessment(self) -> Assessment:
+        """The fleet's problems as of the last tick."""
+        return self._assessor.current
+
     def _on_verdicts(self, verdicts: Sequence[Verdict]) -> None:
         self.incidents.tracker.on_verdicts(verdicts)
 
@@ -753,6 +766,7 @@ class Engine:
     def on_disk_problems(self, problems: Sequence[str], now: float) -> None:
         """Update the verdict on the controller's own disk. `problems` is empty while the disk works."""
         self._disk_verdict = store_verdict(self._disk_verdict, self.config.name, problems, now)
+        self._assessor.update([self._disk_verdict], now)
         self.outbox.verdicts([self._disk_verdict])
 
     def shift_time(self, by_s: float, since: float) -> list[int]:

@@ -74,6 +74,9 @@ def print_incident(
         heading(console, "Cause" if is_open and not all(each.over for each in view.troubles) else "Cause at the time")
         print_wrapped(console, view.why)
     print_doubts(console, view.doubts)
+    if view.not_notified:
+        heading(console, "Notifications")
+        print_wrapped(console, " ".join(view.not_notified))
     if verbose:
         _print_findings(console, view)
         _print_steps(console, view)

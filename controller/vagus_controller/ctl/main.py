@@ -38,6 +38,7 @@ from vagus_controller.ctl.settings import (
     Repeat,
     Severities,
     Sites,
+    Wait,
     channel_body,
     settings,
     thresholds,
@@ -655,12 +656,13 @@ def notify_add(
     quiet: Quiet = None,
     repeat: Repeat = None,
     recovery: Recovery = None,
+    wait: Wait = None,
 ) -> None:
     """Add a channel.
 
     The command asks for the channel's Apprise URL, such as tgram://BOT_TOKEN/CHAT_ID, or reads it from standard input.
     """
-    body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
+    body = channel_body(severities, kinds, sites, quiet, repeat, recovery, wait)
     _client(context).request("POST", "/notifications", {"name": name, "url": read_secret("URL"), **body})
     typer.echo(f"{name} added; test it with: vagusctl notify test {name}")
     warn_unmatched(context)
@@ -677,9 +679,10 @@ def notify_change(
     quiet: Quiet = None,
     repeat: Repeat = None,
     recovery: Recovery = None,
+    wait: Wait = None,
 ) -> None:
     """Change a channel. Options that you omit keep their values."""
-    body = channel_body(severities, kinds, sites, quiet, repeat, recovery)
+    body = channel_body(severities, kinds, sites, quiet, repeat, recovery, wait)
     if url:
         body["url"] = read_secret("URL")
     _client(context).request("PUT", f"/notifications/{quote(channel, safe='')}", body)

@@ -81,6 +81,10 @@ Repeat = Annotated[
     str | None,
     typer.Option("--repeat", metavar="DURATION", help="Time between reminders, such as 4h. Use 0s for none."),
 ]
+Wait = Annotated[
+    str | None,
+    typer.Option("--wait", metavar="DURATION", help="Ignore outages that end within this time. The default is 1m."),
+]
 Recovery = Annotated[
     bool | None, typer.Option("--recovery/--no-recovery", help="Also notify when an incident is resolved.")
 ]
@@ -93,12 +97,15 @@ def channel_body(
     quiet: list[str] | None,
     repeat: str | None,
     recovery: bool | None,
+    wait: str | None,
 ) -> dict[str, Any]:
     """Build the request body for a notification channel from the options that were given."""
     lists = {"severities": severities, "kinds": kinds, "sites": sites, "quiet": quiet}
     body: dict[str, Any] = {key: [value for value in values if value] for key, values in lists.items() if values}
     if repeat is not None:
         body["repeat_s"] = parse_duration(repeat, "--repeat")
+    if wait is not None:
+        body["wait_s"] = parse_duration(wait, "--wait")
     if recovery is not None:
         body["recovery"] = recovery
     return body

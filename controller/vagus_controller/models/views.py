@@ -376,6 +376,7 @@ class ChannelView(View, frozen=True, kw_only=True):
     kinds: tuple[str, ...]
     sites: tuple[str, ...]
     repeat_s: float
+    wait_s: float = 0.0
     quiet: str
     state: Literal["idle", "works", "fails"]
     waiting: int

@@ -188,6 +188,7 @@ class _ChannelWorker:
                 kinds=channel.kinds,
                 sites=channel.sites,
                 repeat_s=channel.repeat_s,
+                wait_s=channel.wait_s,
                 quiet=quiet,
                 state="fails" if self.failure else "works" if self._sent else "idle",
                 waiting=len(self._waiting),

@@ -60,10 +60,17 @@ def observer_problem(snapshot: ApiSnapshot) -> str:
     return ""
 
 
+def _disturbances(fleet: ApiSnapshot) -> list[ApiSnapshot]:
+    """Return the open incidents, except those about settings, which may last for months or need the upgrade."""
+    standing = [("fleet", "access rules"), ("fleet", "kubernetes")]
+    causes = ((incident, incident.get("cause", {})) for incident in fleet["incidents"])
+    return [incident for incident, cause in causes if (cause.get("scope"), cause.get("target")) not in standing]
+
+
 def blockers(snapshot: ApiSnapshot, nodes: list[str]) -> list[str]:
     """Return the reasons not to upgrade now: open incidents, moves in progress, failed-over pairs or absent nodes."""
     fleet, problems = snapshot["fleet"], []
-    for incident in fleet["incidents"]:
+    for incident in _disturbances(fleet):
         problems.append(f"incident {incident['id']} is open: {incident['title']}")
     for plan in snapshot["plans"]:
         if plan["state"] == "under way":
@@ -148,7 +155,7 @@ def troubles(
                 _absence_reason(nodes_by_name[name]) if name in nodes_by_name else f"{name} is gone from the fleet"
             )
     problems += _worse_pairs(baseline["pairs"], {pair["name"]: pair for pair in fleet["pairs"]})
-    for incident in fleet["incidents"]:
+    for incident in _disturbances(fleet):
         # Ignore an incident whose problems have all ended. Such an incident stays open for a while, but only to avoid a
         # second notification if a problem returns.
         if baseline["incidents"] is not None and incident["id"] not in baseline["incidents"] and incident["troubles"]:

@@ -1,11 +1,7 @@
-"""Lists the fleet's current problems, most severe first.
+"""Arranges the assessment's problems into the lines ("faults") that the page and `vagusctl status` show.
 
-One cause often has many symptoms. A fault is one cause together with all its symptoms. For example, when a node goes
-offline, its dead links and its missing etcd member belong to one fault. When a node's overlay dies, all the node's
-pairs belong to one fault.
-
-Incidents group problems in the same way, but an incident opens only after a delay. A fault appears as soon as the
-problem is detected.
+Problems with a common cause share a line, such as all the links of a node whose Tailscale has died. A line is as severe
+as its worst problem. This module rates nothing itself: a line without a problem, such as a pause, is only information.
 """
 
 from __future__ import annotations
@@ -14,20 +10,22 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
+from vagus_controller.core.assessment import advice_text
+from vagus_controller.core.assessment.conditions import KUBERNETES_KINDS
+from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, PairTraffic, parse_link
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.tailnet_text import connect_pair
 from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.facts import VoterStatus
-from vagus_controller.core.detect.verdict import LinkFacts, Lockout, QuorumFacts, Verdict, lockouts_of
+from vagus_controller.core.detect.verdict import Lockout, QuorumFacts, Verdict, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet import access, access_text, monitoring
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
-from vagus_controller.core.incidents import advice_text
-from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
+from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity, worst
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
 from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
@@ -39,7 +37,6 @@ _VERDICT_LAGS_S: Final = 15.0
 _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
 _MAX_IN_SUMMARY: Final = 3
-_BAD: Final = (Severity.WARNING, Severity.CRITICAL)
 # With these statuses, no agent reports on the etcd member, so the member itself may well answer.
 _UNREPORTED: Final = (
     VoterStatus.NO_AGENT,
@@ -57,7 +54,7 @@ class _FaultDraft(NamedTuple):
     """
 
     kind: FaultKind
-    severity: Severity
+    problems: Sequence[FleetProblem]
     wording: text.FaultText
     scope: FaultScope = "fleet"
     targets: tuple[str, ...] = ()
@@ -68,7 +65,14 @@ class _FaultDraft(NamedTuple):
     hit_traffic: bool = False
     cut_pairs: Sequence[Pair] = ()
     etcd: str = ""
-    incident: int | None = None
+    # Set if the line stands for a whole incident, which then gives it its severity.
+    incident: IncidentBrief | None = None
+
+    @property
+    def severity(self) -> Severity:
+        if self.incident is not None:
+            return self.incident.severity
+        return worst((Severity.INFO, *(problem.severity for problem in self.problems)))
 
 
 def find_faults(
@@ -77,9 +81,8 @@ def find_faults(
     """Return the current faults, most severe first. `at` is a Unix timestamp, used for maintenance windows."""
     if engine.observer.state != "connected":
         wording = text.controller(engine.observer, engine.certificates.verdict)
-        return (
-            _view(_FaultDraft("controller", engine.observer.severity, wording, started_at=engine.observer.since), now),
-        )
+        draft = _FaultDraft("controller", [FleetProblem.of(engine.observer)], wording, started_at=engine.observer.since)
+        return (_view(engine, draft, now),)
     if not engine.fleet.nodes:
         return ()
     links = _LinkFaults(engine, now, at)
@@ -90,10 +93,9 @@ def find_faults(
         *_settings_faults(engine, at),
     ]
     drafts += _cluster_faults(engine)
-    drafts = _with_incidents(engine, _with_etcd(engine, _worst_first(drafts), now), incidents, now)
-    # These can last for months, so they come after any other fault of the same severity.
-    drafts += _access_faults(engine)
-    return tuple(_view(draft, now) for draft in _worst_first(drafts))
+    # Problems with access rules can last for months, so they come after any other fault of the same severity.
+    drafts = [*_with_etcd(engine, _worst_first(drafts), now), *_access_faults(engine)]
+    return tuple(_view(engine, draft, now) for draft in _worst_first(_with_incidents(engine, drafts, incidents, now)))
 
 
 def headline(engine: Engine, faults: Sequence[FaultView]) -> tuple[str, Severity]:
@@ -124,15 +126,19 @@ def is_silent(engine: Engine, name: str, now: float) -> bool:
     )
 
 
-def _worst(severities: Iterable[Severity]) -> Severity:
-    return max(severities, key=SEVERITY_ORDER.index)
+def _problems(engine: Engine, kind: str, subjects: Iterable[str]) -> list[FleetProblem]:
+    return list(filter(None, (engine.assessment.problems.get((kind, subject)) for subject in subjects)))
+
+
+def _incidents(engine: Engine, fault: _FaultDraft) -> Iterator[int]:
+    return filter(None, (engine.incidents.tracker.incident_of(problem.key) for problem in fault.problems))
 
 
 def _worst_first(drafts: list[_FaultDraft]) -> list[_FaultDraft]:
     return sorted(drafts, key=lambda draft: -SEVERITY_ORDER.index(draft.severity))
 
 
-def _view(fault: _FaultDraft, now: float) -> FaultView:
+def _view(engine: Engine, fault: _FaultDraft, now: float) -> FaultView:
     return FaultView(
         kind=fault.kind,
         severity=fault.severity,
@@ -146,7 +152,7 @@ def _view(fault: _FaultDraft, now: float) -> FaultView:
         path=fault.path,
         pairs=fault.pairs,
         since_s=None if fault.started_at is None else max(now - fault.started_at, 0.0),
-        incident=fault.incident,
+        incident=fault.incident.id if fault.incident else next(_incidents(engine, fault), None),
     )
 
 
@@ -164,7 +170,7 @@ def _node_fault(engine: Engine, kind: FaultKind, verdicts: Sequence[Verdict], wo
     nodes = tuple(verdict.subject for verdict in verdicts)
     return _FaultDraft(
         kind,
-        verdicts[0].severity,
+        _problems(engine, kind, nodes),
         wording,
         "node",
         nodes,
@@ -194,7 +200,13 @@ def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[_FaultD
             if verdicts:
                 relayed = sum(lost_relays[verdict.subject] for verdict in verdicts)
                 fault = _node_fault(engine, "liveness", verdicts, text.liveness(scope, targets, verdicts, relayed))
-                yield fault._replace(scope=scope, targets=targets, pairs=relayed)
+                causes = {problem.key for problem in fault.problems}
+                implied = (
+                    each for each in engine.assessment.problems.values() if each.implied and each.cause in causes
+                )
+                # A node whose first report is still awaited has no problem yet, but its state is unknown.
+                problems = [*(fault.problems or map(FleetProblem.of, verdicts)), *implied]
+                yield fault._replace(problems=problems, scope=scope, targets=targets, pairs=relayed)
 
 
 def _machine_faults(engine: Engine, now: float) -> Iterator[_FaultDraft]:
@@ -203,19 +215,15 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[_FaultDraft]:
     def current(verdicts: Iterable[Verdict]) -> Iterator[Verdict]:
         return (each for each in verdicts if each.subject not in gone and not is_silent(engine, each.subject, now))
 
-    for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in _BAD)):
+    for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in ALERTING)):
         yield _node_fault(engine, "load", same, text.load(same))
     for same in _by_state(
         current(each for each in engine.machines.verdicts.values() if each.severity is not Severity.OK)
     ):
         yield _node_fault(engine, "machine", same, text.machine(same))
-    drift = {
-        name: state.observed.drift[0]
-        for name, state in engine.fleet.nodes.items()
-        if state.observed is not None and state.observed.drift and name not in gone
-    }
-    if nodes := tuple(sorted(drift)):
-        yield _FaultDraft("drift", Severity.WARNING, text.drift(nodes, drift[nodes[0]]), "node", nodes, nodes)
+    if drift := list(engine.assessment.of_kind("drift")):
+        nodes = tuple(problem.verdict.subject for problem in drift)
+        yield _FaultDraft("drift", drift, text.drift(nodes, drift[0].verdict), "node", nodes, nodes)
 
 
 def _cluster_faults(engine: Engine) -> Iterator[_FaultDraft]:
@@ -223,27 +231,28 @@ def _cluster_faults(engine: Engine) -> Iterator[_FaultDraft]:
         if same := [difference for difference in engine.cluster.differences if difference.kind is kind]:
             nodes = tuple(difference.node for difference in same)
             wording = text.FaultText(kubernetes.headline(same), kubernetes.remedy(same[0]), label=label)
-            yield _FaultDraft("cluster", same[0].severity, wording, "node", nodes, nodes)
+            yield _FaultDraft(
+                "cluster", _problems(engine, KUBERNETES_KINDS[kind], nodes), wording, "node", nodes, nodes
+            )
 
 
 def _access_faults(engine: Engine) -> Iterator[_FaultDraft]:
     gone = gone_nodes(engine)
     present = (state for name, state in engine.fleet.nodes.items() if name not in gone)
     for problem, reports in access.find_problems(present).items():
-        # vagus cannot see whether the operator has closed the ports in another network's own rules.
-        severity = Severity.INFO if problem is access.AccessProblem.UNMANAGED else Severity.WARNING
+        problems = _problems(engine, "access", reports) if problem.severity in ALERTING else []
         cause, detail, advice, label = access_text.describe(problem, reports)
         wording = text.FaultText(cause, advice, label=label, detail=detail)
-        yield _FaultDraft("machine", severity, wording, "node", tuple(reports), tuple(reports))
+        yield _FaultDraft("machine", problems, wording, "node", tuple(reports), tuple(reports))
 
 
 def _settings_faults(engine: Engine, at: float) -> Iterator[_FaultDraft]:
     if (certificates := engine.certificates.verdict).severity is not Severity.OK:
-        yield _FaultDraft("certificate", certificates.severity, text.certificate(certificates))
+        yield _FaultDraft("certificate", list(engine.assessment.of_kind("certificate")), text.certificate(certificates))
     pauses = [(each.scope, each.target) for each in engine.pauses.active]
     windows = [(each.scope, each.target) for each in engine.failover.windows.open(at)]
     if pauses or windows:
-        yield _FaultDraft("pause", Severity.INFO, text.paused(pauses, windows))
+        yield _FaultDraft("pause", (), text.paused(pauses, windows))
 
 
 # --- links -----------------------------------------------------------------------------------------------------------
@@ -268,9 +277,26 @@ class _LinkFaults:
         self._explained: set[Pair] = set()
         # The pairs that the tailnet's access rules do not connect.
         self._hidden: list[Pair] = []
+        # The problems of each pair by path. The path "" holds a problem of the pair itself.
+        self._problems: dict[Pair, dict[str, FleetProblem]] = defaultdict(dict)
+        for problem in engine.assessment.of_kind("link", "stuck"):
+            pair, path = parse_link(problem.verdict.subject)
+            if not problem.implied:
+                self._problems[pair][path] = problem
+            elif path and problem.cause is not None and problem.cause[1] not in pair:
+                self.lost_relays[problem.cause[1]] += 1
+                self._explained.add(pair)
         for pair in dict.fromkeys((*engine.links.dead(), *engine.links.hindered())):
-            if self._gone.isdisjoint(pair):
-                self._classify(pair)
+            self._classify(pair)
+
+    def _problems_of(self, group: Group, path: str | None) -> list[FleetProblem]:
+        """Return the problems that a line about `path` stands for. None means all paths."""
+        return [
+            problem
+            for pair in group.pairs
+            for own, problem in sorted(self._problems[pair].items(), key=lambda item: item[0] != path)
+            if problem.verdict.state != "unfit" and (path in (None, own) or not own or pair in self._lost)
+        ]
 
     def _present_pairs(self) -> list[Pair]:
         return [pair for pair in self._engine.fleet.pairs() if self._gone.isdisjoint(pair)]
@@ -278,27 +304,22 @@ class _LinkFaults:
     def _classify(self, pair: Pair) -> None:
         engine = self._engine
         paths = engine.fleet.paths_of(pair)
-        verdicts = {
-            path: link_verdict
-            for path in paths
-            if (link_verdict := engine.links.verdicts.get((pair, path))) is not None
-        }
+        problems = self._problems[pair]
+        verdicts = {path: problems[path].verdict for path in paths if path in problems}
         unusable = {path: verdict for path, verdict in verdicts.items() if verdict.state in UNUSABLE}
         if unusable:
             self._explained.add(pair)
-        elif engine.links.is_hidden(engine.fleet, pair):
+        elif engine.links.is_hidden(engine.fleet, pair) and self._gone.isdisjoint(pair):
             self._explained.add(pair)
             self._hidden.append(pair)
-        if unusable and len(unusable) == len(paths):
+        if unusable and len(unusable) == len(paths) and any(each.is_outage for each in problems.values()):
             self._lost.add(pair)
             return
         for path, verdict in unusable.items():
-            relays = self._gone.intersection(verdict.facts.relays if isinstance(verdict.facts, LinkFacts) else ())
-            if relays and engine.failover.intent(engine.fleet, pair).path != path:
-                self.lost_relays[min(relays)] += 1
-            else:
-                self._troubles[path, Condition.DOWN if verdict.state in DEAD else verdict.state].append(pair)
-        if not unusable and (doubtful := [path for path, verdict in verdicts.items() if verdict.severity in _BAD]):
+            is_unanswered = len(unusable) == len(paths)
+            state = Condition.UP if is_unanswered else Condition.DOWN if verdict.state in DEAD else verdict.state
+            self._troubles[path, state].append(pair)
+        if not unusable and (doubtful := [path for path, verdict in verdicts.items() if verdict.severity in ALERTING]):
             serious = (Condition.RIDING_BACKUP, Condition.UNPROVEN)
             path = next((path for path in doubtful if verdicts[path].state in serious), doubtful[0])
             state = verdicts[path].state
@@ -314,17 +335,19 @@ class _LinkFaults:
             traffic = self._traffic(group.pairs, primary)
             wording = text.on_backup(group.scope, group.targets, primary, traffic, primary_is_up=is_up)
             started_at = min(engine.failover.intents[pair].since for pair in group.pairs)
-            severity = Severity.WARNING if traffic.lost else Severity.INFO
-            yield self._fault("move", severity, wording, group)._replace(started_at=started_at, path=primary)
+            cut = [each for each in self._problems_of(group, primary) if each.cut_by_move]
+            yield self._fault("move", cut, wording, group)._replace(started_at=started_at, path=primary)
         for group in groups(list(filter(self._is_unexplained, engine.failover.recommended()))):
-            yield self._fault("approval", Severity.WARNING, text.approval(group.scope, group.targets), group)
+            yield self._fault(
+                "approval", self._problems_of(group, None), text.approval(group.scope, group.targets), group
+            )
         single = (pair for pair in engine.fleet.pairs() if len(engine.fleet.paths_of(pair)) < 2)
         for group in groups([pair for pair in single if not monitoring.covers_pair(engine.fleet, pair)]):
-            yield self._fault("single-path", Severity.INFO, text.single_path(group.scope, group.targets), group)
+            yield self._fault("single-path", (), text.single_path(group.scope, group.targets), group)
         if self._hidden:
             group = pair_by_pair(self._hidden)
             wording = text.hidden(group.targets, connect_pair(engine.fleet, group.pairs[0]))
-            yield self._fault("single-path", Severity.INFO, wording, group)
+            yield self._fault("single-path", (), wording, group)
 
     def _failures(self) -> Iterator[_FaultDraft]:
         """Yield one fault for each group of failing links with a common cause, such as one node or one site.
@@ -373,9 +396,11 @@ class _LinkFaults:
         verdict = self._engine.links.verdicts.get((pair, path))
         return verdict is not None and verdict.state == Condition.BLOCKED
 
-    def _fault(self, kind: FaultKind, severity: Severity, wording: text.FaultText, group: Group) -> _FaultDraft:
+    def _fault(
+        self, kind: FaultKind, problems: Sequence[FleetProblem], wording: text.FaultText, group: Group
+    ) -> _FaultDraft:
         nodes = _members(self._engine, group.scope, group.targets)
-        return _FaultDraft(kind, severity, wording, group.scope, group.targets, nodes, pairs=len(group.pairs))
+        return _FaultDraft(kind, problems, wording, group.scope, group.targets, nodes, pairs=len(group.pairs))
 
     def _link_fault(self, group: Group, path: str, state: str) -> _FaultDraft:
         engine, first = self._engine, group.pairs[0]
@@ -399,8 +424,8 @@ class _LinkFaults:
             wording = text.unreported(group.targets, len(group.pairs))
         elif not path and all(map(self._uses_blocked_path, group.pairs)):
             wording = text.only_blocked_path(group.scope, group.targets, wording.advice)
-        lost = not path or traffic.stuck or (traffic.moving and state != Condition.DOWN)
-        fault = self._fault("link", Severity.CRITICAL if lost or traffic.lost else Severity.WARNING, wording, group)
+        fault = self._fault("link", self._problems_of(group, path or None), wording, group)
+        lost = any(each.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST) for each in fault.problems)
         return fault._replace(
             started_at=started_at,
             path=path,
@@ -420,11 +445,13 @@ class _LinkFaults:
         """Count how many of `pairs` have left the failing `path`, are moving, or are stuck on it."""
         engine = self._engine
         intents = {pair: engine.failover.intent(engine.fleet, pair) for pair in pairs}
-        unmoved = {pair for pair, intent in intents.items() if intent.path == path or pair in self._lost}
-        holds = [
-            decision for pair in sorted(unmoved - self._lost) if (decision := engine.failover.waiting(pair)) is not None
-        ]
-        stuck = len(holds) + len(unmoved & self._lost)
+        problems = {pair: problem for pair in pairs if (problem := self._problems[pair].get(path)) is not None}
+        unmoved = {pair for pair, problem in problems.items() if problem.in_use} | self._lost.intersection(pairs)
+        waiting = {pair: engine.failover.waiting(pair) for pair in sorted(unmoved - self._lost)}
+        holds = list(filter(None, waiting.values()))
+        stuck = sum(
+            pair in self._lost or bool(waiting[pair]) or problems[pair].traffic is PairTraffic.LOST for pair in unmoved
+        )
         moved = {pair: intent for pair, intent in intents.items() if pair not in unmoved and intent.origin != "default"}
         failback: Literal["auto", "operator", "resume"] = "auto"
         if all(intent.origin == "operator" for intent in moved.values()):
@@ -437,6 +464,7 @@ class _LinkFaults:
             stuck=stuck,
             blocker=advice_text.blocked(holds[0]) if holds else "",
             failback=failback,
+            flows=all(problem.traffic is PairTraffic.FLOWS for problem in problems.values()),
             needs_approval=0 < stuck == sum(hold.kind == "recommend" for hold in holds),
             paused=0 < stuck == sum(hold.guard is GuardName.PAUSE for hold in holds),
             lost=[
@@ -445,7 +473,7 @@ class _LinkFaults:
                 for each in lost_in_a_move(engine.fleet, pair)
                 if each.finding.path in ("", intent.path)
             ],
-            unproven=any(unproven_ends(engine.fleet, pair) for pair in moved),
+            unproven=not engine.assessment.traffic_flows or any(unproven_ends(engine.fleet, pair) for pair in moved),
         )
 
     def _is_paused(self, nodes: set[str]) -> bool:
@@ -486,7 +514,7 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
         replaced=tuple(each.node or each.name for each in voters if each.status is VoterStatus.OTHER_MEMBER),
     )
     if verdict.severity in (Severity.OK, Severity.INFO):
-        first = next((each for each in drafts if each.hit_traffic and each.severity in _BAD), None)
+        first = next((each for each in drafts if each.hit_traffic and each.severity in ALERTING), None)
         if (
             first is None
             or first.started_at is None
@@ -500,12 +528,13 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
         return [each._replace(wording=wording, etcd=outcome) if each is first else each for each in drafts]
 
     def explains(fault: _FaultDraft) -> bool:
-        if isinstance(verdict.facts, QuorumFacts) and verdict.facts.finding_leads:
+        if isinstance(verdict.facts, QuorumFacts) and (verdict.facts.finding_leads or verdict.facts.impact):
             return False
         if missing:
             return fault.kind == "liveness" and gone_nodes(engine) >= set(missing) <= set(fault.nodes)
         return verdict.state == "lost" and any(set(pair) <= set(working) for pair in fault.cut_pairs)
 
+    problems = list(engine.assessment.of_kind("quorum"))
     cause = next(filter(explains, drafts), None)
     if cause is None or not (outcome := text.etcd_outcome(etcd)):
         silent = tuple(
@@ -515,11 +544,11 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
         )
         started_at = engine.incidents.tracker.started_at(verdict)
         return [
-            _FaultDraft("quorum", verdict.severity, text.quorum(verdict, etcd), "fleet", (), silent, started_at),
+            _FaultDraft("quorum", problems, text.quorum(verdict, etcd), "fleet", (), silent, started_at),
             *drafts,
         ]
     wording = cause.wording._replace(advice=f"{cause.wording.advice} {text.etcd_advice(etcd)}".rstrip())
-    joined = cause._replace(severity=_worst((cause.severity, verdict.severity)), wording=wording, etcd=outcome)
+    joined = cause._replace(problems=[*cause.problems, *problems], wording=wording, etcd=outcome)
     return [joined, *(each for each in drafts if each is not cause)]
 
 
@@ -539,42 +568,22 @@ def _election_would_show(engine: Engine, started_at: float, now: float) -> bool:
 def _with_incidents(
     engine: Engine, drafts: list[_FaultDraft], incidents: Sequence[IncidentBrief], now: float
 ) -> list[_FaultDraft]:
-    """Attach each open incident to the fault that describes the same problem.
-
-    Some incidents, such as a lossy link, match no fault. Add a new fault for each of these incidents.
-    """
-    drafts = list(drafts)
-    for brief in [each for each in incidents if each.troubles][:_MAX_INCIDENTS]:
+    """Add a line for each open incident that no line shows yet, such as a lossy link or a fault on a silent node."""
+    shown = {number for draft in drafts if draft.kind != "approval" for number in _incidents(engine, draft)}
+    missing = (each for each in incidents if each.troubles and each.id not in shown)
+    for brief in [each for each in missing if each.cause.state != "needs-approval"][:_MAX_INCIDENTS]:
         cause = brief.cause
         scope: FaultScope = "fleet" if cause.scope == "apart" else cause.scope
         targets = (cause.target,) if scope != "fleet" else ()
         nodes = _members(engine, scope, targets)
-        same = [index for index, each in enumerate(drafts) if _matches_incident(each, brief)]
-        exact = [index for index in same if {*targets, *nodes} & {*drafts[index].targets, *drafts[index].nodes}]
-        for index in exact or same:
-            drafts[index] = drafts[index]._replace(incident=drafts[index].incident or brief.id)
-        if not same:
-            pairs = [pair for pair in engine.fleet.pairs() if "--".join(pair) in targets or {*pair} & {*nodes}]
-            wording = text.incident(brief, pairs, engine.fleet.nodes)
-            if cause.kind == "link" and brief.did:
-                # The incident's text already says that the traffic moved.
-                drafts = [each for each in drafts if (each.kind, each.targets) != ("move", targets)]
-            draft = _FaultDraft("incident", brief.severity, wording, scope, targets, nodes, now - brief.age_s)
-            drafts.append(draft._replace(path=cause.path if cause.kind == "link" else "", incident=brief.id))
+        pairs = [pair for pair in engine.fleet.pairs() if "--".join(pair) in targets or {*pair} & {*nodes}]
+        if cause.kind == "link" and brief.did:
+            # The incident's text already says that the traffic moved.
+            drafts = [each for each in drafts if each.problems or (each.kind, each.targets) != ("move", targets)]
+        wording = text.incident(brief, pairs, engine.fleet.nodes)
+        started_at = now - brief.age_s
+        drafts = [
+            *drafts,
+            _FaultDraft("incident", (), wording, scope, targets, nodes, started_at, cause.path, incident=brief),
+        ]
     return drafts
-
-
-def _matches_incident(fault: _FaultDraft, brief: IncidentBrief) -> bool:
-    cause = brief.cause
-    match cause.kind:
-        case "link" if cause.state in (*UNUSABLE, Condition.UNPROVEN, Condition.RIDING_BACKUP, Condition.UP):
-            return fault.kind in ("link", "liveness", "move")
-        case "link":
-            return fault.kind == "link" and cause.target in fault.targets
-        case "stuck":
-            return cause.state != "unfit" and bool(fault.cut_pairs)
-        case "quorum":
-            return fault.kind == "quorum" or bool(fault.etcd)
-        case "machine" if cause.scope == "fleet":
-            return fault.kind == "certificate" and bool(cause.target)
-    return fault.kind == cause.kind or (cause.kind == "liveness" and fault.kind == "link")

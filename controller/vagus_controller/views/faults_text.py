@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
+from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -13,7 +14,6 @@ from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Loc
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.core.incidents import advice_text
 from vagus_controller.models import phrases
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import FaultScope, IncidentBrief
@@ -43,7 +43,7 @@ class TrafficSummary(NamedTuple):
     moved pairs will return to the primary path: automatically ("auto"), by an operator's command ("operator"), or when
     a pause ends ("resume"). `needs_approval` is true if all stuck pairs only wait for an operator's approval, and
     `paused` is true if they only wait for a pause to end. `lost` is the forwarded traffic that the moves have cut, and
-    `unproven` is true if they may have cut other traffic.
+    `unproven` is true if other traffic may be lost. `flows` is true if the pairs' traffic is known to arrive.
     """
 
     moved: Mapping[str, int]
@@ -55,6 +55,7 @@ class TrafficSummary(NamedTuple):
     paused: bool
     lost: Sequence[UnprotectedAt] = ()
     unproven: bool = False
+    flows: bool = False
 
 
 class EtcdSummary(NamedTuple):
@@ -248,7 +249,7 @@ def link(
     if state not in _LINK:
         return FaultText(cause, check, label=f"Check {phrases.path_label(path)}")
     exposed = "this pair has" if pairs == 1 else f"{pairs} pairs have"
-    outcome = f"traffic still flows, but {exposed} no path to fail over to"
+    outcome = f"{'traffic still flows, but ' * traffic.flows}{exposed} no path to fail over to"
     return FaultText(
         cause,
         check,
@@ -344,9 +345,8 @@ def machine(verdicts: Sequence[Verdict]) -> FaultText:
     return FaultText(f"{label} on {nodes}", f"On {first.subject}, {first.reason}.", label=label)
 
 
-def drift(nodes: Sequence[str], first: str) -> FaultText:
-    advice = f"Check the routes of {nodes[0]}: {first}."
-    return FaultText(f"Routes were changed on {join_names(nodes)}", advice, label="Route drift")
+def drift(nodes: Sequence[str], first: Verdict) -> FaultText:
+    return FaultText(f"Routes were changed on {join_names(nodes)}", first.facts.remedy, label="Route drift")
 
 
 def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]) -> FaultText:
@@ -436,4 +436,4 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
     cause = STATES.get(verdict.state, "etcd needs attention")
     detail = {"unknown": "", "healthy": absent or facts.brief}.get(verdict.state, absent)
-    return FaultText(f"{cause}: {detail}" if detail else cause, advice, label=label)
+    return FaultText(f"{cause}: {detail}" if detail else cause, advice, label=label, detail=facts.impact)

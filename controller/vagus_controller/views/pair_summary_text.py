@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.detect.link.status import Condition, LinkStatus
 from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, FailbackBlocker, Intent
 from vagus_controller.core.failover.guards import Guard, GuardName
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.incidents import advice_text
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.views import SummaryView

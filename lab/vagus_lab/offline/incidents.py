@@ -7,6 +7,10 @@ from functools import cache
 from itertools import combinations
 
 from vagus_controller.config import FailoverConfig
+from vagus_controller.core.assessment.conditions import Conditions
+from vagus_controller.core.assessment.problem import classify_verdict
+from vagus_controller.core.assessment.rating import Assessor
+from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
@@ -17,7 +21,6 @@ from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.scopes import classify_verdict
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
@@ -111,12 +114,14 @@ class IncidentHarness:
         self.run(20.0)
 
     def new_incident_tracker(self) -> Incidents:
+        self.assessor = Assessor(self.fleet, self.failover)
+        self.conditions = Conditions(self.fleet, self.failover, KubernetesDetector())
         return Incidents(
             self.fleet,
             self.failover,
             lambda: self.quorum.members(self.fleet),
             self.new_id,
-            lambda: self.unfit,
+            self.assessor,
             self.quorum.missing,
         )
 
@@ -156,7 +161,9 @@ class IncidentHarness:
                 silent = peer in self.down or peer in self.stopped or (pair, path) in self.dead
                 state = "down" if silent else self.link_states.get((pair, path), "up")
                 since_s = self.unknown_for_s if state == "unknown" else 0.0
-                links.append(_link(peer, path, state, reason="no answer" if silent else "", since_s=since_s))
+                pinged = peer in self.stopped and peer not in self.down and (pair, path) not in self.dead
+                reason = "no answer" if silent else ""
+                links.append(_link(peer, path, state, reason=reason, since_s=since_s, pinged_s=2.0 if pinged else None))
         return tuple(links)
 
     def _send_reports(self) -> None:
@@ -221,10 +228,16 @@ class IncidentHarness:
         for verdict in verdicts:
             self.verdicts[verdict.kind, verdict.subject] = verdict
         self.decide()
-        self.incidents.on_verdicts([self.transform_verdict(verdict) for verdict in verdicts])
+        conditions = self.conditions.evaluate(self.unfit, self.incidents.pop_restored(), self.now)
+        self.feed(*map(self.transform_verdict, verdicts), *conditions)
         changed = self.incidents.tick(self.now, WALL + self.now)
         self.published += changed
         return changed
+
+    def feed(self, *verdicts: Verdict) -> None:
+        """Pass verdicts to the assessment and the incidents, as the engine does."""
+        self.assessor.update(verdicts, self.now)
+        self.incidents.on_verdicts(verdicts)
 
     def transform_verdict(self, verdict: Verdict) -> Verdict:
         """Return the detector's result unchanged. Subclasses can override this to alter it."""

@@ -19,7 +19,8 @@ NOON = 1_899_979_200.0
 
 
 def channel(name: str = "ops", **changes: Any) -> Channel:
-    return Channel(name=name, url="json://127.0.0.1", **changes)
+    """Return a channel that does not wait out blips, for tests of what is sent once a fault is reported."""
+    return Channel(name=name, url="json://127.0.0.1", **{"wait_s": 0.0, **changes})
 
 
 class NotificationHarness:
@@ -100,8 +101,8 @@ class VerdictFeedHarness(NotificationHarness):
     def set_verdict(
         self, kind: Any, subject: str, state: str, severity: Severity = Severity.WARNING, facts: Facts | None = None
     ) -> None:
-        self.incident_harness.incidents.on_verdicts(
-            [Verdict(kind, subject, state, severity, "", (), self.incident_harness.now, facts or Facts())]
+        self.incident_harness.feed(
+            Verdict(kind, subject, state, severity, "", (), self.incident_harness.now, facts or Facts())
         )
 
     def restart(self) -> None:

@@ -66,7 +66,7 @@ export const windows = () => call('GET', '/windows');
 export const addWindow = (window) => call('POST', '/windows', window);
 export const removeWindow = (id) => call('DELETE', `/windows/${id}`);
 export const channels = () => call('GET', '/notifications');
-// `channel`: name, url, severities, kinds, sites, quiet, quiet_severities, repeat_s, recovery.
+// `channel`: name, url, severities, kinds, sites, quiet, quiet_severities, wait_s, repeat_s, recovery.
 export const addChannel = (channel) => call('POST', '/notifications', channel);
 // What is left out stays.
 export const changeChannel = (name, changes) => call('PUT', `/notifications/${encodeURIComponent(name)}`, changes);

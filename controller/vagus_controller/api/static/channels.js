@@ -73,7 +73,7 @@ function check(field, values) {
 }
 
 function open(channel) {
-  const { name, service, repeat, recovery, hasQuiet, critical } = form.elements;
+  const { name, service, repeat, wait, recovery, hasQuiet, critical } = form.elements;
   changed = channel;
   form.reset();
   delete form.dataset.otherHours;
@@ -87,6 +87,9 @@ function open(channel) {
   const every = String(channel?.repeat_s ?? 14400);
   if (![...repeat.options].some((option) => option.value === every)) repeat.append(new Option(`every ${duration(Number(every))}`, every));
   repeat.value = every;
+  const waitS = String(channel?.wait_s ?? 60);
+  if (![...wait.options].some((option) => option.value === waitS)) wait.append(new Option(duration(Number(waitS)), waitS));
+  wait.value = waitS;
   recovery.checked = channel?.recovery ?? true;
   critical.checked = channel?.quiet_severities.includes('critical') ?? true;
   hasQuiet.checked = (channel?.quiet_hours.length ?? 0) > 0;
@@ -126,13 +129,13 @@ form.querySelector('[data-cancel]').addEventListener('click', () => {
 });
 
 function settings() {
-  const { repeat, recovery, hasQuiet, from, to, zone, critical } = form.elements;
+  const { repeat, wait, recovery, hasQuiet, from, to, zone, critical } = form.elements;
   const found = Object.fromEntries(FIELDS.map((field) => [field, checked(field)]));
   const service = chosenService();
   if (service) found.url = serviceUrl(service, place('service-fields'));
   if (!hasQuiet.checked) found.quiet = [];
   else if (!keepsQuiet()) found.quiet = [at(daysOf(days), from.value, to.value, zone.value)];
-  return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: Number(repeat.value), recovery: recovery.checked };
+  return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: Number(repeat.value), wait_s: Number(wait.value), recovery: recovery.checked };
 }
 
 form.addEventListener('submit', async (event) => {

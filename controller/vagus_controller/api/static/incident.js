@@ -77,6 +77,7 @@ function standingBody(fleet) {
     whatToDo(open ? advice(faults) : ''),
     open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, withCode(closed(`vagus cannot tell ${doubt}`)))),
+    ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, reason)),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
     h('p.muted', { 'data-key': 'times' }, 'The incident was opened at ', when(incident.at), incident.ended_at ? [', and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),

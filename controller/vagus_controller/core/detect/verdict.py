@@ -14,9 +14,24 @@ from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Relay
 
-# The kind "stuck" is for a pair that needs to fail over but cannot, or whose last drill (failover rehearsal) failed.
-# The failover policy creates "stuck" verdicts; no detector does.
-VerdictKind = Literal["liveness", "controller", "link", "quorum", "load", "machine", "store", "stuck", "certificate"]
+# `assessment/conditions.py` creates "stuck" and the kinds after it. "stuck" is for a pair that has a problem with a
+# move, such as a failover that is blocked or a failed drill.
+VerdictKind = Literal[
+    "liveness",
+    "controller",
+    "link",
+    "quorum",
+    "load",
+    "machine",
+    "store",
+    "certificate",
+    "stuck",
+    "pods",
+    "kubelet",
+    "cluster",
+    "drift",
+    "access",
+]
 # After this many seconds, the severity "unknown" is raised to "warning". By default, "unknown" sends no notification,
 # so nobody would notice a state that stays unknown.
 UNKNOWN_S: Final = 60.0

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from enum import StrEnum
 
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Access, AccessState
 
 
@@ -18,6 +19,11 @@ class AccessProblem(StrEnum):
     NOT_ENFORCED = "not-enforced"
     UNKNOWN_RULES = "unknown-rules"
     UNMANAGED = "unmanaged"
+
+    @property
+    def severity(self) -> Severity:
+        # vagus cannot see whether the operator has closed the ports in another network's own rules.
+        return Severity.INFO if self is AccessProblem.UNMANAGED else Severity.WARNING
 
 
 def find_problems(nodes: Iterable[NodeState]) -> dict[AccessProblem, dict[str, Access]]:

@@ -39,6 +39,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
+from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -46,15 +47,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import partitions
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import IncidentEvent
-from vagus_controller.core.incidents.scopes import (
-    Because,
-    IncidentCause,
-    Key,
-    Scopes,
-    Trouble,
-    own_cause,
-    parse_link,
-)
+from vagus_controller.core.incidents.scopes import KIND_ORDER, Because, IncidentCause, Scopes, Trouble, own_cause
 from vagus_controller.models.phrases import join_limited
 
 # For this many seconds after an etcd quorum problem begins, a newly detected problem may still be taken as its cause.
@@ -64,7 +57,6 @@ _QUORUM_SETTLE_S: Final = 30.0
 _BEFORE_LAST_REPORT_S: Final = 60.0
 # A problem that began up to this many seconds before an etcd quorum problem may have caused the quorum problem.
 _QUORUM_AFTER_S: Final = 300.0
-_ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum")
 # If the links of several pairs fail within `_PARTITION_WINDOW_S` seconds, the controller checks whether the network has
 # split into groups (a partition). The controller skips this check if more than `_MAX_PARTITION_LINKS` links have
 # failed. Such a large outage will soon be recognised as site-wide or fleet-wide.
@@ -154,7 +146,7 @@ class Correlation:
     # --- assigning troubles to incidents -----------------------------------------------------------------------------
 
     def assign(self, new_troubles: list[Trouble], now: float, at: float, *, released: bool = False) -> None:
-        new_troubles.sort(key=lambda trouble: _ORDER.index(trouble.key[0]))
+        new_troubles.sort(key=lambda trouble: KIND_ORDER.index(trouble.key[0]))
         unplaced = {trouble.key: trouble for trouble in new_troubles}
         for trouble in new_troubles:
             kind, subject = trouble.key
@@ -223,7 +215,11 @@ class Correlation:
             # node is down or its agent has stopped. Bad links cannot explain that, so look for a new cause.
             source = self._incident_by_key[trouble.key]
             self.release(source, [trouble], now, at)
-            if id(source) in self.live and source.cause[:3] == ("link", "node", trouble.key[1]):
+            if (
+                id(source) in self.live
+                and source.cause[:3] == ("link", "node", trouble.key[1])
+                and trouble.state != "offline"
+            ):
                 self._merge(source, self._incident_by_key[trouble.key], at, whole=True)
         elif trouble.state == "overloaded":
             busy = next((key for key, because in self._possible_causes(trouble) if because == "busy node"), None)
@@ -321,6 +317,9 @@ class Correlation:
         `unplaced` holds the problems that began at the same time and have no incident yet.
         """
         kind, subject = trouble.key
+        # A pair that cannot fail over stays with its links.
+        if kind != "stuck" and (direct := trouble.rated.cause) and (self.active_trouble(direct) or direct in unplaced):
+            yield direct, "silent node" if direct[0] == "liveness" else "bad path"
         if kind == "quorum":
             yield from self._quorum_causes(trouble)
         elif kind == "link":
@@ -351,7 +350,8 @@ class Correlation:
     def _silent_nodes(self, nodes: Iterable[str], unplaced: Collection[Key]) -> Iterator[tuple[Key, Because]]:
         for node in nodes:
             key = ("liveness", node)
-            if self.active_trouble(key) is not None or key in unplaced:
+            trouble = self.active_trouble(key)
+            if (trouble is not None and trouble.state != "cloned") or key in unplaced:
                 yield key, "silent node"
 
     def _troubled_links(self, paths: Iterable[str], *pairs: Pair) -> Iterator[tuple[Key, Because]]:
@@ -606,18 +606,21 @@ class Correlation:
         fresh = self.scopes.fresh(IncidentCause("link", "node", node))
         keys += [key for key in fresh if node not in parse_link(key[1])[0]]  # the links that this node relayed
         sources: dict[int, Incident] = {}
+        # A stopped agent explains nothing that the agent itself still reported.
+        is_stopped = trouble.state == "offline"
+        earliest = trouble.started_at - (0.0 if is_stopped else _BEFORE_LAST_REPORT_S)
         for key in keys:
             consequence, source = self.active_trouble(key), self._incident_by_key.get(key)
             if consequence is None or source is None or source is target or source.cause.kind == "liveness":
                 continue
-            if consequence.detected_at >= trouble.started_at - _BEFORE_LAST_REPORT_S:
+            if consequence.detected_at >= earliest:
                 consequence.because = "silent node"
                 self.scopes.mark_explained(consequence)
                 self._move(consequence, target, at)
                 sources[id(source)] = source
         for source in sources.values():
             cause = source.cause
-            whole = cause.scope in ("pair", "node") and node in cause.target.split("--")
+            whole = not is_stopped and cause.scope in ("pair", "node") and node in cause.target.split("--")
             if not whole:
                 self._narrow(source, at)
             self._merge(source, target, at, whole=whole)

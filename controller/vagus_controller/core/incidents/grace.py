@@ -19,20 +19,21 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.core.detect.liveness.detector import INSTALL_S, OFFLINE_S
+from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
+from vagus_controller.core.detect.liveness.detector import INSTALL_S, is_restarting
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
-from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents.scopes import Key, parse_link
+from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity
 
 # Seconds that a new agent gets to connect to the broker, and then again to bring up its links and query etcd.
 ARRIVAL_S: Final = 15.0
 # Seconds that a starting controller gets to connect to its broker, which may be starting too.
 CONNECT_S: Final = 10.0
-_ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
+# Seconds that a node gets to settle its routes, access rules and pods, which change while services start.
+SETTLING_S: Final = 45.0
 
 
 class GracePeriods:
@@ -68,32 +69,28 @@ class GracePeriods:
             if key not in self._reported and self._is_expected(verdict, now):
                 self._held[key] = verdict
                 continue
-            if verdict.severity in _ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
+            if verdict.severity in ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
                 self._reported.add(key)
             else:
                 self._reported.discard(key)
             passed.append(verdict)
         return passed
 
-    def covers(self, pair: Pair, now: float) -> bool:
-        """Return whether the links of `pair` are expected to be down."""
-        return any(self._is_excused(node, now) for node in pair)
-
     def _is_expected(self, verdict: Verdict, now: float) -> bool:
         if verdict.kind == "quorum":
             return self._is_quorum_doubt_expected(verdict, now)
-        if verdict.severity not in _ALERTING:
+        if verdict.severity not in ALERTING:
             return False
         match verdict.kind:
             case "controller":
                 return self._fleet.session_at is None and now - self._started_at < CONNECT_S
-            case "link":
+            case "link" | "stuck" if verdict.state != "unfit":
                 starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
-                return starting or self.covers(parse_link(verdict.subject)[0], now)
+                return starting or any(self._is_excused(node, now) for node in parse_link(verdict.subject)[0])
             case "liveness" if verdict.state in (LivenessState.DOWN, LivenessState.CUT_OFF):
                 state = self._fleet.nodes.get(verdict.subject)
                 return (state is None or state.report_at is None) and self._is_excused(verdict.subject, now)
-        return False
+        return verdict.kind in NODE_CONDITIONS and now - verdict.since < SETTLING_S
 
     def _is_quorum_doubt_expected(self, verdict: Verdict, now: float) -> bool:
         """Return whether the quorum is in doubt only because the agents of some members are excused."""
@@ -128,7 +125,7 @@ class GracePeriods:
         if state is None:
             return False
         if state.stopped_cleanly:
-            return state.presence_at is not None and now - state.presence_at < OFFLINE_S
+            return is_restarting(state, now)
         arrivals = (state.started_at, state.first_seen if node in self._awaited else None)
         return any(at is not None and now - at < ARRIVAL_S for at in arrivals)
 

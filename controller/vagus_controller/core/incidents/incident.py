@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Callable
 from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
+from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.detect.link.status import condition_rank
-from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
-from vagus_controller.core.fleet.unprotected import UnprotectedAt
+from vagus_controller.core.incidents import blips, spikes
 from vagus_controller.core.incidents import incident_text as text
-from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport
-from vagus_controller.core.incidents.scopes import IncidentCause, Key, Trouble, grade, own_cause, parse_link
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, grade, own_cause
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
     IncidentBrief,
@@ -28,6 +27,7 @@ from vagus_controller.models.records import (
     Severity,
     TroubleView,
 )
+from vagus_controller.models.records import worst as most_severe
 
 # The maximum number of entries in a timeline. When a timeline grows too long, the first `_FIRST_STEPS` entries and the
 # newest entries are kept.
@@ -98,6 +98,7 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     recurred: int = 0
     # The packets that the incident's links lost, and that arrived as copies over another path.
     rescued: int = 0
+    not_notified: tuple[str, ...] = ()
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
@@ -135,13 +136,12 @@ class Incident:
         # When the last active trouble ended; None while any trouble is active.
         self.quiet_since: float | None = None
         self.severity = Severity.OK
+        self.critical_at: float | None = None
         # The number of ongoing problems that are part of the root cause. Consequences of the root cause are not
         # counted.
         self.causes = 0
-        # The incident's faulty links that currently carry traffic.
-        self.in_use: set[Key] = set()
-        # The forwarded traffic that is lost because pairs have left the incident's faulty links.
-        self.lost: tuple[UnprotectedAt, ...] = ()
+        # The problems that have moved to other incidents.
+        self.moved_out: set[Key] = set()
         # The incident's pairs whose move needs an operator's approval.
         self.awaiting: set[tuple[str, str]] = set()
         # The last time at which one of the incident's problems had the state that the title names, such as "node down".
@@ -151,6 +151,8 @@ class Incident:
         self.acted = False
         self.joined = False
         self.changed = False
+        # True while the controller has no contact with the fleet, once that has been published.
+        self.suspended = False
         # The cause that the incident had before a larger one replaced it, for example when an outage of one node seemed
         # to spread to a whole site. The old cause is restored if the larger one proves wrong.
         self.former: IncidentCause | None = None
@@ -221,6 +223,7 @@ class Incident:
     def add_trouble(self, trouble: Trouble) -> None:
         self.joined = self.joined or self.troubles.get(trouble.key) is not trouble
         self.troubles[trouble.key] = trouble
+        self.moved_out.discard(trouble.key)
         if trouble.key[0] in ("link", "stuck"):
             self.pairs.add(parse_link(trouble.key[1])[0])
         self.changed = True
@@ -232,6 +235,7 @@ class Incident:
         at its worst (`record.peak`) may include the problem, so the snapshot is cleared.
         """
         del self.troubles[key]
+        self.moved_out.add(key)
         # Exception: if the incident is about a silent node and only a link or pair problem leaves, the snapshot still
         # describes the outage correctly.
         if not belonged and not (self.cause.kind == "liveness" and key[0] in ("link", "stuck")):
@@ -241,13 +245,9 @@ class Incident:
     def _format_time(self, moment: float) -> str:
         return text.time_of_day(self.record.at + moment - self.opened)
 
-    def refresh(self, fleet: Fleet, carries: Callable[[tuple[str, str], str], bool]) -> None:
-        """Update the incident's severity, title and explanation.
-
-        `carries(pair, path)` returns whether the pair's traffic uses that path.
-        """
+    def refresh(self, fleet: Fleet) -> None:
+        """Update the incident's severity, title and explanation."""
         active = self.active_troubles()
-        self.in_use, self.lost = self._in_use(carries), self._lost(carries)
         spike_causes = (
             cause
             for trouble in active
@@ -269,12 +269,7 @@ class Incident:
                 self.record.title, self.record.doubts = text.closing(self._ending()), ()
             return
         self._choose_title_state(active)
-        stopped = self.cause.kind == "liveness" and any(trouble.state == "offline" for trouble in active)
-        self.severity = max(
-            (_severity(trouble, self.in_use, stopped=stopped) for trouble in active), key=SEVERITY_ORDER.index
-        )
-        if self.lost and not stopped:
-            self.severity = Severity.CRITICAL
+        self.severity = most_severe(trouble.rated.severity for trouble in active)
         self.causes = sum(map(self.is_cause, active))
         if self.record.id:
             record = self.record
@@ -313,34 +308,13 @@ class Incident:
             and any(self.cause.path in fleet.paths_of(pair)[:1] for pair in self.pairs)
         ]
 
-    def _in_use(self, carries: Callable[[tuple[str, str], str], bool]) -> set[Key]:
-        return {
-            trouble.key
-            for trouble in self.active_troubles()
-            if trouble.key[0] == "link" and carries(*parse_link(trouble.key[1]))
-        }
-
-    def _lost(self, carries: Callable[[tuple[str, str], str], bool]) -> tuple[UnprotectedAt, ...]:
-        lost: dict[UnprotectedAt, None] = {}
-        for trouble in self.active_troubles():
-            if isinstance(facts := trouble.facts, LinkFacts) and facts.lost_in_a_move:
-                pair, path = parse_link(trouble.key[1])
-                for each in () if carries(pair, path) else facts.lost_in_a_move:
-                    if not each.finding.path or carries(pair, each.finding.path):
-                        lost[each] = None
-        return tuple(lost)
-
-    def review(self, carries: Callable[[tuple[str, str], str], bool], now: float) -> None:
-        """Mark the incident as changed if traffic has moved onto or off its faulty links, or if its title is outdated.
-
-        The detectors report neither of these changes, so the incident must check for them itself.
-        """
+    def review(self, now: float) -> None:
+        """Mark the incident as changed if its title names a state that has long been gone."""
         states = {trouble.state for trouble in self.active_troubles() if self.is_cause(trouble)}
         if not states or self.record.called in states:
             self.title_state_seen_at = now
         elif now - self.title_state_seen_at >= _RENAME_S:
             self.record.called, self.changed = "", True
-        self.changed = self.changed or (self.in_use, self.lost) != (self._in_use(carries), self._lost(carries))
 
     def _choose_title_state(self, active: list[Trouble]) -> None:
         """Choose which state, such as "node down", appears in the incident's title.
@@ -543,15 +517,13 @@ class Incident:
             causes_total=sum(map(self.is_cause, self.troubles.values())),
             quorum_lost=record.state == "open" and self.lost_quorum() is not None,
             rescued=record.rescued,
+            not_notified=record.not_notified,
             timeline=tuple(record.timeline),
             notes=tuple(record.notes),
         )
 
-    def report(self, now: float) -> IncidentReport:
+    def report(self, now: float, episodes: blips.Episodes, *, traffic_flows: bool) -> IncidentReport:
         active = self.active_troubles()
-        # Link problems of a silent node are too obvious to list in a notification (`implied`). A node that is only cut
-        # off from the controller still answers probes, so its link problems are listed.
-        silent = {trouble.key[1] for trouble in active if trouble.key[0] == "liveness" and trouble.state != "cut off"}
         faults = {
             ":".join(trouble.key): IncidentFault(
                 *trouble.key,
@@ -559,8 +531,13 @@ class Incident:
                 grade=_reported_grade(trouble),
                 lingers=trouble.lingers,
                 is_cause=self.is_cause(trouble),
-                in_use=trouble.key in self.in_use,
-                implied=bool(silent) and not silent.isdisjoint(trouble.nodes),
+                in_use=trouble.rated.in_use,
+                implied=trouble.rated.implied or (trouble.because == "silent node" and not trouble.measured),
+                severity=trouble.rated.severity,
+                traffic=trouble.rated.traffic,
+                measured=trouble.measured,
+                rated_at=trouble.rated_at,
+                can_be_blip=blips.can_be_blip(trouble.rated),
                 began=trouble.started_at,
                 facts=trouble.facts,
             )
@@ -572,7 +549,13 @@ class Incident:
             harmless=self.is_harmless,
             moved=bool(self.moved),
             ending="" if active else self._ending(),
-            lost=self.lost,
+            lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
+            traffic_flows=traffic_flows,
+            critical_at=self.critical_at,
+            recovered=not any(trouble.ending and self.is_cause(trouble) for trouble in self.troubles.values()),
+            moved_out=tuple(sorted(map(":".join, self.moved_out))),
+            can_be_blip=all(blips.can_be_blip(trouble.rated) for trouble in self.troubles.values()),
+            episodes={":".join(key): lengths for key in self.troubles if (lengths := episodes.lengths(key, now))},
             awaiting=tuple(sorted(map("--".join, self.awaiting))),
             as_of=now,
         )
@@ -600,7 +583,7 @@ class Incident:
             kind=trouble.key[0],
             subject=trouble.key[1],
             state=trouble.state,
-            severity=trouble.severity,
+            severity=trouble.rated.severity,
             reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
             since_s=max(now - trouble.started_at, 0.0),
             over=trouble.ended_at is not None,
@@ -628,19 +611,3 @@ def _reported_grade(trouble: Trouble) -> str:
         # Operators are then notified of the new title, even if the state and the severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
-
-
-def _severity(trouble: Trouble, in_use: set[Key], *, stopped: bool) -> Severity:
-    """Return the severity that a trouble contributes to its incident.
-
-    A bad link, or a pair that cannot fail over, is critical only while traffic is being lost. A dead path that carries
-    no traffic needs fixing, but should not page anyone.
-
-    `stopped` is true if the incident is about an agent that was stopped. The node then answers no probes, but its paths
-    still carry traffic.
-    """
-    kind = trouble.key[0]
-    if trouble.severity is not Severity.CRITICAL or kind not in ("link", "stuck"):
-        return trouble.severity
-    lost = not stopped and (kind == "stuck" or trouble.key in in_use)
-    return Severity.CRITICAL if lost else Severity.WARNING

@@ -10,20 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from typing import Final
 
-from vagus_controller.core.detect.link.status import DEAD, Condition, condition_rank
+from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
+from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
     MIN_SCOPE_SHARE,
     IncidentCause,
-    Key,
     Trouble,
     grade,
     own_cause,
-    parse_link,
 )
 from vagus_controller.models.phrases import (
     count,
@@ -38,7 +38,18 @@ from vagus_controller.models.phrases import (
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Relay
 
-_ORDER: Final = ("controller", "store", "certificate", "liveness", "machine", "link", "quorum", "load", "stuck")
+_ORDER: Final = (
+    "controller",
+    "store",
+    "certificate",
+    "liveness",
+    "machine",
+    "link",
+    "quorum",
+    "load",
+    "stuck",
+    *NODE_CONDITIONS,
+)
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
 _PROBLEMS: Final = {"link": "the network problem", "load": "the load spike", "quorum": "etcd's problem"}
 _MAX_NAMED: Final = 3
@@ -83,6 +94,20 @@ _NODES_PHRASES: Final = {
     "duplicate": "are each reported by two agents",
     "cloned": "share a machine ID",
 }
+_PAIR_PHRASES: Final = {
+    "stuck": "traffic between {} cannot fail over",
+    "unfit": "the backup between {} failed its drill",
+    "needs-approval": "a move of the traffic between {} needs approval",
+    "forwarding-cut": "forwarded traffic between {} is cut off on the backup",
+}
+_FLEET_RECOVERIES: Final = {
+    "": "the controller saves its history again",
+    "certificates": "certificates are valid",
+    "pod network": "the pod network works again",
+    "kubernetes": "the routes and addresses of Kubernetes are correct again",
+    "routes": "the routes are correct again",
+    "access rules": "the backup follows the tailnet's access rules",
+}
 
 
 def title(
@@ -113,10 +138,13 @@ def title(
         worst = max(active, key=lambda trouble: SEVERITY_ORDER.index(trouble.severity))
         more = f" (and {count(len(active) - 1, 'more problem')})" if len(active) > 1 else ""
         clauses[0] += f", but {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
-    stuck = sum(trouble.key[0] == "stuck" and trouble.state == "stuck" for trouble in active)
-    # Do not add "cannot fail over" where that is obvious: a node is dead, or every path of the pair is down.
-    if stuck and cause.kind not in ("stuck", "liveness") and (cause.scope, cause.path) != ("pair", ""):
-        clauses.append(_stuck_pairs(stuck, cut_off=cause.kind == "link" and state in DEAD))
+    lost = {parse_link(trouble.key[1])[0] for trouble in active if trouble.is_cut_off}
+    stuck = sum(
+        trouble.state == "stuck" and trouble.rated.is_outage and not trouble.rated.implied for trouble in active
+    )
+    # Do not add that a pair is cut off where that is obvious, because every path of the pair is down.
+    if (lost or stuck) and (cause.scope, cause.path) != ("pair", ""):
+        clauses.append(_stuck_pairs(len(lost) or stuck, cut_off=bool(lost)))
     cut_off = [trouble.key[1] for trouble in active if trouble.state == "cut off"]
     if cut_off and cause.kind != "liveness":
         clauses.append(f"{join_limited(cut_off)} {_be(cut_off)} not reporting")
@@ -166,6 +194,8 @@ def _describe_active(
         if len(paths) == 1 and len(same) < total:
             cause = cause._replace(path=paths.pop())
             total = sum(parse_link(trouble.key[1])[1] == cause.path for trouble in causes)
+    if cause.kind == "machine":
+        return describe_cause(cause, state, len(same), same[0])
     text = describe_cause(cause, state, peak_count, same[0])
     if len(same) < MIN_SCOPE_SHARE * total:
         remaining = [_subject(trouble.key, cause) for trouble in same]
@@ -182,7 +212,7 @@ def recovered(cause: IncidentCause) -> str:
     place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
-            return f"{_location(cause)} has recovered"
+            return f"{location(cause)} has recovered"
         case "liveness":
             return f"{place} is back"
         case "load":
@@ -190,7 +220,7 @@ def recovered(cause: IncidentCause) -> str:
         case "machine" if cause.scope == "node":
             return f"{place} has recovered"
         case "machine":
-            return "certificates are valid" if cause == CERTIFICATES else "the controller saves its history again"
+            return _FLEET_RECOVERIES.get(cause.target, "the problem is gone")
         case "stuck":
             return f"traffic between {' and '.join(cause.target.split('--'))} has a working path again"
         case "controller":
@@ -201,7 +231,14 @@ def recovered(cause: IncidentCause) -> str:
 
 def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     """Say how an incident's cause ended. `causes` holds the problems that make up the cause."""
-    removed = [trouble for trouble in causes if trouble.removed]
+    if any(trouble.ending is Ending.THRESHOLD_CHANGED for trouble in causes):
+        return f"a threshold for {_link(cause.subject) or 'the fleet'} was changed"
+    if {trouble.state for trouble in causes} == {"needs-approval"}:
+        return f"no move of {_pair(cause.target)} is waiting for approval"
+    removed = [trouble for trouble in causes if trouble.ending is Ending.UNCONFIGURED]
+    if cause.kind == "link" and len(paths := {parse_link(trouble.key[1])[1] for trouble in causes}) == 1:
+        # The links of the other path may still be down, in another incident.
+        cause = cause._replace(path=paths.pop())
     if not removed:
         return recovered(cause)
     names = [_link(trouble.key[1]) for trouble in removed]
@@ -213,7 +250,7 @@ def closing(ended: str) -> str:
     return f"{ended}, so this incident will close soon"
 
 
-def _location(cause: IncidentCause) -> str:
+def location(cause: IncidentCause) -> str:
     path = path_name(cause.path) if cause.path else "every path"
     if cause.scope == "pair":
         return f"{path} between {' and '.join(cause.target.split('--'))}"
@@ -250,9 +287,14 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if cause.kind == "link":
         lockouts = lockouts_of(first.facts) if first is not None else ()
         because = f", because {what_happened(lockouts[0])}" if lockouts else ""
-        return f"{_location(cause)} {link_problem(state)}{' across the fleet' * (cause.scope == 'fleet')}{because}"
+        return f"{location(cause)} {link_problem(state)}{' across the fleet' * (cause.scope == 'fleet')}{because}"
     if cause == CERTIFICATES:
         return (first.facts.brief if first is not None else "") or f"a certificate is {state}"
+    if first is not None and first.key[0] in NODE_CONDITIONS and first.facts.brief:
+        is_shared = cause.scope == "fleet" and total > 1
+        return first.facts.brief + f" (likewise {count(total - 1, 'more node')})" * is_shared
+    if (cause.kind, cause.scope) == ("machine", "fleet") and cause.target:
+        return f"{cause.target}: {state.replace('-', ' ')}"
     if cause.kind == "liveness":
         if cause.scope == "node":
             return f"{cause.target} {_NODE_PHRASES.get(state, 'is away')}"
@@ -261,16 +303,14 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if cause.kind == "load":
         if cause.scope == "node":
             return f"load spike on {cause.target}"
-        location = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
-        return f"load spikes {location}" + (f", on {count(total, 'node')}" if total else "")
+        place = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
+        return f"load spikes {place}" + (f", on {count(total, 'node')}" if total else "")
     if cause.kind == "machine" and cause.scope == "fleet":
         return f"{f'controller {first.key[1]}' if first else 'the controller'} cannot save its history"
     if cause.kind == "machine":
         return f"{state.replace('-', ' ') or 'hardware problem'} on {cause.target}"
-    if cause.kind == "stuck" and state == "unfit":
-        return f"the backup between {' and '.join(cause.target.split('--'))} failed its drill"
     if cause.kind == "stuck":
-        return f"traffic between {' and '.join(cause.target.split('--'))} cannot fail over"
+        return _PAIR_PHRASES.get(state, _PAIR_PHRASES["stuck"]).format(" and ".join(cause.target.split("--")))
     if cause.kind == "controller":
         alone = first is not None and isinstance(first.facts, ControllerFacts) and not first.facts.has_session
         return f"the controller lost {'its MQTT broker' if alone else 'contact with the fleet'}"
@@ -352,6 +392,9 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble]) -> tuple[str, str
         case "quorum":
             facts = first.facts
             return _quorum(first), facts.unmoved if isinstance(facts, QuorumFacts) and not facts.finding_leads else ""
+    if first.key[0] in NODE_CONDITIONS:
+        reason = first.rated.verdict.reason
+        return describe_cause(cause, first.state, len(roots), first), "" if reason == first.brief else reason
     return describe_cause(cause, first.state, len(roots), first), "" if cause == CERTIFICATES else first.brief
 
 
@@ -379,7 +422,7 @@ def _consequence(group: list[Trouble]) -> str:
             return f"{join_limited(names)} {phrase if len(names) == 1 else _NODES_PHRASES.get(first.state, phrase)}"
         case "machine":
             return f"{join_limited(names)} reported {first.state.replace('-', ' ')}"
-        case "stuck":
+        case "stuck" if first.state in ("stuck", "unfit"):
             pairs = _pair(names[0]) if len(names) == 1 else count(len(names), "pair")
             if first.state == "unfit":
                 return f"{pairs} failed a drill"

@@ -2,7 +2,7 @@
 
 The detectors judge each node, each link and the etcd quorum. Each judgement is a verdict. A bad verdict starts a
 `Trouble` (`scopes.py`), which is the record of one ongoing problem. Every active problem belongs to exactly one
-incident. `correlation.py` chooses the incident.
+incident. `correlation.py` chooses the incident. The problem's severity and impact come from `core/assessment`.
 
 A cause is often detected later than its consequences. For example, a silent node counts as down after 10 s, but its
 links count as dead 9 s earlier. A new incident therefore stays hidden at first. The incident is "announced" (gets an ID
@@ -28,21 +28,41 @@ consequence gets its own incident.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, cast
 
 import msgspec
 
+from vagus_controller.core.assessment.problem import (
+    ALERTING,
+    NODE_CONDITIONS,
+    SELF_REPORTED,
+    Key,
+    classify_verdict,
+    nodes_of,
+    parse_link,
+)
+from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict, VerdictKind
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import advice_text, spikes, timeline_text
+from vagus_controller.core.incidents import blips, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentRecord, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
-from vagus_controller.core.incidents.scopes import IncidentCause, Key, Trouble, classify_verdict, parse_link
-from vagus_controller.models.records import SEVERITY_ORDER, IncidentBrief, IncidentView, LedgerEntry, Refused, Severity
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
+from vagus_controller.models.records import (
+    SEVERITY_ORDER,
+    IncidentBrief,
+    IncidentView,
+    LedgerEntry,
+    Refused,
+    Severity,
+    rank,
+)
 from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
 
@@ -90,7 +110,6 @@ _RECOUNT_S: Final = 15.0
 _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
-_ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
 # After a restart, the controller needs several minutes of measurements to detect these problem states again.
 _SLOW_TO_DETECT: Final = (
     "churning",
@@ -111,6 +130,8 @@ class _SavedTrouble(msgspec.Struct, array_like=True):
     age_s: float
     over_s: float | None
     problems: tuple[str, ...] = ()
+    limits: dict[str, float] | None = None
+    rated_as: Severity | None = None
 
 
 class _SavedIncident(msgspec.Struct):
@@ -129,9 +150,7 @@ class Incidents:
     """Opens, updates and closes incidents as the detectors' verdicts arrive.
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
-    `missing()` returns the etcd nodes that are outside the quorum. `unfit()` returns the pairs whose backup path failed
-    its last drill (a rehearsed failover), with the reason for each failure. `excused(pair, now)` returns whether the
-    pair's links are expected to be down (see `grace.py`).
+    `missing()` returns the etcd nodes that are outside the quorum.
     """
 
     def __init__(
@@ -140,9 +159,9 @@ class Incidents:
         failover: FailoverPolicy,
         members: Callable[[], frozenset[str]],
         new_id: Callable[[int], int],
-        unfit: Callable[[], Mapping[Pair, str]],
+        assessor: Assessor,
         missing: Callable[[], frozenset[str]] = frozenset,
-        excused: Callable[[Pair, float], bool] = lambda _pair, _now: False,
+        thresholds: Thresholds = NO_THRESHOLDS,
     ) -> None:
         self._fleet = fleet
         self._failover = failover
@@ -153,18 +172,19 @@ class Incidents:
         # ID → ended incident, oldest first
         self._ended: dict[int, Incident] = {}
         self._pending: dict[Key, Verdict] = {}
-        # Some detectors measure over minutes. After a restart, they report "good" until they have enough data. Such a
-        # result must not end a problem that was restored from disk. `_unconfirmed` holds these restored problems, and
-        # `_deferred` holds their early "good" results. The results are applied `_CHURN_S` seconds after `_restored_at`.
-        self._unconfirmed: set[Key] = set()
+        # Some detectors measure over minutes. After a restart or a gap in the reports, they say "good" until they have
+        # enough data. `_unconfirmed` holds the time before which such a result does not end a problem, and `_deferred`
+        # holds the results until then.
+        self._unconfirmed: dict[Key, float] = {}
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
         self._late: set[str] = set()
-        self._unfit = unfit
-        self._excused = excused
-        # pair name → "stuck" (cannot fail over) or "unfit" (failed its last drill)
-        self._stuck: dict[str, str] = {}
+        self._assessor = assessor
+        self._thresholds = thresholds
+        self._episodes = blips.Episodes()
+        self._traffic_flows = False
+        self._restored: list[Verdict] = []
         self._no_contact = True
         self._topology = 0
         self._review_at = -math.inf
@@ -193,9 +213,9 @@ class Incidents:
         `at` is the Unix time, used only for display.
         """
         new_troubles: list[Trouble] = []
-        if self._deferred and now - self._restored_at >= _CHURN_S:
-            self._pending = self._deferred | self._pending
-            self._deferred = {}
+        self._unconfirmed = {key: until for key, until in self._unconfirmed.items() if now < until}
+        for key in [key for key in self._deferred if key not in self._unconfirmed]:
+            self._pending.setdefault(key, self._deferred.pop(key))
         observer = self._pending.pop(("controller", self._fleet.config.name), None)
         if observer is not None:
             self._no_contact = observer.state != "connected"
@@ -207,12 +227,14 @@ class Incidents:
             self._apply_verdict(self._pending.pop(next(iter(self._pending))), new_troubles, now, at)
         if not self._no_contact:
             self._correlation.scopes.expire(now)
-            self._check_stuck_pairs(new_troubles, now, at)
             if self._topology != self._fleet.topology:
                 self._topology = self._fleet.topology
                 self._end_removed_links(now, at)
+        self._apply_assessment(now)
         # Skip problems of links that have since been removed from the configuration.
-        self._correlation.assign([trouble for trouble in new_troubles if not self._is_removed(trouble.key)], now, at)
+        self._correlation.assign(
+            [trouble for trouble in new_troubles if not is_removed(self._fleet, trouble.key)], now, at
+        )
         if not (self._no_contact or self._pending):
             self._review(now, at)
         self._close_merged(now, at)
@@ -223,7 +245,45 @@ class Incidents:
         self._publish_recounted(now)
         self._prune_ended(now)
         changed, self._changed = self._changed, {}
-        return [incident.report(now) for incident in changed.values()]
+        return [self._report(incident, now) for incident in changed.values()]
+
+    def _report(self, incident: Incident, now: float) -> IncidentReport:
+        return incident.report(now, self._episodes, traffic_flows=self._traffic_flows)
+
+    def _apply_assessment(self, now: float) -> None:
+        assessment = self._assessor.current
+        flow_changed, self._traffic_flows = self._traffic_flows != assessment.traffic_flows, assessment.traffic_flows
+        for incident in self._correlation.live.values():
+            for trouble in incident.active_troubles():
+                problem, was_outage = assessment.problems.get(trouble.key), trouble.rated.is_outage
+                if problem is not None and not _is_about(problem.verdict, trouble):
+                    problem = None
+                if problem is not None and trouble.measured and was_outage and not problem.is_outage:
+                    self._end_episode(trouble, now)
+                if trouble.rate(problem, now) or (flow_changed and incident.pairs):
+                    incident.changed = True
+                # Lost traffic reopens an incident that an operator has resolved.
+                incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
+                is_unreported = problem is None and ("liveness", trouble.key[1]) in assessment.problems
+                if is_unreported and trouble.state in _SLOW_TO_DETECT:
+                    self._unconfirmed[trouble.key] = now + _CHURN_S
+
+    def _end_episode(self, trouble: Trouble, now: float) -> None:
+        is_dropout = trouble.key[0] in ("liveness", "controller", "pods") or trouble.grade == "down"
+        if is_dropout and trouble.rated.severity in ALERTING and blips.can_be_blip(trouble.rated):
+            self._episodes.add(trouble.key, trouble.rated_at, now)
+
+    def _new_trouble(self, verdict: Verdict, now: float) -> Trouble:
+        trouble = Trouble(verdict, now)
+        trouble.limits = self._limits(trouble)
+        trouble.rate(self._assessor.current.problems.get(trouble.key), now)
+        return trouble
+
+    def _limits(self, trouble: Trouble) -> Limits:
+        """Return the operator's thresholds that may have caused the problem."""
+        if trouble.state == "over-threshold":
+            return self._thresholds.for_pair(*nodes_of(trouble.key))
+        return self._thresholds.for_node(trouble.key[1]) if trouble.key[0] in ("load", "machine") else NO_LIMITS
 
     def _apply_verdict(self, verdict: Verdict, new_troubles: list[Trouble], now: float, at: float) -> None:
         key, health = (verdict.kind, verdict.subject), classify_verdict(verdict)
@@ -239,21 +299,24 @@ class Incidents:
             self._explain_links_again(verdict.subject)
         if health == "unsure":
             return
-        if health == "good" and key in self._unconfirmed and now - self._restored_at < _CHURN_S:
+        if health == "good" and key in self._unconfirmed:
             self._deferred[key] = verdict
             return
         if health == "good":
-            self._end_trouble(key, verdict, now, at)
+            has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
+            self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else verdict, now, at)
         elif incident is None or trouble is None:
-            new_troubles.append(Trouble(verdict, now))
+            new_troubles.append(self._new_trouble(verdict, now))
         elif trouble.ended_at is not None and (
             now - trouble.ended_at > _SAME_TROUBLE_S or self._correlation.has_new_cause(trouble)
         ):
             self._correlation.detach(key)
-            new_troubles.append(Trouble(verdict, now))
+            new_troubles.append(self._new_trouble(verdict, now))
         else:
             if trouble.ended_at is not None and verdict.kind == "controller":
                 trouble.detected_at = now
+            if trouble.ended_at is not None:
+                trouble.rated_at, trouble.measured = now, False
             same = trouble.ended_at is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
             if trouble.verdict is None or _facts_differ(trouble.facts, verdict.facts):
                 incident.changed = True
@@ -264,6 +327,7 @@ class Incidents:
             trouble.verdict, trouble.problems = verdict, verdict.facts.problems
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
+                trouble.limits = self._limits(trouble)
                 # Every loss of quorum reopens the incident, even if an operator resolved an earlier loss.
                 incident.joined = incident.joined or (key[0], verdict.state) == ("quorum", "lost")
                 incident.add_verdict_step(trouble, at)
@@ -283,53 +347,17 @@ class Incidents:
     def _end_trouble(self, key: Key, ending: Verdict | Ending, now: float, at: float) -> None:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
         if trouble is not None and incident is not None:
-            trouble.ended_at, trouble.removed = now, ending is Ending.UNCONFIGURED
+            trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
+            self._end_episode(trouble, now)
             self._correlation.on_ended(trouble, at)
             heading, line = timeline_text.recovery(key[0], ending)
             incident.add_step("verdict", heading, key[1], line, Severity.OK, at)
 
-    def _check_stuck_pairs(self, new_troubles: list[Trouble], now: float, at: float) -> None:
-        """Start or end a problem for each pair that cannot fail over, or that failed its last failover drill.
-
-        No detector reports these two problems, so this method creates the verdicts itself.
-        """
-        stuck = {"--".join(pair): pair for pair in self._failover.stuck()}
-        stuck = {name: pair for name, pair in stuck.items() if name in self._stuck or not self._excused(pair, now)}
-        unfit = {"--".join(pair): failure for pair, failure in self._unfit().items()}
-        for name in sorted(self._stuck.keys() - stuck.keys() - unfit.keys()):
-            self._end_trouble(
-                ("stuck", name), Ending.DRILL_PASSED if self._stuck[name] == "unfit" else Ending.UNSTUCK, now, at
-            )
-            del self._stuck[name]
-        for name in sorted(stuck.keys() | unfit.keys()):
-            state = "stuck" if name in stuck else "unfit"
-            trouble = self._correlation.active_trouble(("stuck", name))
-            if self._stuck.get(name) == state and trouble is not None and trouble.verdict is not None:
-                continue
-            self._stuck[name] = state
-            severity, brief, remedy = Severity.WARNING, unfit.get(name, ""), ""
-            reason = timeline_text.failed_drill(brief)
-            evidence: tuple[str, ...] = ()
-            if name in stuck:
-                waiting = self._failover.waiting(stuck[name])
-                if waiting is None:
-                    continue
-                severity, reason, evidence = Severity.CRITICAL, waiting.reason, waiting.evidence
-                brief, remedy = waiting.brief, advice_text.blocked(waiting)
-            verdict = Verdict("stuck", name, state, severity, reason, evidence, now, Facts(brief=brief, remedy=remedy))
-            self._apply_verdict(verdict, new_troubles, now, at)
-
     def _end_removed_links(self, now: float, at: float) -> None:
         """End the problems of links that have been removed from the configuration."""
         for key in self._correlation.link_keys():
-            if self._is_removed(key):
+            if is_removed(self._fleet, key):
                 self._end_trouble(key, Ending.UNCONFIGURED, now, at)
-
-    def _is_removed(self, key: Key) -> bool:
-        if key[0] not in ("link", "stuck"):
-            return False
-        pair, path = parse_link(key[1])
-        return not self._fleet.has(pair) or (path != "" and path not in self._fleet.paths_of(pair))
 
     # --- announcing and closing incidents ----------------------------------------------------------------------------
 
@@ -347,7 +375,7 @@ class Incidents:
             if id(incident) not in self._correlation.live or (incident.record.id and not due):
                 continue
             if incident.record.id:
-                incident.review(self._carries, now)
+                incident.review(now)
                 incident.changed = incident.changed or incident.awaiting != recommended & incident.pairs
                 self._end_removed_nodes(incident, now, at)
             elif now - incident.opened < SETTLE_S:
@@ -378,14 +406,20 @@ class Incidents:
             return
         for trouble in incident.active_troubles():
             kind, node = trouble.key
-            if trouble.verdict is None and kind in ("liveness", "load", "machine") and node not in self._fleet.nodes:
+            if trouble.verdict is None and kind in ("liveness", *SELF_REPORTED) and node not in self._fleet.nodes:
                 self._end_trouble(trouble.key, Ending.UNCONFIGURED, now, at)
 
     def _advance(self, incident: Incident, now: float, at: float) -> None:
         if self._no_contact and incident.cause.kind != "controller" and incident.lost_quorum() is None:
+            if incident.changed and incident.record.id and not incident.suspended:
+                # Publish that the incident's problems are not measured now, so that none of them is notified.
+                self._changed[incident.record.id], incident.suspended = incident, True
             return
+        incident.suspended = False
+        if incident.severity is Severity.CRITICAL:
+            incident.critical_at = now
         if incident.changed:
-            incident.refresh(self._fleet, self._carries)
+            incident.refresh(self._fleet)
             is_active = bool(incident.active_troubles())
             if is_active:
                 incident.quiet_since = None
@@ -406,7 +440,7 @@ class Incidents:
             incident.reopen()
             incident.since = now
             incident.add_event(IncidentEvent.GREW, at, incident.severity)
-        if record.id and quiet_s is not None and quiet_s >= _hold_s(incident):
+        if record.id and quiet_s is not None and quiet_s >= _hold_s(incident) and not self._awaits_successor(incident):
             self._correlation.drop(incident)
             if record.state == "open":
                 incident.add_event(IncidentEvent.OVER, at, Severity.OK, duration_s=quiet_s)
@@ -419,6 +453,11 @@ class Incidents:
             self._changed[record.id] = incident
             incident.changed = False
 
+    def _awaits_successor(self, incident: Incident) -> bool:
+        """Return whether one of the incident's former problems continues in an incident that is not announced yet."""
+        active = filter(self._correlation.active_trouble, incident.moved_out)
+        return any(other is not None and not other.record.id for other in map(self._correlation.incident_for, active))
+
     def _carries(self, pair: Pair, path: str) -> bool:
         return self._failover.intent(self._fleet, pair).path == path
 
@@ -429,7 +468,7 @@ class Incidents:
         if incident.quiet_since is not None:
             # The incident ended before operators could see it. Show it only if vagus moved traffic because of it.
             return incident.acted
-        if incident.severity not in _ALERTING:
+        if incident.severity not in ALERTING:
             wait = INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
         if incident.cause.kind == "controller":
@@ -502,7 +541,7 @@ class Incidents:
         else:
             record.id = self._last_id = self._new_id(self._last_id)
         incident.changed = True
-        incident.refresh(self._fleet, self._carries)
+        incident.refresh(self._fleet)
         incident.record.did = self._describe_response(incident)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
@@ -670,6 +709,13 @@ class Incidents:
         incident.flush_steps()
         self._changed[incident_id] = incident
 
+    def set_not_notified(self, incident_id: int, reasons: tuple[str, ...]) -> None:
+        """Record why channels were not notified of the incident. Do nothing if the incident is unknown."""
+        with suppress(KeyError):
+            incident = self._get(incident_id)
+            if incident.record.not_notified != reasons:
+                incident.record.not_notified, self._changed[incident_id] = reasons, incident
+
     def _commit(self, incident: Incident, now: float) -> IncidentView:
         incident.flush_steps()
         # The next tick returns the changed incident to the subscribers.
@@ -714,7 +760,7 @@ class Incidents:
     def reports(self, now: float) -> list[IncidentReport]:
         """Return reports for all open and recently ended incidents."""
         announced = [incident for incident in self._correlation.live.values() if incident.record.id]
-        return [incident.report(now) for incident in (*announced, *self._ended.values())]
+        return [self._report(incident, now) for incident in (*announced, *self._ended.values())]
 
     def open(self, now: float) -> tuple[IncidentView, ...]:
         """Return the open incidents, most severe first and then newest first."""
@@ -722,6 +768,11 @@ class Incidents:
 
     def briefs(self, now: float) -> tuple[IncidentBrief, ...]:
         return tuple(incident.brief(now) for incident in self._sorted_open()[:_MAX_SHOWN])
+
+    def incident_of(self, key: Key) -> int | None:
+        """Return the ID of the open incident that holds the ongoing problem `key`, or None."""
+        incident = self._correlation.incident_for(key) if self._correlation.active_trouble(key) else None
+        return incident.record.id if incident is not None and incident.is_open else None
 
     def started_at(self, verdict: Verdict) -> float:
         """Return when the verdict's problem began. Unlike `verdict.since`, this survives a restart."""
@@ -770,21 +821,13 @@ class Incidents:
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
             for saved_trouble in entry.troubles:
-                verdict = Verdict(
-                    saved_trouble.kind,  # type: ignore[arg-type]
-                    saved_trouble.subject,
-                    saved_trouble.state,
-                    saved_trouble.severity,
-                    "",
-                    (),
-                    now - saved_trouble.age_s,
-                )
-                trouble = Trouble(verdict, now - saved_trouble.age_s)
-                trouble.verdict, trouble.problems = None, saved_trouble.problems
-                trouble.ended_at = None if saved_trouble.over_s is None else now - saved_trouble.over_s
+                trouble = _from_saved(saved_trouble, entry.severity, now)
+                trouble.limits = self._limits(trouble) if saved_trouble.limits is None else saved_trouble.limits
                 incident.add_trouble(trouble)
-                if trouble.state in _SLOW_TO_DETECT and trouble.ended_at is None:
-                    self._unconfirmed.add(trouble.key)
+                if trouble.ended_at is None:
+                    self._restored.append(trouble.rated.verdict)
+                    if trouble.state in _SLOW_TO_DETECT:
+                        self._unconfirmed[trouble.key] = now + _CHURN_S
             if (
                 entry.kept.id
                 and incident.ended is not None
@@ -793,13 +836,14 @@ class Incidents:
                 self._ended[entry.kept.id] = incident
             else:
                 self._correlation.restore(incident, now)
-                incident.refresh(self._fleet, self._carries)
+                incident.refresh(self._fleet)
             incident.changed = incident.joined = False
-        for key in self._correlation.link_keys():
-            active = self._correlation.active_trouble(key)
-            if key[0] == "stuck" and active is not None:
-                self._stuck[key[1]] = active.state
         return ""
+
+    def pop_restored(self) -> list[Verdict]:
+        """Return the ongoing problems that were restored since the last call."""
+        restored, self._restored = self._restored, []
+        return restored
 
     def add_downtime(self, downtime_s: float) -> None:
         """Make the restored, ongoing incidents older by the time that passed between saving and restoring them."""
@@ -812,6 +856,13 @@ class Incidents:
             for trouble in restored:
                 trouble.started_at -= downtime_s
             self._changed[incident.record.id] = incident
+
+
+def _is_about(verdict: Verdict, trouble: Trouble) -> bool:
+    """Return false for a verdict that the trouble has not received, because a grace period holds it back."""
+    return (verdict.state, verdict.severity) == (trouble.state, trouble.severity) or classify_verdict(
+        verdict
+    ) == "unsure"
 
 
 def _facts_differ(old: Facts, new: Facts) -> bool:
@@ -869,6 +920,22 @@ def _was_only_unknown(incident: Incident) -> bool:
     return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
 
 
+def _saved_key(key: Key) -> Key:
+    """Save newer kinds as problems of an unknown machine, which release 0.5 simply ends after a rollback."""
+    return ("machine", ":".join(key)) if key[0] in NODE_CONDITIONS else key
+
+
+def _from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) -> Trouble:
+    kind, _, subject = saved.subject.rpartition(":") if saved.kind == "machine" else ("", "", saved.subject)
+    severity = saved.rated_as or min(saved.severity, max(incident_severity, Severity.WARNING, key=rank), key=rank)
+    started_at = now - saved.age_s
+    verdict = Verdict(cast("VerdictKind", kind or saved.kind), subject, saved.state, severity, "", (), started_at)
+    trouble = Trouble(verdict, started_at)
+    trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
+    trouble.ended_at = None if saved.over_s is None else now - saved.over_s
+    return trouble
+
+
 def _to_saved(incident: Incident, now: float) -> _SavedIncident:
     return _SavedIncident(
         kept=incident.record,
@@ -877,13 +944,14 @@ def _to_saved(incident: Incident, now: float) -> _SavedIncident:
         ended_s=None if incident.ended is None else now - incident.ended,
         troubles=[
             _SavedTrouble(
-                kind=trouble.key[0],
-                subject=trouble.key[1],
+                *_saved_key(trouble.key),
                 state=trouble.state,
                 severity=trouble.severity,
                 age_s=now - trouble.started_at,
                 over_s=None if trouble.ended_at is None else now - trouble.ended_at,
                 problems=trouble.problems,
+                limits=dict(trouble.limits),
+                rated_as=trouble.rated.severity,
             )
             for trouble in incident.troubles.values()
         ],

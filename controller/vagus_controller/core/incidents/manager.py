@@ -94,6 +94,8 @@ class IncidentManager:
         notifications = self.policy.tick(changed, now, wall, leads=leads, epoch=epoch)
         for dropped in self._outbox.notify(notifications):
             self.policy.on_dropped(dropped, now)
+        for incident_id, reasons in self.policy.pop_explanations().items():
+            self.tracker.set_not_notified(incident_id, reasons)
         before, self._pending = self._pending, (self.policy.epoch, self.tracker.unannounced())
         is_significant = notifications or any(
             _significant_fields(incident) != self._published.get(incident.id) for incident in self._changed.values()

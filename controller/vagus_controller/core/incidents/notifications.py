@@ -1,7 +1,7 @@
 """Decides when each notification channel is notified about each incident.
 
 A "fault" is one ongoing problem inside an incident. A "loss" is a very serious fault: a lost etcd quorum, a dead node,
-traffic that cannot fail over, or the controller's loss of contact with the fleet.
+a pair whose traffic is lost, or the controller's loss of contact with the fleet.
 
 Each event sends one notification per channel. A channel can receive these kinds of notification about an incident:
 
@@ -13,7 +13,9 @@ Each event sends one notification per channel. A channel can receive these kinds
   - "lasts": The incident is still open and not acknowledged. The last notification was `repeat_s` seconds ago.
   - "over": The incident has ended, or an operator has resolved it. The notification includes the duration.
 
-If an incident's faults clear before its first notification, the channel gets only the "over" notification.
+A node or line that is back within the channel's wait sends nothing (see `blips.py`). If other faults clear before
+their first notification, the channel gets only the "over" notification. No "over" is sent for an outage that continues
+in another incident.
 
 Every new loss causes a notification, even if the channel already knows the incident. A lost quorum is sent at once to
 every channel that subscribes to quorum incidents. When other losses happen together, they share one notification.
@@ -43,15 +45,22 @@ import msgspec
 from msgspec import Struct
 
 from vagus_controller import config
+from vagus_controller.core.assessment.problem import PairTraffic, nodes_of
 from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
+from vagus_controller.core.incidents import blips
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
+from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
-from vagus_controller.core.incidents.suppression import DueNotification, affected_nodes, suppression_reason
+from vagus_controller.core.incidents.suppression import (
+    DueNotification,
+    affected_nodes,
+    critical_consequences,
+    suppression_reason,
+)
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
 
@@ -101,6 +110,8 @@ class Notification(Struct, frozen=True, kw_only=True):
     faults: dict[str, str] = {}
     recovered: tuple[str, ...] = ()
     advice: tuple[str, ...] = ()
+    # For the warning about repeated brief outages, their number. No recovery follows that warning.
+    blips: int = 0
 
 
 class _SentRecord(Struct, kw_only=True):
@@ -117,6 +128,8 @@ class _SentRecord(Struct, kw_only=True):
     # records that release 0.2 saved.
     faults: dict[str, str] | None = None
     title: str = ""
+    # The kind of the incident's cause at that time.
+    cause: str = ""
     updates: int = 0
     # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
     # channel may not have received the latest notification. For example, this controller was a standby and relied on
@@ -152,6 +165,7 @@ class NotificationState(Struct, kw_only=True):
     summaries: list[str] = []
     epoch: int | None = None
     spikes: list[KnownSpike] = []
+    blips: dict[str, float] = {}
 
 
 class NotificationPolicy:
@@ -194,6 +208,15 @@ class NotificationPolicy:
         # Maps a channel to the time at which a summary of all open incidents must be sent to the channel.
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
+        # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
+        self._handed_over: set[tuple[str, int]] = set()
+        # When each channel was last warned of a node's repeated blips. `_loss_key` builds the keys.
+        self._blips_warned_at: dict[str, float] = {}
+        # When each piece of advice was first and last on offer. It may come and go, or move between incidents.
+        self._advice_seen: dict[str, tuple[float, float]] = {}
+        # Why channels have not been notified of each incident, and the incidents for which that has changed.
+        self._silences: dict[int, dict[str, str]] = {}
+        self._explanations: dict[int, tuple[str, ...]] = {}
         self._leads_since = math.inf
         # The last epoch (leadership term) in which this controller was the leader, or None if that is unknown.
         self.epoch: int | None = 0
@@ -215,13 +238,16 @@ class NotificationPolicy:
         """
         self._apply_changes(list(changed))
         self._track_losses(now)
+        self._track_advice(now)
         self._leads_since = min(self._leads_since, now) if leads else math.inf
         notifications = self._take_over(epoch, now) if leads else []
+        # A new incident goes first, because it names the failure that has made an older one worse.
+        known = {incident_id for (_, incident_id), sent in self._sent.items() if not sent.over}
         notifications += [
             notification
-            for view in self._incidents.values()
+            for view in sorted(self._incidents.values(), key=lambda view: view.id in known)
             for channel in self._channels
-            if (notification := self._decide(channel, view, now, wall)) is not None
+            if (notification := self._decide(channel, view, now, wall) or self._warn_of_blips(channel, view, now, wall))
         ]
         if leads and not notifications:
             notifications = self._summarise(now, wall)
@@ -246,10 +272,32 @@ class NotificationPolicy:
             while into in merged:
                 into = merged[into]
             self._merge(incident_id, into)
+        if not self._channels:
+            self._explanations |= {view.id: (text.NO_CHANNEL,) for view in changed if view.state == "open"}
         if changed:
             self._active_faults = {
                 key: view.id for view in self._incidents.values() if view.state == "open" for key in view.faults
             }
+
+    def pop_explanations(self) -> dict[int, tuple[str, ...]]:
+        """Return why channels were not notified, for each incident whose reasons changed since the last call."""
+        explanations, self._explanations = self._explanations, {}
+        return explanations
+
+    def _explain(self, channel: config.Channel, view: IncidentReport, reason: str) -> None:
+        reasons = self._silences.setdefault(view.id, {})
+        if reasons.get(channel.name) != reason:
+            reasons[channel.name] = reason
+            self._explanations[view.id] = tuple(filter(None, reasons.values()))
+
+    def _track_advice(self, now: float) -> None:
+        seen = {key: times for key, times in self._advice_seen.items() if now - times[1] < _RECOVERY_DELAY_S}
+        offered = (key for view in self._incidents.values() for key in _advice(view))
+        self._advice_seen = seen | {key: (seen.get(key, (now,))[0], now) for key in offered}
+
+    def _has_overdue_approval(self, view: IncidentReport, known: set[str], wait_s: float, now: float) -> bool:
+        approvals = {f"approve:{pair}" for pair in view.awaiting if view.state == "open"} - known
+        return any(now - self._advice_seen[key][0] >= wait_s for key in approvals)
 
     def active_quiet_hours(self, channel: str, wall: float | None) -> str:
         """Return a description of the channel's current quiet hours, or "" outside quiet hours."""
@@ -272,6 +320,11 @@ class NotificationPolicy:
         self, channel: config.Channel, view: IncidentReport, now: float, wall: float | None
     ) -> Notification | None:
         sent = self._sent.get((channel.name, view.id))
+        if sent is not None and (successor := self._successor(channel.name, view, sent)) is not None:
+            self._hand_over(channel.name, view.id, successor)
+            return None
+        if sent is None and not view.faults and (channel.name, view.id) in self._handed_over:
+            return None
         routine = False
         if view.cause.kind == "load" and view.state == "open":
             notified = sent is not None and not sent.over
@@ -279,26 +332,101 @@ class NotificationPolicy:
             if notified or routine:
                 self._spikes.observe(channel.name, view, now, notified=notified)
         kind = self._due_kind(channel, view, sent, now)
+        is_unreported = view.state == "open" and (sent is None or sent.over)
         if kind is None:
+            if is_unreported and (view.severity is view.worst or channel.name not in self._silences.get(view.id, ())):
+                self._explain(channel, view, text.filtered(channel.name))
             return None
-        due = DueNotification(
-            channel=channel,
-            incident=view,
-            kind=kind,
-            severity=sent.severity if kind in ("over", "update") and sent is not None else view.severity,
-            routine_spike=routine,
-            quiet_hours=self._quiet[channel.name],
-            maintenance=self._windows,
-            site_of=self._site_of,
-            wall=wall,
-        )
-        if suppression_reason(due) is not None:
+        severity = sent.severity if kind in ("over", "update") and sent is not None else view.severity
+        waits = kind != "over" and blips.is_waiting(view, channel.wait_s, now)
+        if waits and view.severity is not Severity.CRITICAL:
+            waits = not self._has_overdue_approval(view, set(), blips.full_wait_s(channel.wait_s), now)
+        due = self._due(channel, view, kind, severity, wall)
+        if reason := suppression_reason(
+            msgspec.structs.replace(due, routine_spike=routine, may_be_blip=waits, now=now)
+        ):
+            if is_unreported:
+                self._explain(channel, view, text.suppressed(channel, reason, ongoing=bool(view.faults)))
             return None
+        self._explain(channel, view, "")
         if kind != "over" and not view.faults:
             sent = self._sent.setdefault((channel.name, view.id), _unsent(view, now))
             sent.missed, sent.severity = True, view.severity
             return None
         return self._notify(channel, view, kind, now, wall)
+
+    def _due(
+        self,
+        channel: config.Channel,
+        view: IncidentReport,
+        kind: NotificationKind,
+        severity: Severity,
+        wall: float | None,
+    ) -> DueNotification:
+        return DueNotification(
+            channel=channel,
+            incident=view,
+            kind=kind,
+            severity=severity,
+            routine_spike=False,
+            quiet_hours=self._quiet[channel.name],
+            maintenance=self._windows,
+            site_of=self._site_of,
+            wall=wall,
+        )
+
+    def _successor(self, channel: str, view: IncidentReport, sent: _SentRecord) -> int | None:
+        """Return the incident in which the outage of an ended incident continues, or None if it is really over."""
+        if view.faults or sent.over or view.state == "resolved":
+            return None
+        reported = sent.faults or {}
+        for key in (*reported, *view.moved_out):
+            if (other := self._active_faults.get(key)) is None:
+                continue
+            fault = self._incidents[other].faults[key]
+            is_known_there = self._is_still_active(channel, key, closing=True)
+            is_same_outage = (
+                key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause
+            )
+            if is_same_outage or (view.state == "over" and fault.traffic is PairTraffic.LOST and not fault.implied):
+                return other
+        return None
+
+    def _warn_of_blips(
+        self, channel: config.Channel, view: IncidentReport, now: float, wall: float | None
+    ) -> Notification | None:
+        """Return a warning if the incident's node or line keeps dropping out. Each gets at most one a day."""
+        if (
+            not view.episodes
+            or view.state != "open"
+            or (view.faults and view.severity is Severity.CRITICAL)
+            or now < self._leads_since
+        ):
+            return None
+        sent = self._sent.get((channel.name, view.id))
+        if view.faults if sent is None or sent.over else sent.severity is Severity.CRITICAL:
+            # Either the incident may yet be reported as usual, or the channel knows of something worse.
+            return None
+        reported = sent.faults or {} if sent is not None else {}
+        repeated = {key: n for key, n in blips.repeated(view, channel.wait_s).items() if key not in reported}
+        if all(_loss_key(channel.name, key) in self._blips_warned_at for key in repeated):
+            return None
+        wanted = Severity.WARNING in channel.severities and self._is_routed_to(channel, view)
+        if not wanted or suppression_reason(self._due(channel, view, "update", Severity.WARNING, wall)):
+            return None
+        self._blips_warned_at |= {_loss_key(channel.name, key): now for key in view.episodes}
+        title, body = text.repeated_blips(view, max(repeated.values()), self._url)
+        return Notification(
+            channel=channel.name,
+            incident=view.id,
+            what="update",
+            severity=Severity.WARNING,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            at=wall,
+            cause=view.cause,
+            blips=max(repeated.values()),
+        )
 
     def _notify(
         self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
@@ -319,6 +447,10 @@ class NotificationPolicy:
         self._worse_since.pop(key, None)
         self._differs_since.pop(key, None)
         missed, sent.missed, more_severe = sent.missed, False, _is_more_severe(view, sent)
+        if kind == "over" and not missed and sent.cause not in ("", view.cause.kind):
+            # The incident got another cause, such as a blip of its node, of which the channel knows nothing.
+            view = msgspec.structs.replace(view, title=sent.title, ending="")
+        sent.cause = view.cause.kind
         sent.severity, sent.at, sent.over, sent.title = view.severity, now, kind == "over", view.title
         sent.faults = {} if sent.over else previous | faults
         advice = _advice(view)
@@ -331,8 +463,21 @@ class NotificationPolicy:
                     other.faults.pop(item, None)
         if not channel.recovery and ((kind == "over" and not missed) or (kind == "update" and not is_news)):
             return None
+        others = [
+            each
+            for each in self._incidents.values()
+            if each.state == "open" and each.faults and self._is_routed_to(channel, each)
+        ]
         title, body = text.describe(
-            view.aged(now), kind, new, recovered, self._url, more_severe=more_severe, missed=missed, tunnel=self._tunnel
+            view.aged(now),
+            kind,
+            new,
+            recovered,
+            self._url,
+            more_severe=more_severe,
+            missed=missed,
+            tunnel=self._tunnel,
+            still_open=others,
         )
         notification = Notification(
             channel=channel.name,
@@ -382,24 +527,28 @@ class NotificationPolicy:
             # The incident is about to close, and "over" is the only notification that reports a recovery.
             self._differs_since.pop((channel.name, view.id), None)
             return None
-        if wanted and (worse := self._escalation_kind(channel.name, view, sent, now)):
+        if wanted and (worse := self._escalation_kind(channel, view, sent, now)):
             return worse
         if wanted and (channel.name, view.id) in self._worse_since:
             # A "worse" notification is due in a few seconds and will include these changes.
             return None
-        if self._is_outdated(channel.name, view, sent, now, wanted=wanted):
+        if wanted and self._has_overdue_approval(view, sent.advice, _NEW_FAULT_DELAY_S, now):
+            return "update"
+        if self._is_outdated(channel, view, sent, now, wanted=wanted):
             return "update"
         if not wanted or view.acknowledged_by:
             return None
         confirms = sent.unconfirmed and now - max(sent.at, self._leads_since) >= _CONFIRM_S
         return "lasts" if confirms or 0 < channel.repeat_s <= now - sent.at else None
 
-    def _is_outdated(self, channel: str, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool) -> bool:
+    def _is_outdated(
+        self, channel: config.Channel, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool
+    ) -> bool:
         """Return whether an "update" notification is due.
 
         An update is due if the incident has changed since its last notification, and the change has lasted long enough.
         """
-        previous = self._differs_since.pop((channel, view.id), {})
+        previous = self._differs_since.pop((channel.name, view.id), {})
         if sent.faults is None:
             sent.faults = _reported_faults(view)
         if not any(fault.is_cause for fault in view.faults.values()):
@@ -419,11 +568,12 @@ class NotificationPolicy:
             else:
                 urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
                 waits[key] = _NEW_FAULT_DELAY_S if urgent and not fault.lingers else slow
+                waits[key] = max(waits[key], blips.full_wait_s(channel.wait_s) * fault.can_be_blip)
         if wanted:
             waits |= dict.fromkeys(_advice(view) - sent.advice, _NEW_FAULT_DELAY_S)
         if not waits:
             return False
-        since = self._differs_since[channel, view.id] = {key: previous.get(key, now) for key in waits}
+        since = self._differs_since[channel.name, view.id] = {key: previous.get(key, now) for key in waits}
         # Wait longer if the incident is a load spike that affects neither etcd nor a link. Such load often starts and
         # ends on one node after another, and each of these changes would cause an update.
         due = min(since[key] + (MAX_HOLD_S if view.harmless else wait) for key, wait in waits.items())
@@ -431,18 +581,30 @@ class NotificationPolicy:
         return now >= max(due, min(max(since.values()) + _NEW_FAULT_DELAY_S, due + _RECOVERY_DELAY_S))
 
     def _escalation_kind(
-        self, channel: str, view: IncidentReport, sent: _SentRecord, now: float
+        self, settings: config.Channel, view: IncidentReport, sent: _SentRecord, now: float
     ) -> NotificationKind | None:
-        lost = [loss for loss in _losses(view) if not self._was_notified_of(channel, loss, now)]
+        channel = settings.name
+        has_cause = any(fault.is_cause for fault in view.faults.values())
+
+        def counts(fault: IncidentFault) -> bool:
+            # If the cause has ended, a dead link is about to get an explanation or an incident of its own.
+            is_placed = has_cause or fault.traffic is None
+            return is_placed and not fault.implied and blips.has_lasted(fault, settings.wait_s, now)
+
+        lasting = _losses(view, counts)
+        lost = [loss for loss in lasting if not self._was_notified_of(channel, loss, now)]
         if view.acknowledged_by:
             # An operator has acknowledged the incident, so do not notify again when the same node goes down again. A
-            # lost quorum, and a pair that cannot fail over, are still notified every time.
+            # lost quorum, and a pair whose traffic is lost, are still notified every time.
             lost = [
                 loss
                 for loss in lost
                 if loss == _QUORUM or "--" in loss or _loss_key(channel, loss) not in self._loss_seen_at
             ]
-        more_severe = _is_more_severe(view, sent)
+        critical = {fault.kind for fault in view.faults.values() if fault.severity is Severity.CRITICAL}
+        # The two dead paths of a pair can be in two incidents. Only one of them reports that the pair is cut off.
+        is_known = bool(lasting) and not lost and critical <= {"link", "stuck"}
+        more_severe = _is_more_severe(view, sent) and not is_known
         if not (lost or more_severe):
             self._worse_since.pop((channel, view.id), None)
             return None
@@ -454,7 +616,12 @@ class NotificationPolicy:
 
     def _is_routed_to(self, channel: config.Channel, view: IncidentReport) -> bool:
         if channel.kinds and view.cause.kind not in channel.kinds:
-            return (view.quorum_lost or bool(_etcd_losses(view))) and "quorum" in channel.kinds
+            if (view.quorum_lost or _etcd_losses(view)) and "quorum" in channel.kinds:
+                return True
+            if all(
+                own_cause((each.kind, each.subject)).kind not in channel.kinds for each in critical_consequences(view)
+            ):
+                return False
         if view.quorum_lost:
             # Ignore the channel's site filter, because a lost quorum affects every site.
             return True
@@ -464,9 +631,14 @@ class NotificationPolicy:
     def _sites(self, view: IncidentReport) -> set[str]:
         """Return the sites that the incident concerns. An empty set means the whole fleet."""
         cause = view.cause
-        if cause.scope == "site":
-            return {cause.target}
-        return {self._site_of(node) for node in affected_nodes(view)}
+        sites = {cause.target} if cause.scope == "site" else set(map(self._site_of, affected_nodes(view)))
+        cut_off = (
+            node
+            for fault in critical_consequences(view)
+            if fault.kind == "link"
+            for node in nodes_of((fault.kind, fault.subject))
+        )
+        return sites.union(map(self._site_of, cut_off)) if sites else sites
 
     # --- takeovers and cleanup ---------------------------------------------------------------------------------------
 
@@ -522,17 +694,21 @@ class NotificationPolicy:
         """Forget a merged incident, and move its records of sent notifications to the incident with the ID `into`."""
         del self._incidents[incident_id]
         for channel in self._channels:
-            self._assumed.pop((channel.name, incident_id), None)
-            sent = self._sent.pop((channel.name, incident_id), None)
-            if sent is None or sent.over or into is None:
-                continue
-            other = self._sent.get((channel.name, into))
-            if other is None or other.over:
-                self._sent[channel.name, into] = sent
-            else:
-                other.faults = (sent.faults or {}) | (other.faults or {})
-                other.advice |= sent.advice
-                other.ours, other.unconfirmed = other.ours or sent.ours, other.unconfirmed or sent.unconfirmed
+            self._hand_over(channel.name, incident_id, into)
+
+    def _hand_over(self, channel: str, incident_id: int, into: int | None) -> None:
+        self._assumed.pop((channel, incident_id), None)
+        self._handed_over.add((channel, incident_id))
+        sent = self._sent.pop((channel, incident_id), None)
+        if sent is None or sent.over or into is None:
+            return
+        other = self._sent.get((channel, into))
+        if other is None or other.over:
+            self._sent[channel, into] = sent
+        else:
+            other.faults = (sent.faults or {}) | (other.faults or {})
+            other.advice |= sent.advice
+            other.ours, other.unconfirmed = other.ours or sent.ours, other.unconfirmed or sent.unconfirmed
 
     def _prune(self, now: float) -> None:
         ended = [view.id for view in self._incidents.values() if view.state != "open"]
@@ -543,6 +719,9 @@ class NotificationPolicy:
         self._sent = {
             key: sent for key, sent in self._sent.items() if key[1] in self._incidents or now - sent.at < _REMEMBER_S
         }
+        self._handed_over = {key for key in self._handed_over if key[1] in self._incidents}
+        self._silences = {key: each for key, each in self._silences.items() if key in self._incidents}
+        self._blips_warned_at = {key: at for key, at in self._blips_warned_at.items() if now - at < _REMEMBER_S}
         self._assumed = {key: each for key, each in self._assumed.items() if now - each[0] < _RESEND_WINDOW_S}
         self._differs_since = {key: each for key, each in self._differs_since.items() if key[1] in self._incidents}
         self._worse_since = {key: since for key, since in self._worse_since.items() if key[1] in self._incidents}
@@ -566,7 +745,7 @@ class NotificationPolicy:
             sent=sent,
             quorum=lost,
             ended=[
-                msgspec.structs.replace(view, faults={}, timeline=(), notes=(), lost=())
+                msgspec.structs.replace(view, faults={}, timeline=(), notes=(), lost=(), episodes={})
                 for view in self._incidents.values()
                 if view.state != "open"
             ],
@@ -574,6 +753,7 @@ class NotificationPolicy:
             summaries=[each.name for each in self._channels if not final or each.name in self._summaries],
             epoch=self.epoch,
             spikes=self._spikes.snapshot(now),
+            blips={key: now - at for key, at in self._blips_warned_at.items()},
         )
 
     def restore(self, state: NotificationState, incidents: Iterable[IncidentReport], now: float) -> None:
@@ -589,6 +769,7 @@ class NotificationPolicy:
             (notification.channel, notification.incident): (now - age, notification)
             for age, notification in state.assumed
         }
+        self._blips_warned_at = {key: now - age for key, age in state.blips.items()}
         self._summaries = dict.fromkeys(names.intersection(state.summaries), now + _CONFIRM_S)
         self._spikes, self.epoch = Spikes(state.spikes, now), state.epoch
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
@@ -625,30 +806,34 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, n
     return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
 
 
-def _losses(view: IncidentReport) -> list[str]:
+def _losses(view: IncidentReport, counts: Callable[[IncidentFault], bool] = lambda _fault: True) -> list[str]:
     """Return the incident's current losses. A loss is a fault so serious that it always causes a notification.
 
-    These faults are losses:
+    These faults are losses, if `counts` accepts them:
 
     - A lost quorum, returned as `_QUORUM`.
     - A dead node.
-    - A pair that cannot fail over, returned as "a--b".
+    - A pair whose traffic is lost, returned as "a--b".
     - A controller that has lost contact with the fleet.
     - The etcd problems that `_etcd_losses` returns.
     """
     if view.state != "open":
         return []
-    kinds = ("liveness", "controller", *(["stuck"] if view.cause.kind != "liveness" else []))
     lost = [
-        trouble.subject
-        for trouble in view.troubles
-        if trouble.kind in kinds and trouble.severity is Severity.CRITICAL and not trouble.over
+        fault.subject.partition("/")[0]
+        for fault in view.faults.values()
+        if fault.kind in ("liveness", "controller", "link", "stuck")
+        and (
+            fault.severity is Severity.CRITICAL
+            or (fault.implied and fault.traffic is PairTraffic.LOST and view.severity is Severity.CRITICAL)
+        )
+        and counts(fault)
     ]
     return [*([_QUORUM] if view.quorum_lost else []), *lost, *_etcd_losses(view)]
 
 
 def _etcd_losses(view: IncidentReport) -> list[str]:
-    """Return the etcd alarms that block writes, and the etcd members that were killed for lack of memory.
+    """Return the etcd alarms that block writes, the members that ran out of memory, and any second cluster.
 
     These problems are too urgent to wait for a delayed "update" notification.
     """
@@ -656,7 +841,11 @@ def _etcd_losses(view: IncidentReport) -> list[str]:
         f"etcd:{lost}"
         for fault in view.faults.values()
         if isinstance(fault.facts, QuorumFacts)
-        for lost in (*fault.facts.write_alarms, *fault.facts.oom_killed)
+        for lost in (
+            *fault.facts.write_alarms,
+            *fault.facts.oom_killed,
+            *{"stranger"}.intersection(fault.facts.problems),
+        )
     ]
 
 

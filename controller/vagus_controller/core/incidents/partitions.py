@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_link
+from vagus_controller.core.incidents.scopes import IncidentCause
 
 
 def find_partitions(

@@ -5,12 +5,13 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
+from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.records import IncidentView
+from vagus_controller.models.records import IncidentView, Severity
 
 NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
 
@@ -23,6 +24,8 @@ class IncidentFault(Struct, frozen=True, gc=False):
     - `in_use` is true for a link that carries traffic.
     - `implied` is true if the problem is too obvious to list, like a dead link of a dead node.
     - `began` is the monotonic time at which the problem started.
+    - `severity` and `traffic` come from the assessment, and are out of date unless `measured` is true.
+    - `rated_at` and `can_be_blip` decide when the problem has lasted long enough to report (see `blips.py`).
     """
 
     kind: str
@@ -35,6 +38,11 @@ class IncidentFault(Struct, frozen=True, gc=False):
     implied: bool
     began: float
     facts: Facts
+    severity: Severity
+    traffic: PairTraffic | None
+    measured: bool
+    rated_at: float
+    can_be_blip: bool
 
 
 class IncidentReport(IncidentView, frozen=True, kw_only=True):
@@ -55,6 +63,18 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     lost: tuple[UnprotectedAt, ...] = ()
     awaiting: tuple[str, ...] = ()
     as_of: float | None = None
+    # Whether the traffic of the whole fleet is known to arrive.
+    traffic_flows: bool = False
+    # The last monotonic time at which the incident was critical.
+    critical_at: float | None = None
+    # False if the incident ends without evidence of a recovery, for example because a threshold was removed.
+    recovered: bool = True
+    # The keys of the problems that have moved to other incidents.
+    moved_out: tuple[str, ...] = ()
+    # Whether all of the incident's problems, including the ended ones, may have been blips.
+    can_be_blip: bool = False
+    # For how many seconds each of its problems has lasted each time in the last hour.
+    episodes: dict[str, tuple[float, ...]] = field(default_factory=dict)
 
     def aged(self, now: float) -> IncidentReport:
         """Return the report with its durations brought up to `now`. A new report is made only after a change."""
@@ -82,11 +102,10 @@ class ResponseCounts(NamedTuple):
 
 
 class Ending(Enum):
-    """The reasons why a problem can end although no detector has reported a recovery."""
+    """The reasons why a problem can end without evidence of a recovery."""
 
-    DRILL_PASSED = auto()
-    UNSTUCK = auto()
     UNCONFIGURED = auto()
+    THRESHOLD_CHANGED = auto()
 
 
 class IncidentEvent(Enum):

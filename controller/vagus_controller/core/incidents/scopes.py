@@ -38,10 +38,13 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
+from vagus_controller.core.assessment.problem import FleetProblem, Key, PairTraffic, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, LivenessFacts, Verdict
-from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.models.records import CauseView, Severity
+from vagus_controller.core.detect.thresholds import NO_LIMITS
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.incidents.report import Ending
+from vagus_controller.models.records import CauseView
 
 # Problems that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
 # the peers one by one. Each peer loses the tunnel when its session key expires, which takes 3 minutes for WireGuard.
@@ -54,8 +57,6 @@ _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
 CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
 CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
-# Identifies a problem as (kind, subject), such as ("link", "austin--tokyo/backup").
-Key = tuple[str, str]
 # The reason why a problem counts as a consequence of another problem. "" means that the problem is part of the root
 # cause.
 Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load"]
@@ -90,6 +91,23 @@ class IncidentCause(NamedTuple):
 
 
 CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
+# For each of these kinds of verdict, all nodes share one incident. The API has no cause kinds for them, so the target
+# tells them apart.
+FLEET_CAUSES: Final = {
+    "certificate": CERTIFICATES,
+    "store": IncidentCause("machine", "fleet"),
+    "pods": IncidentCause("machine", "fleet", "pod network"),
+    "cluster": IncidentCause("machine", "fleet", "kubernetes"),
+    "drift": IncidentCause("machine", "fleet", "routes"),
+    "access": IncidentCause("machine", "fleet", "access rules"),
+}
+# The kinds of verdict, with causes before their consequences.
+KIND_ORDER: Final = (
+    *("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum"),
+    *("kubelet", "pods", "cluster", "drift", "access"),
+)
+# An outage that returns within this many seconds counts as uninterrupted.
+_RESPITE_S: Final = 10.0
 
 
 class Trouble:
@@ -103,24 +121,6 @@ class Trouble:
     the problem. `counted` lists only the scopes in which the problem is evidence that the whole scope has failed.
     """
 
-    __slots__ = (
-        *(
-            "because",
-            "previous_detected_at",
-            "started_at",
-            "counted",
-            "key",
-            "ended_at",
-            "removed",
-            "scopes",
-            "detected_at",
-            "severity",
-            "state",
-            "verdict",
-        ),
-        "problems",
-    )
-
     def __init__(self, verdict: Verdict, now: float) -> None:
         self.key: Key = (verdict.kind, verdict.subject)
         self.verdict: Verdict | None = verdict
@@ -130,12 +130,39 @@ class Trouble:
         self.detected_at = now
         self.started_at = verdict.since
         self.ended_at: float | None = None
-        # True if the problem ended because its node or link was removed from the fleet, and not because it recovered.
-        self.removed = False
+        # Why the problem ended, if not because it recovered.
+        self.ending: Ending | None = None
+        # The thresholds that applied when the problem began.
+        self.limits = NO_LIMITS
+        # The latest assessment of the problem, whether that assessment is current, and since when the problem has been
+        # (or not been) an outage.
+        self.rated = FleetProblem.of(verdict)
+        self.measured = False
+        self.rated_at = now
+        # The start and the latest sighting of the last outage.
+        self._outage = (-math.inf, -math.inf)
         self.previous_detected_at = -math.inf
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()
+
+    def rate(self, problem: FleetProblem | None, now: float) -> bool:
+        """Take over the current assessment, or keep the last one if there is none. Return whether anything changed."""
+        was_measured, self.measured = self.measured, problem is not None
+        if problem is None:
+            return was_measured
+        before, self.rated = self.rated, problem
+        self.rated_at = min(self.rated_at, problem.since) if before.is_outage == problem.is_outage else problem.since
+        if problem.is_outage:
+            if now - self._outage[1] < _RESPITE_S:
+                self.rated_at = min(self.rated_at, self._outage[0])
+            self._outage = (self.rated_at, now)
+        return not was_measured or before.rating != problem.rating
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this is a link or pair whose traffic is lost, and not just because one end is away."""
+        return self.rated.traffic is PairTraffic.LOST and not self.rated.implied
 
     @property
     def facts(self) -> Facts:
@@ -160,10 +187,7 @@ class Trouble:
     @property
     def nodes(self) -> tuple[str, ...]:
         """The nodes that could cause this problem by failing."""
-        kind, subject = self.key
-        if kind in ("link", "stuck"):
-            return (*parse_link(subject)[0], *self.relays)
-        return (subject,) if kind in ("load", "machine") else ()
+        return () if self.key[0] == "liveness" else (*nodes_of(self.key), *self.relays)
 
     @property
     def brief(self) -> str:
@@ -175,35 +199,6 @@ def grade(kind: str, state: str) -> str:
     if kind != "link" or state in (Condition.UNPROVEN, Condition.RIDING_BACKUP):
         return state
     return "down" if state in DEAD else state if state in UNUSABLE else "impaired"
-
-
-def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
-    """Classify a detector's result as "bad", "good" or "unsure".
-
-    "unsure" means that data is missing, or that it is too early to judge. An "unsure" result neither starts nor ends a
-    problem.
-    """
-    state = verdict.state
-    if verdict.kind == "controller":
-        return "bad" if state == "blind" else "good" if state == "connected" else "unsure"
-    if isinstance(verdict.facts, LivenessFacts) and verdict.facts.awaited:
-        return "unsure"
-    if verdict.kind == "liveness":
-        return "good" if state == "fresh" else "unsure" if state == "late" else "bad"
-    if verdict.kind == "load":
-        return "bad" if state == "spike" else "good"
-    if verdict.kind == "link" and state == "unknown":
-        return "unsure"
-    if isinstance(verdict.facts, LinkFacts) and verdict.facts.starting:
-        return "unsure"
-    return "good" if verdict.severity in (Severity.OK, Severity.INFO) else "bad"
-
-
-def parse_link(subject: str) -> tuple[Pair, str]:
-    """Split a link name "a--b/path" into its pair and path."""
-    name, _, path = subject.partition("/")
-    a, _, b = name.partition("--")
-    return (a, b), path
 
 
 def own_cause(key: Key) -> IncidentCause:
@@ -218,12 +213,10 @@ def own_cause(key: Key) -> IncidentCause:
         return IncidentCause("liveness", "node", subject)
     if kind == "load":
         return IncidentCause("load", "node", subject)
-    if kind == "machine":
+    if kind in ("machine", "kubelet"):
         return IncidentCause("machine", "node", subject)
-    if kind == "certificate":
-        return CERTIFICATES
-    if kind == "store":
-        return IncidentCause("machine", "fleet")
+    if kind in FLEET_CAUSES:
+        return FLEET_CAUSES[kind]
     return IncidentCause("quorum" if kind == "quorum" else "controller", "fleet")
 
 
@@ -341,7 +334,7 @@ class Scopes:
             ) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
         scopes: tuple[IncidentCause, ...] = ()
-        if kind == "liveness" and trouble.severity is not Severity.INFO and site:
+        if kind == "liveness" and site:
             scopes = (IncidentCause("liveness", "site", site),)
         elif kind == "load":
             scopes = (

@@ -1,7 +1,7 @@
 """Prevents repeated notifications about load spikes that recur, such as a nightly backup.
 
 A channel is notified the first time that a cause, such as a process, produces a spike on a node. Later spikes with the
-same cause on the same node are "routine", and are not notified.
+same cause on the same node are "routine", and are not notified. A spike whose cause is not identified is never routine.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ RECURS_S: Final = 35 * 86_400.0
 _DURATION_FACTOR: Final = 3.0
 _MIN_LONG_SPIKE_S: Final = 1800.0
 _MAX_KNOWN: Final = 10_000
-_UNNAMED: Final = ("cpu",)
 
 
 class KnownSpike(NamedTuple):
@@ -36,7 +35,8 @@ def causes(facts: Facts, *, include_all: bool = False) -> tuple[str, ...]:
     """Return the main cause of a load spike, or all contributing causes if `include_all` is true."""
     if not isinstance(facts, LoadFacts):
         return ()
-    kinds = [kind for kind in facts.kinds if kind != "process"]
+    # "cpu" only means that no process was identified.
+    kinds = [kind for kind in facts.kinds if kind not in ("process", "cpu")]
     processes = [f"process:{name}" for name in facts.takers]
     if include_all:
         return (*kinds, *processes)
@@ -61,7 +61,7 @@ class Spikes:
         fault_causes = _causes(fault)
         keys = [(channel, fault.subject, cause) for cause in fault_causes]
         known = [self._known[key] for key in keys if key in self._known]
-        if fault_causes == _UNNAMED:
+        if not fault_causes:
             # The CPU is busy, but no single process is responsible. The node may be catching up on work that piled up
             # earlier in this spike. So if a known cause was seen on this node during the spike, treat the CPU load as
             # known too.
@@ -69,7 +69,7 @@ class Spikes:
             known += [entry for entry in of_node if entry[0] >= fault.began]
         # After a controller restart, the cause of a spike is missing until the node reports again. Treat such a spike
         # as known in the meantime, so that the restart does not trigger a notification.
-        return not fault_causes or any(
+        return not fault.measured or any(
             now - seen <= RECURS_S and now - fault.began <= max(_DURATION_FACTOR * longest, _MIN_LONG_SPIKE_S)
             for seen, longest in known
         )

@@ -14,9 +14,10 @@ from typing import Final
 from msgspec import Struct
 
 from vagus_controller import config
+from vagus_controller.core.assessment.problem import NODE_CONDITIONS, nodes_of
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import parse_link
+from vagus_controller.core.incidents import blips
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.models.records import Severity
 
 
@@ -24,6 +25,7 @@ class Suppression(StrEnum):
     ROUTINE_SPIKE = "routine spike"
     QUIET_HOURS = "quiet hours"
     MAINTENANCE = "maintenance"
+    BLIP = "blip"
 
 
 class DueNotification(Struct, frozen=True, kw_only=True):
@@ -43,6 +45,9 @@ class DueNotification(Struct, frozen=True, kw_only=True):
     maintenance: Windows
     site_of: Callable[[str], str]
     wall: float | None
+    # True while the incident may still turn out to be a blip (see `blips.py`).
+    may_be_blip: bool = False
+    now: float = 0.0
 
 
 def _is_routine_spike(due: DueNotification) -> bool:
@@ -63,15 +68,26 @@ def _in_maintenance(due: DueNotification) -> bool:
     if incident.quorum_lost:
         # Only a fleet-wide maintenance window silences a lost quorum.
         return bool(due.maintenance.covering("", "", due.wall))
+    for fault in critical_consequences(incident):
+        # A window does not hide an outage of other nodes, such as those that the node under maintenance relayed.
+        nodes = nodes_of((fault.kind, fault.subject)) or ("",)
+        is_covered = any(due.maintenance.covering(node, due.site_of(node), due.wall) for node in nodes)
+        if not is_covered and blips.has_lasted(fault, due.channel.wait_s, due.now):
+            return False
     ends = [(node, due.site_of(node)) for node in affected_nodes(incident)]
     site = incident.cause.target if incident.cause.scope == "site" else ""
     return any(due.maintenance.covering(*end, due.wall) for end in ends or [("", site)])
+
+
+def _may_be_blip(due: DueNotification) -> bool:
+    return due.may_be_blip
 
 
 RULES: Final[tuple[tuple[Suppression, Callable[[DueNotification], bool]], ...]] = (
     (Suppression.ROUTINE_SPIKE, _is_routine_spike),
     (Suppression.QUIET_HOURS, _in_quiet_hours),
     (Suppression.MAINTENANCE, _in_maintenance),
+    (Suppression.BLIP, _may_be_blip),
 )
 
 
@@ -80,11 +96,14 @@ def suppression_reason(due: DueNotification) -> Suppression | None:
     return next((name for name, matches in RULES if matches(due)), None)
 
 
+def critical_consequences(incident: IncidentReport) -> list[IncidentFault]:
+    return [fault for fault in incident.faults.values() if fault.severity is Severity.CRITICAL and not fault.is_cause]
+
+
 def affected_nodes(incident: IncidentReport) -> list[str]:
     """Return the nodes that the incident's root cause involves, or [] if the cause is a whole site or the fleet."""
     scope, target = incident.cause.scope, incident.cause.target
-    if scope in ("sites", "apart"):
-        return sorted(
-            {node for trouble in incident.troubles if trouble.is_cause for node in parse_link(trouble.subject)[0]}
-        )
+    causes = [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
+    if scope in ("sites", "apart") or any(kind in NODE_CONDITIONS for kind, _ in causes):
+        return sorted({node for key in causes for node in nodes_of(key)})
     return target.split("--") if scope == "pair" else [target] if scope == "node" else []

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
+from vagus_controller.core.assessment.problem import NODE_CONDITIONS
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.core.outbox import Outbox
@@ -27,7 +28,8 @@ class IncidentTap:
 
     def verdicts(self, verdicts: Iterable[Verdict]) -> None:
         batch = tuple(verdicts)
-        self._outbox.verdicts(batch)
+        # The history has these as ledger entries and events already.
+        self._outbox.verdicts([verdict for verdict in batch if verdict.kind not in ("stuck", *NODE_CONDITIONS)])
         self._on_verdicts(batch)
 
     def decision(

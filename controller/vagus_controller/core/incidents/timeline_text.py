@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, recovered
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, ResponseCounts
-from vagus_controller.core.incidents.scopes import Trouble, own_cause, parse_link
+from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
@@ -16,8 +17,7 @@ from vagus_controller.models.records import IncidentStep, LedgerEntry
 
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
-    Ending.DRILL_PASSED: "the backup passed its drill",
-    Ending.UNSTUCK: "failover is no longer blocked",
+    Ending.THRESHOLD_CHANGED: "no longer reported, after a threshold was changed",
     Ending.UNCONFIGURED: "no longer configured",
 }
 _HEADINGS: Final = {
@@ -61,19 +61,21 @@ def problem(trouble: Trouble) -> tuple[str, str]:
     if kind == "link":
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
-    elif kind == "stuck":
+    elif trouble.state in ("stuck", "unfit"):
         heading = "the backup failed its drill" if trouble.state == "unfit" else "traffic did not fail over"
     else:
         heading = _HEADINGS.get(trouble.state, trouble.state.replace("-", " "))
     if kind == "quorum" and reason:
         return heading, reason
-    return heading, f"{name}. {sentence(reason, (subject, *trouble.nodes))}" if reason else name
+    return heading, f"{name}. {sentence(reason, (subject, *trouble.nodes))}" if reason and reason != name else name
 
 
 def recovery(kind: str, ending: Verdict | Ending) -> tuple[str, str]:
     """Return (heading, text) for the timeline entry about a recovery."""
     if isinstance(ending, Ending):
         return _ENDINGS[ending], _ENDINGS[ending]
+    if kind == "stuck":
+        return ending.reason, ending.reason
     heading = f"{path_name(parse_link(ending.subject)[1])} has recovered" if kind == "link" else "recovered"
     return heading, recovered(own_cause((kind, ending.subject)))
 
@@ -95,10 +97,6 @@ def grouped(heading: str, steps: list[IncidentStep]) -> str:
     if "--" not in steps[0].subject:
         return f"{heading}: {join_limited(subjects)}"
     return f"{heading} for {count(len(subjects), 'pair')}: {join_limited(subjects, 2)}"
-
-
-def failed_drill(brief: str) -> str:
-    return f"it failed its last drill: {brief}"
 
 
 def response(counts: ResponseCounts) -> str:

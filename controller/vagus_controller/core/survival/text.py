@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.incidents import advice_text
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
 from vagus_controller.models.phrases import count, join_and, join_limited, path_name, sentence
 

@@ -12,7 +12,8 @@ A node that has stopped sending reports has one of these states:
 
 - "offline": its agent announced a clean shutdown, or answers no probes while the machine answers pings.
 - "cut off": at least one peer still gets probe replies from the node.
-- "node down": every peer that probes the node finds every path to the node down, and gets no answer to its pings.
+- "node down": every peer that probes the node finds every path to the node down, and gets no answer to its pings. After
+  a clean shutdown, the node first gets time to reboot.
 - "unknown": no peer has evidence either way, or the controller doubts its own connection.
 
 A node that stays offline or unknown causes a warning, except during a pause or a maintenance window for that node.
@@ -66,14 +67,17 @@ _MAX_WITNESSES: Final = 3
 # starts at the new boot or at the last report with the old boot ID, whichever is later.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
-# An offline node causes a warning after this many seconds. An upgrade or a reboot takes less time than that.
-OFFLINE_S: Final = 120.0
+# An offline node causes a warning after this many seconds. An upgrade or a reboot takes less time than that. It is
+# just under two minutes, so that the alert about a node that never returns arrives within two minutes.
+OFFLINE_S: Final = 116.0
 # A booting machine answers pings before its agent has started. A node that was down therefore stays down until it has
 # answered pings for this many seconds.
 _BOOT_S: Final = 60.0
 # A node that has never reported causes a warning after this many seconds. The wait is long because, during
 # installation, the controller runs for minutes before the agents are set up.
 INSTALL_S: Final = 900.0
+# Agents of these releases do not ping a peer whose agent is silent.
+_RELEASES_WITHOUT_PINGS: Final = ("0.1.", "0.2.", "0.3.", "0.4.")
 
 _SEVERITY: Final = {
     LivenessState.FRESH: Severity.OK,
@@ -109,6 +113,27 @@ def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple
         return True, observations
     states = {observation.state for observation in current}
     return False if states.isdisjoint(ALIVE) and not states.isdisjoint(UNANSWERED) else None, observations
+
+
+def expects_ping_replies(fleet: Fleet, witness: str, node: str) -> bool:
+    """Return whether `witness` pings `node` while the node's agent is silent, and the access rules let it."""
+    presence, state = fleet.nodes[witness].presence, fleet.nodes.get(node)
+    if presence is not None and presence.version.startswith(_RELEASES_WITHOUT_PINGS):
+        return False
+    return state is None or not any(seen.link.refuses_probes for seen in state.links_to(witness))
+
+
+def is_restarting(state: NodeState, now: float) -> bool:
+    """Return whether the node's agent has shut down so recently that this may be an upgrade or a reboot."""
+    return state.stopped_cleanly and state.presence_at is not None and now - state.presence_at < OFFLINE_S
+
+
+def is_gone_after_shutdown(fleet: Fleet, state: NodeState, now: float) -> bool:
+    """Return whether a node whose agent has shut down has had time to reboot, and answers no pings."""
+    if is_restarting(state, now):
+        return False
+    reached, observations = check_peers(fleet, state.name, now)
+    return reached is False and any(expects_ping_replies(fleet, peer.name, state.name) for peer in observations)
 
 
 def _path_observation(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> PathObservation:
@@ -250,6 +275,8 @@ class LivenessDetector:
                 return previous
         elif state.stopped_cleanly:
             status, detail = LivenessState.OFFLINE, None
+            if contact.state not in _NO_CONTACT and is_gone_after_shutdown(fleet, state, now):
+                status = LivenessState.DOWN
         else:
             status, detail = _classify_overdue(fleet, state, previous, contact, now)
         reason, evidence = text.describe(status, detail)
@@ -264,6 +291,8 @@ class LivenessDetector:
             if self._should_warn(state, status, contact, now) and not excused(name)
             else _SEVERITY[status]
         )
+        if status is LivenessState.DOWN and isinstance(detail, Overdue) and detail.answers_pings:
+            severity = Severity.WARNING
         if severity is Severity.UNKNOWN and isinstance(detail, Overdue) and detail.waiting == "session":
             facts = LivenessFacts(brief=facts.brief, remedy=facts.remedy, awaited=True)
         return next_verdict(previous, "liveness", name, status.value, severity, reason, evidence, now, facts)

@@ -90,5 +90,9 @@ class Overdue(NamedTuple):
     lost_connection: bool = False
     witnesses: tuple[PeerObservation, ...] = ()
 
+    @property
+    def answers_pings(self) -> bool:
+        return any(path.pinged_s is not None for peer in self.witnesses for path in peer.paths)
+
 
 LivenessDetail = Duplicate | Rebooted | Cloned | Overdue | None

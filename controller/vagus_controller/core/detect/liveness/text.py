@@ -36,6 +36,8 @@ def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[s
         case Overdue():
             views = [f"{peer.name}: {'; '.join(map(_sighting, peer.paths))}" for peer in detail.witnesses]
             return _overdue(state, detail), limit_lines(views)
+    if state is LivenessState.DOWN:
+        return "its agent has shut down, and the machine answers no pings on any path", ()
     return "its agent was stopped" if state is LivenessState.OFFLINE else "reports on time", ()
 
 
@@ -55,9 +57,7 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
             return f"its peers still reach it, but {last}{lost}"
         case LivenessState.OFFLINE, _:
             return f"the machine answers pings, but its agent has crashed, hangs or was removed; {last}"
-        case LivenessState.DOWN, _ if any(
-            path.pinged_s is not None for peer in overdue.witnesses for path in peer.paths
-        ):
+        case LivenessState.DOWN, _ if overdue.answers_pings:
             return f"the machine answers pings again, but its agent has not started yet; {last}"
         case LivenessState.DOWN, _:
             return f"no peer reaches it on any path, and {last}{lost}"

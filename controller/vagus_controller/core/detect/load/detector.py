@@ -247,7 +247,7 @@ class LoadDetector:
         return self._set_verdict(node, self._evaluate(node, report, now))
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
-        """End a node's spike when its agent shuts down; without further reports, the spike would last forever."""
+        """Mark a node's load as unknown if its agent shuts down during a spike."""
         series = self._series.get(state.name) if state is not None and state.stopped_cleanly else None
         if state is not None and series is not None and series.surge.active:
             self._set_verdict(state.name, self._mark_unknown(series, state.name, "stopped", now))

@@ -217,12 +217,11 @@ class MachineDetector:
         return node in self._on_wifi, len(self._stalls_by_peer(node)), node
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
-        """Clear a node's findings when its agent shuts down; without further reports, they would last forever."""
+        """Forget a node's running measurements when its agent shuts down. Its verdict stays until the next report."""
         if state is not None and state.stopped_cleanly and state.name in self.verdicts:
             self._stall_reports.pop(state.name, None)
             self._low_memory.pop(state.name, None)
             self._oom[state.name].on_agent_stopped()
-            self._update_verdict(state.name, [], now)
 
     def _track_symptom(self, node: str, symptom: str, present: bool, clear_after_s: float, now: float) -> float | None:
         """Track a symptom that comes and goes, and return the seconds between its first and its latest occurrence.

@@ -42,7 +42,7 @@ import msgspec
 
 from vagus_controller.config import Config
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
-from vagus_controller.core.detect.liveness.detector import check_peers
+from vagus_controller.core.detect.liveness.detector import check_peers, is_gone_after_shutdown
 from vagus_controller.core.detect.quorum import members, ranking, text
 from vagus_controller.core.detect.quorum.facts import (
     NOSPACE,
@@ -65,6 +65,7 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterStatus,
 )
 from vagus_controller.core.detect.quorum.quota import QuotaMonitor
+from vagus_controller.core.detect.quorum.secession import SecessionWatch
 from vagus_controller.core.detect.verdict import UNKNOWN_S, QuorumFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
@@ -142,6 +143,7 @@ class QuorumDetector:
         self._membership_log = members.MembershipLog()
         self._certificates = members.MemberCertificates()
         self._quota = QuotaMonitor()
+        self._secession = SecessionWatch()
         # Maps each node to the session ID that its agent had when the node's etcd member last answered. An agent gets a
         # new session ID whenever it restarts. The controller tracks this itself, because agents of release 0.1 do not
         # report whether their member has ever answered.
@@ -197,7 +199,7 @@ class QuorumDetector:
         severity = self._severity(fleet, state, voters, now)
         healthy = state in ("none", "healthy") and severity in (Severity.OK, Severity.INFO)
         causes = QuorumCauses() if healthy else members.find_causes(fleet, voters, self.timers, now)
-        strangers, split = self._find_strangers(reports), self._find_split(voters, now)
+        strangers, split = self._find_strangers(reports, now), self._find_split(voters, now)
         findings = ranking.rank_findings(self._collect_findings(fleet, voters, split, strangers, now))
         facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
         severity = max((severity, *map(members.finding_severity, findings)), key=SEVERITY_ORDER.index)
@@ -359,13 +361,15 @@ class QuorumDetector:
             adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
         return adjusted
 
-    def _find_strangers(self, reports: dict[str, Etcd]) -> list[Stranger]:
+    def _find_strangers(self, reports: dict[str, Etcd], now: float) -> list[Stranger]:
         """Return the nodes whose etcd is not a member of the fleet's cluster."""
         listed = {member.id for member in self._membership}
+        same_id = {node: etcd for node, etcd in reports.items() if not self._is_other_cluster(etcd)}
+        separate = (reports.keys() - same_id.keys()) | self._secession.check(same_id, now)
         return [
-            Stranger(node, etcd.cluster_id if self._is_other_cluster(etcd) else None)
+            Stranger(node, etcd.cluster_id if node in separate else None)
             for node, etcd in reports.items()
-            if listed and etcd.member_id and (self._is_other_cluster(etcd) or etcd.member_id not in listed)
+            if listed and etcd.member_id and (node in separate or etcd.member_id not in listed)
         ]
 
     def _all_members(self, voters: list[Voter]) -> tuple[str, ...]:
@@ -556,7 +560,7 @@ def _build_facts(
         alone=isinstance(leading, Alarm | NearQuota | Unmoved | Unnamed | ExpiringCertificate),
         finding_leads=leading is not None,
         others=tuple(others),
-        impact=text.impact(leading),
+        impact=text.impact(leading or next((each for each in findings if isinstance(each, Stranger)), None)),
         write_alarms=tuple(sorted({each.kind for each in findings if isinstance(each, Alarm) and each.refuses_writes})),
         oom_killed=tuple(each.name for each in voters if each.oom_killed),
         election_limit_s=timers.election_limit_s,
@@ -593,7 +597,7 @@ def _classify_voter(fleet: Fleet, name: str, state: NodeState | None, answered: 
 
 def _unreported_status(fleet: Fleet, state: NodeState, now: float) -> VoterStatus:
     if state.stopped_cleanly:
-        return VoterStatus.AGENT_STOPPED
+        return VoterStatus.NODE_DOWN if is_gone_after_shutdown(fleet, state, now) else VoterStatus.AGENT_STOPPED
     if fleet.is_fresh(state, now):
         return VoterStatus.AGENT_STARTING
     since = fleet.session_at

@@ -179,7 +179,7 @@ def impact(finding: EtcdFinding | None) -> str:
         case NearQuota():
             return "etcd works, but will refuse writes when its database reaches the quota"
         case Stranger(node, _):
-            return f"clients of etcd on {node} see other data than the rest of the cluster"
+            return f"etcd runs as two separate clusters, so its clients on {node} see other data than the rest"
     return ""
 
 

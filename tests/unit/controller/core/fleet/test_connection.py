@@ -143,7 +143,8 @@ def test_falling_back_to_a_slower_relay_opens_an_incident_that_ends_by_itself(re
     if restart:
         harness.restart()
     harness.run(FALLBACK_S + 30)
-    assert not harness.open
+    # Only the recommended move is left, if the controller still remembers the direct connection.
+    assert harness.open_codes == ["stuck austin-1--tokyo-1 needs-approval"] * len(harness.failover.recommended())
     harness.published.clear()
     harness.run(200)
     assert not harness.published

@@ -1,4 +1,4 @@
-"""Test helper that turns node reports into notifications, with default settings and in virtual time."""
+"""Test helper that turns node reports into notifications in virtual time."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ class PagingHarness(ControllerHarness):
     shut down cleanly.
     """
 
+    channels = (channel(),)
+
     def __init__(self, **failover: Any) -> None:
         self.extra: dict[str, dict[str, Any]] = {}
         self.mute: set[str] = set()
@@ -31,7 +33,7 @@ class PagingHarness(ControllerHarness):
         super().__init__(**failover)
 
     def start(self, saved: bytes = b"", session: str = "s1") -> None:
-        self.config = msgspec.structs.replace(self.config, notify=NotifyConfig(channel=(channel(),)))
+        self.config = msgspec.structs.replace(self.config, notify=NotifyConfig(channel=self.channels))
         super().start(saved, session)
 
     @property

@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from seed_share import examples
-from vagus_controller.core.incidents.scopes import Key
+from vagus_controller.core.assessment.problem import Key
 from vagus_lab.offline.incidents import TICK_S, IncidentHarness
 
 SITES = st.sampled_from(

@@ -60,7 +60,14 @@ class Installation(PagingHarness):
     def links(self, node: str) -> tuple[Link, ...]:
         silent = self.absent | self.stopped
         return tuple(
-            replace(link, state=LinkState.DOWN, proven_s=self.reply_age_s) if link.peer in silent else link
+            replace(
+                link,
+                state=LinkState.DOWN,
+                proven_s=self.reply_age_s,
+                pinged_s=4.0 if link.peer in self.stopped else None,
+            )
+            if link.peer in silent
+            else link
             for link in super().links(node)
             if link.peer in self.peers(node)
         )

@@ -296,7 +296,7 @@ def test_node_cut_off_by_its_overlay_outage_is_one_incident() -> None:
 def test_stopped_agent_is_the_cause_of_its_dead_links() -> None:
     harness = IncidentHarness(CITIES)
     harness.stop("tokyo-1")
-    harness.run(60)
+    harness.run(130)
     assert incident_code(harness.only_incident()) == "liveness tokyo-1 offline"
 
 

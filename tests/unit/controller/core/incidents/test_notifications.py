@@ -332,7 +332,7 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
         (
             60,
             "austin-1 tokyo-1 +austin-2",
-            ["back: liveness tokyo-1 node down + quorum lost"],
+            ["back: liveness tokyo-1 node down + quorum lost", "back: load austin-2 spike"],
         ),
     ],
 }

@@ -24,7 +24,7 @@ OVERLAY = "berlin-1--tokyo-1/overlay"
 def test_a_link_that_dies_as_its_node_returns_is_notified(stopped: bool, after_s: int, restarts: bool) -> None:
     harness = NotificationHarness(channel(), channel("network", kinds=("link",)))
     (harness.incident_harness.stop if stopped else harness.incident_harness.down.add)("tokyo-1")
-    harness.run(40)
+    harness.run(130 if stopped else 40)
     harness.incident_harness.heal()
     harness.run(after_s)
     harness.incident_harness.dead.add((PAIR, "overlay"))
@@ -32,7 +32,8 @@ def test_a_link_that_dies_as_its_node_returns_is_notified(stopped: bool, after_s
     if restarts:
         harness.restart()
     assert harness.collect_codes(60) == [f"began: link {OVERLAY} down"] * 2
-    assert notification_kinds(harness.sent) == ["began", "over", "began", "began"]
+    assert notification_kinds(harness.sent) == ["began", "began", "began", "over"]
+    assert "Still open: the overlay between berlin-1 and tokyo-1 is down" in harness.sent[-1].text
     assert harness.incident_harness.only_incident().did == "1 pair moved to the backup"
 
 

@@ -103,14 +103,14 @@ def test_unwritable_disk_is_an_incident_until_writes_succeed() -> None:
     assert harness.published[-1].state == "over"
 
 
-def test_incident_about_an_unwritable_disk_ends_when_the_agent_on_that_node_stops() -> None:
+def test_incident_about_an_unwritable_disk_stays_open_when_the_agent_on_that_node_stops() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.unwritten["a"] = READ_ONLY
     harness.run(20)
     harness.stop("a")
     harness.machines.on_presence(harness.fleet.nodes["a"], harness.now)
     harness.run(40)
-    assert "machine a unwritable-disk" not in harness.open_codes
+    assert "machine a unwritable-disk" in harness.open_codes
 
 
 @pytest.mark.slow

@@ -1,0 +1,4 @@
+"""Turns the detectors' verdicts into the fleet's problems, each with its cause, impact and severity.
+
+The web page, `vagusctl`, the metrics and the incidents all take their ratings from here.
+"""

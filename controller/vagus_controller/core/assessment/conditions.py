@@ -1,0 +1,141 @@
+"""Creates verdicts for the problems that no detector states as one.
+
+These are pairs that wait or lose traffic because of a move, disagreements with Kubernetes, changed routes, and access
+rules that do not apply to the backup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from vagus_controller.core.assessment import conditions_text as text
+from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key
+from vagus_controller.core.assessment.traffic import cut_by_move
+from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
+from vagus_controller.core.detect.kubernetes.facts import DifferenceKind
+from vagus_controller.core.detect.verdict import Facts, Verdict, VerdictKind, next_verdict
+from vagus_controller.core.failover.policy import FailoverPolicy
+from vagus_controller.core.fleet import access
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.models.records import Severity
+
+# The two other differences are no problems of their own: an unreachable node has a verdict already, and a Node without
+# an agent is only information.
+KUBERNETES_KINDS: Final[dict[DifferenceKind, VerdictKind]] = {
+    DifferenceKind.PODS_UNREACHABLE: "pods",
+    DifferenceKind.MISSING_ROUTE: "pods",
+    DifferenceKind.NOT_READY: "kubelet",
+    DifferenceKind.STALE_ROUTE: "cluster",
+    DifferenceKind.UNPROTECTED: "cluster",
+}
+# After a gap in the evidence, such as a restart of the agent or the controller, a node's condition may take this many
+# seconds to be found again. It does not end before then.
+_REDISCOVERY_S: Final = 60.0
+
+
+class Conditions:
+    def __init__(self, fleet: Fleet, failover: FailoverPolicy, cluster: KubernetesDetector) -> None:
+        self._fleet = fleet
+        self._failover = failover
+        self._cluster = cluster
+        # The latest verdict on each condition that has not ended, and when the evidence for one was last missing.
+        self._verdicts: dict[Key, Verdict] = {}
+        self._unobserved_at: dict[Key, float] = {}
+        # The peers that each node's pods could not reach.
+        self._pod_peers: dict[str, tuple[str, ...]] = {}
+
+    def evaluate(self, unfit: Mapping[Pair, str], restored: Collection[Verdict], now: float) -> list[Verdict]:
+        """Return the verdicts that have changed.
+
+        `unfit` says why pairs failed their last drill. `restored` holds the problems that a previous run left open.
+        """
+        for verdict in restored:
+            if verdict.kind in ("stuck", *NODE_CONDITIONS):
+                self._verdicts[verdict.kind, verdict.subject] = verdict
+                self._unobserved_at[verdict.kind, verdict.subject] = now
+        found: dict[Key, Verdict] = {}
+        for verdict in (*self._of_pairs(unfit, now), *self._of_nodes(now)):
+            found.setdefault((verdict.kind, verdict.subject), verdict)
+        for key, previous in self._verdicts.items():
+            if key not in found:
+                found[key] = self._when_not_found(previous, now)
+        changed = [verdict for key, verdict in found.items() if verdict is not self._verdicts.get(key)]
+        self._verdicts = {key: verdict for key, verdict in found.items() if verdict.severity is not Severity.OK}
+        self._unobserved_at = {key: at for key, at in self._unobserved_at.items() if key in self._verdicts}
+        return changed
+
+    def _verdict(
+        self,
+        kind: VerdictKind,
+        subject: str,
+        state: str,
+        severity: Severity,
+        facts: Facts,
+        now: float,
+        reason: str = "",
+    ) -> Verdict:
+        previous = self._verdicts.get((kind, subject))
+        return next_verdict(previous, kind, subject, state, severity, reason or facts.brief, (), now, facts)
+
+    def _when_not_found(self, previous: Verdict, now: float) -> Verdict:
+        """End a condition if it would have been found, and otherwise call it unknown."""
+        kind, subject = key = previous.kind, previous.subject
+        if kind != "stuck":
+            if not self._is_observed(kind, subject, now):
+                self._unobserved_at[key] = now
+            if key in self._unobserved_at and now - self._unobserved_at[key] < _REDISCOVERY_S:
+                return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
+        return self._verdict(kind, subject, "well", Severity.OK, Facts(), now, text.ended(previous))
+
+    def _is_observed(self, kind: str, node: str, now: float) -> bool:
+        fleet = self._fleet
+        witnesses = (node, *self._pod_peers.get(node, ())) if kind == "pods" else (node,)
+        if not all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in witnesses):
+            return False
+        if kind == "pods":
+            # The detector ignores the pods of a Node that is not Ready.
+            return all(self._cluster.nodes[name].ready for name in witnesses if name in self._cluster.nodes)
+        return self._cluster.current or kind not in ("kubelet", "cluster")
+
+    def _of_pairs(self, unfit: Mapping[Pair, str], now: float) -> Iterator[Verdict]:
+        """Yield the conditions of pairs, the most serious first."""
+        failover = self._failover
+
+        def verdict(pair: Pair, state: str, severity: Severity, facts: Facts, reason: str = "") -> Verdict:
+            return self._verdict("stuck", "--".join(pair), state, severity, facts, now, reason)
+
+        for pair in failover.stuck():
+            if (waiting := failover.waiting(pair)) is not None:
+                yield verdict(pair, "stuck", Severity.CRITICAL, text.stuck(waiting), waiting.reason)
+        for pair, intent in failover.intents.items():
+            cut = () if intent.drill else cut_by_move(self._fleet, pair, frozenset([intent.path]))
+            if cut and not self._has_bad_link(pair, self._fleet.paths_of(pair)[:1]):
+                yield verdict(pair, "forwarding-cut", Severity.CRITICAL, text.forwarding_cut(cut[0]))
+        for pair, failure in unfit.items():
+            yield verdict(pair, "unfit", Severity.WARNING, Facts(brief=failure), text.failed_drill(failure))
+        for pair in failover.recommended():
+            # The incident of a bad link asks for the approval itself.
+            if not self._has_bad_link(pair, self._fleet.paths_of(pair)) and (waiting := failover.waiting(pair)):
+                yield verdict(pair, "needs-approval", Severity.WARNING, Facts(), waiting.reason)
+
+    def _has_bad_link(self, pair: Pair, paths: Collection[str]) -> bool:
+        verdicts = (self._failover.links.verdicts.get((pair, path)) for path in paths)
+        return any(verdict is not None and verdict.severity in ALERTING for verdict in verdicts)
+
+    def _of_nodes(self, now: float) -> Iterator[Verdict]:
+        for each in self._cluster.differences:
+            if (kind := KUBERNETES_KINDS.get(each.kind)) is not None:
+                if kind == "pods":
+                    self._pod_peers[each.node] = each.subjects
+                yield self._verdict(kind, each.node, each.kind.value, each.severity, text.difference(each), now)
+        nodes = self._fleet.nodes
+        for name, state in nodes.items():
+            if state.observed is not None and state.observed.drift and not state.stopped_cleanly:
+                facts = text.drift(name, state.observed.drift[0])
+                yield self._verdict("drift", name, "routes-changed", Severity.WARNING, facts, now)
+        running = (state for state in nodes.values() if not state.stopped_cleanly)
+        for problem, reports in access.find_problems(running).items():
+            for name in reports if problem.severity in ALERTING else ():
+                facts, reason = text.access(problem, name, reports[name])
+                yield self._verdict("access", name, problem.value, problem.severity, facts, now, reason)

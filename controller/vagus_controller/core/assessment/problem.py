@@ -1,0 +1,119 @@
+"""Data types for the result of an assessment."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from enum import Enum, auto
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from vagus_controller.core.detect.verdict import LinkFacts, LivenessFacts, Verdict
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
+from vagus_controller.models.records import Severity
+
+# Identifies a problem as (kind, subject), such as ("link", "austin--tokyo/backup").
+Key = tuple[str, str]
+ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
+# The kinds of verdict that `conditions.py` creates about a node. Their `brief` is a whole clause that names the node.
+NODE_CONDITIONS: Final = ("pods", "kubelet", "cluster", "drift", "access")
+# The kinds of verdict that are out of date once their node stops reporting.
+SELF_REPORTED: Final = ("load", "machine", *NODE_CONDITIONS)
+
+
+class PairTraffic(Enum):
+    """What the latest probes and pings show about the traffic between two nodes."""
+
+    FLOWS = auto()
+    # The path in use has just failed, another path works, and nothing blocks the move.
+    MOVING = auto()
+    # Probes get through, but some real traffic does not, such as large packets.
+    PARTLY_LOST = auto()
+    LOST = auto()
+    UNKNOWN = auto()
+
+
+class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
+    """A bad verdict, rated by its effect on the fleet."""
+
+    verdict: Verdict
+    severity: Severity
+    # The monotonic time at which the problem began, or at which `is_outage` last changed.
+    since: float
+    # Whether something is lost. Such a problem is critical, unless it is implied by its cause.
+    is_outage: bool
+    # The problem that directly causes this one, such as the dead node at the end of a link.
+    cause: Key | None = None
+    # True if the cause already says everything, as an unreachable node does about its links.
+    implied: bool = False
+    # For a link or a pair: the state of the pair's traffic, whether the traffic uses this link, and the forwarded
+    # traffic that is lost because the pair has left its primary path.
+    traffic: PairTraffic | None = None
+    in_use: bool = False
+    cut_by_move: tuple[UnprotectedAt, ...] = ()
+
+    @classmethod
+    def of(cls, verdict: Verdict) -> FleetProblem:
+        """Return the problem as its detector rates it."""
+        is_outage = verdict.severity is Severity.CRITICAL
+        return cls(verdict=verdict, severity=verdict.severity, since=verdict.since, is_outage=is_outage)
+
+    @property
+    def key(self) -> Key:
+        return self.verdict.kind, self.verdict.subject
+
+    @property
+    def rating(self) -> tuple[object, ...]:
+        """The conclusions about the problem, without the verdict's ever-changing measurements."""
+        return self.severity, self.since, self.implied, self.traffic, self.in_use, self.cut_by_move
+
+
+class Assessment(Struct, frozen=True):
+    """The problems that are measured now. A problem that cannot be measured now is left out, but may continue.
+
+    `traffic_flows` is true only if every node is accounted for, and the traffic of every pair is known to arrive.
+    """
+
+    problems: Mapping[Key, FleetProblem] = {}
+    traffic_flows: bool = False
+
+    def of_kind(self, *kinds: str) -> Iterator[FleetProblem]:
+        return (problem for key, problem in self.problems.items() if key[0] in kinds)
+
+
+def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
+    """Classify a detector's result as "bad", "good" or "unsure".
+
+    "unsure" means that data is missing, or that it is too early to judge. An "unsure" result neither starts nor ends a
+    problem.
+    """
+    state = verdict.state
+    if verdict.kind == "controller":
+        return "bad" if state == "blind" else "good" if state == "connected" else "unsure"
+    if isinstance(verdict.facts, LivenessFacts) and verdict.facts.awaited:
+        return "unsure"
+    if verdict.kind == "liveness":
+        return "good" if state == "fresh" else "unsure" if state == "late" else "bad"
+    if state == "unknown" and verdict.kind != "quorum":
+        return "unsure"
+    if verdict.kind == "load":
+        return "bad" if state == "spike" else "good"
+    if isinstance(verdict.facts, LinkFacts) and verdict.facts.starting:
+        return "unsure"
+    return "good" if verdict.severity in (Severity.OK, Severity.INFO) else "bad"
+
+
+def parse_link(subject: str) -> tuple[Pair, str]:
+    """Split a link name "a--b/path" into its pair and path."""
+    name, _, path = subject.partition("/")
+    a, _, b = name.partition("--")
+    return (a, b), path
+
+
+def nodes_of(key: Key) -> tuple[str, ...]:
+    """Return the nodes that a problem is about, or () if it concerns the whole fleet."""
+    kind, subject = key
+    if kind in ("link", "stuck"):
+        return parse_link(subject)[0]
+    return (subject,) if kind == "liveness" or kind in SELF_REPORTED else ()

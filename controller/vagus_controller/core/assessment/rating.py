@@ -1,0 +1,168 @@
+"""Rates the verdicts by their effect on the fleet.
+
+Most problems keep their detector's severity. A link or a pair is critical exactly if traffic is lost, whatever the
+cause. The exception is a link to a node that is unreachable or still restarting, for which the node's problem speaks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from vagus_controller.core.assessment.problem import (
+    SELF_REPORTED,
+    Assessment,
+    FleetProblem,
+    Key,
+    PairTraffic,
+    classify_verdict,
+    nodes_of,
+    parse_link,
+)
+from vagus_controller.core.assessment.traffic import PairImpact, measure_pair
+from vagus_controller.core.detect.link.status import UNUSABLE, Condition
+from vagus_controller.core.detect.liveness.detector import is_restarting
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.verdict import LinkFacts, Verdict
+from vagus_controller.core.failover.policy import FailoverPolicy
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.models.records import Severity, rank
+
+NOT_REPORTING: Final = (LivenessState.DOWN, LivenessState.OFFLINE, LivenessState.UNKNOWN, LivenessState.CUT_OFF)
+# The states of a node that explain why its probes fail, best explanation first.
+_FAILS_PROBES: Final = (LivenessState.DOWN, LivenessState.DUPLICATE, LivenessState.OFFLINE, LivenessState.UNKNOWN)
+_LOSING: Final = (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
+
+
+class Assessor:
+    """Collects the verdicts, which the detectors pass on only when they change, and keeps the latest assessment."""
+
+    def __init__(self, fleet: Fleet, failover: FailoverPolicy) -> None:
+        self.current = Assessment()
+        self._fleet = fleet
+        self._failover = failover
+        self._verdicts: dict[Key, Verdict] = {}
+        self._topology = fleet.topology
+
+    def update(self, verdicts: Iterable[Verdict], now: float) -> None:
+        for verdict in verdicts:
+            if verdict.severity is Severity.OK:
+                self._verdicts.pop((verdict.kind, verdict.subject), None)
+            else:
+                self._verdicts[verdict.kind, verdict.subject] = verdict
+        if self._topology != self._fleet.topology:
+            self._topology = self._fleet.topology
+            self._verdicts = {key: each for key, each in self._verdicts.items() if not is_removed(self._fleet, key)}
+        self.current = assess(self._verdicts, self._fleet, self._failover, self.current, now)
+
+
+def is_removed(fleet: Fleet, key: Key) -> bool:
+    """Return whether `key` names a link or pair that the fleet does not have."""
+    if key[0] not in ("link", "stuck"):
+        return False
+    pair, path = parse_link(key[1])
+    return not fleet.has(pair) or (path != "" and path not in fleet.paths_of(pair))
+
+
+def assess(
+    verdicts: Mapping[Key, Verdict], fleet: Fleet, failover: FailoverPolicy, previous: Assessment, now: float
+) -> Assessment:
+    """Return the fleet's problems. `verdicts` holds those that are not OK, and `previous` supplies only start times."""
+    bad = [verdict for verdict in verdicts.values() if classify_verdict(verdict) == "bad"]
+    if ("controller", fleet.config.name) in verdicts:
+        # Without contact, only the controller's own problems and a reported loss of quorum are certain.
+        certain = (each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost")
+        return Assessment(_dated(map(FleetProblem.of, certain), previous, now))
+    liveness = {each.subject: each for each in bad if each.kind == "liveness"}
+    absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
+    pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
+    impacts = {
+        pair: measure_pair(verdicts, fleet, failover, pair, now)
+        for pair in pairs
+        if not failover.links.is_hidden(fleet, pair)
+    }
+    # Nobody probes a link between two absent nodes. Listing it withdraws any earlier claim about its traffic.
+    unprobed = [
+        verdict
+        for key, verdict in verdicts.items()
+        if (key[0], verdict.state) == ("link", Condition.UNKNOWN) and absent.issuperset(nodes_of(key))
+    ]
+    problems = _dated(_rate([*bad, *unprobed], absent, impacts), previous, now)
+    for key, problem in problems.items():
+        if liveness and problem.traffic is not None:
+            problems[key] = _with_node_cause(problem, liveness, fleet, now)
+    _link_causes(problems)
+    traffic_flows = (
+        all(impact.traffic is PairTraffic.FLOWS and not impact.cut_by_move for impact in impacts.values())
+        and not any(problem.is_outage for key, problem in problems.items() if key[0] in ("liveness", "pods"))
+        and not any(key[0] == "liveness" and key not in problems for key in verdicts)
+    )
+    return Assessment(problems, traffic_flows)
+
+
+def _rate(verdicts: list[Verdict], absent: set[str], impacts: Mapping[Pair, PairImpact]) -> Iterator[FleetProblem]:
+    for verdict in verdicts:
+        if verdict.kind in ("link", "stuck"):
+            impact = impacts.get(parse_link(verdict.subject)[0], PairImpact(PairTraffic.UNKNOWN, frozenset(), ()))
+            yield _rate_link(verdict, impact)
+        elif verdict.kind not in SELF_REPORTED or verdict.subject not in absent:
+            yield FleetProblem.of(verdict)
+
+
+def _rate_link(verdict: Verdict, impact: PairImpact) -> FleetProblem:
+    in_use = parse_link(verdict.subject)[1] in impact.paths_in_use
+    left_primary = isinstance(verdict.facts, LinkFacts) and bool(verdict.facts.lost_in_a_move) and not in_use
+    cut = impact.cut_by_move if left_primary or verdict.state == "forwarding-cut" else ()
+    is_outage = bool(cut) or (impact.traffic in _LOSING and (verdict.state in UNUSABLE or verdict.state == "stuck"))
+    return FleetProblem(
+        verdict=verdict,
+        severity=Severity.CRITICAL if is_outage else min(verdict.severity, Severity.WARNING, key=rank),
+        since=verdict.since,
+        is_outage=is_outage,
+        traffic=impact.traffic,
+        in_use=in_use,
+        cut_by_move=cut,
+    )
+
+
+def _with_node_cause(problem: FleetProblem, liveness: Mapping[str, Verdict], fleet: Fleet, now: float) -> FleetProblem:
+    """Blame a link's problem on an end that answers no probes, or else on such a relay."""
+    facts, ends = problem.verdict.facts, nodes_of(problem.key)
+    nodes = (*ends, *(facts.relays if isinstance(facts, LinkFacts) else ()))
+    candidates = [liveness[node] for node in nodes if node in liveness and liveness[node].state in _FAILS_PROBES]
+    if not candidates:
+        return problem
+    cause = min(candidates, key=lambda verdict: (verdict.subject not in ends, _FAILS_PROBES.index(verdict.state)))
+    node = fleet.nodes[cause.subject]
+    # A restart does not excuse traffic that was lost before the agent stopped.
+    is_rebooting = is_restarting(node, now) and problem.since >= (node.presence_at or 0.0)
+    is_away = is_rebooting or cause.state in (LivenessState.DOWN, LivenessState.DUPLICATE)
+    # A relay keeps forwarding without its agent, and its absence does not imply that other pairs lose traffic.
+    implied = is_away or not problem.is_outage if cause.subject in ends else is_away and not problem.is_outage
+    severity = min(problem.severity, cause.severity, Severity.WARNING, key=rank) if implied else problem.severity
+    return replace(problem, severity=severity, cause=("liveness", cause.subject), implied=implied)
+
+
+def _dated(problems: Iterable[FleetProblem], previous: Assessment, now: float) -> dict[Key, FleetProblem]:
+    dated = {}
+    for problem in problems:
+        before = previous.problems.get(problem.key)
+        since = before.since if before is not None and before.is_outage == problem.is_outage else now
+        dated[problem.key] = replace(problem, since=since)
+    return dated
+
+
+def _link_causes(problems: dict[Key, FleetProblem]) -> None:
+    """Relate the problems of each node to the last of its links that lost traffic.
+
+    The node became unreachable when that link failed, and the link explains why Kubernetes misses the node.
+    """
+    lost = (each for each in problems.values() if each.traffic is PairTraffic.LOST and each.in_use and each.is_outage)
+    last_lost = {node: each for each in sorted(lost, key=lambda each: each.since) for node in nodes_of(each.key)}
+    for node, link in last_lost.items():
+        if (outage := problems.get(("liveness", node))) is not None and outage.verdict.state == LivenessState.DOWN:
+            problems[outage.key] = replace(outage, since=min(outage.since, link.since))
+        if (kubelet := problems.get(("kubelet", node))) is not None:
+            problems[kubelet.key] = replace(kubelet, cause=link.key)

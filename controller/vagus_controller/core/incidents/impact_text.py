@@ -1,0 +1,146 @@
+"""Describes what an incident breaks. Every claim about traffic comes from the assessment, never from the cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from vagus_controller.core.assessment.problem import PairTraffic, parse_link
+from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
+from vagus_controller.core.fleet import unprotected_text
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
+from vagus_controller.models.phrases import join_limited, limit_lines, pair_name
+from vagus_controller.models.records import Severity
+
+_BROKEN: Final = {
+    "blocked": "new connections fail on the blocked ports for {}",
+    "black-hole": "large packets are lost for {}, so connections hang",
+    "diverted": "the traffic of {} takes a route that vagus does not control, and may be lost",
+}
+# The effects of lesser problems by (kind, state), most serious first. The state "" matches any state.
+_EFFECTS: Final = {
+    ("certificate", ""): "no new connection can be made with an expired certificate",
+    ("liveness", "unknown"): "the state of {} is unknown",
+    ("liveness", "cut off"): "other nodes still reach {}, but vagus gets no reports from there",
+    ("quorum", "unknown"): "etcd may accept no writes",
+    ("kubelet", ""): "Kubernetes starts no pods on {}, and may evict the running ones",
+    (
+        "machine",
+        "refused-address",
+    ): "traffic of {} may not fail over, or may not arrive, until the address is corrected",
+    ("machine", "low-memory"): "the kernel may soon kill a process on {}",
+    ("machine", "out-of-memory"): "services on {} may have been interrupted",
+    ("cluster", "stale-route"): "packets from {} to that pod network go nowhere",
+    ("cluster", ""): "Kubernetes would lose {} if Tailscale failed",
+    ("drift", ""): "traffic of {} may not take the path that vagus chose",
+    ("access", ""): "the backup of {} may admit or block other connections than Tailscale does",
+    ("load", ""): "services may be slow while the load is high",
+    ("quorum", ""): "etcd works, but may not survive another failure",
+    ("controller", ""): "this controller cannot see the fleet. The agents still fail over on their own",
+    ("stuck", "needs-approval"): "the traffic stays on its current path",
+    ("stuck", ""): "this pair might not be able to fail over",
+}
+
+
+def effects(view: IncidentReport) -> list[str]:
+    """Return a clause for each current effect of the incident, the most serious first."""
+    faults = [fault for fault in view.faults.values() if fault.measured]
+    if not faults:
+        return ["vagus cannot check this at the moment, so the problem may continue"]
+    return [*_of_etcd(view), *_of_nodes(faults), *_of_traffic(view, faults)] or [_lesser_effect(view, faults)]
+
+
+def etcd_facts(view: IncidentReport) -> QuorumFacts:
+    """Return the incident's facts about etcd, which are empty if etcd is not involved."""
+    return next((fault.facts for fault in view.faults.values() if isinstance(fault.facts, QuorumFacts)), QuorumFacts())
+
+
+def link_facts(faults: Iterable[IncidentFault]) -> Iterator[LinkFacts]:
+    return (fault.facts for fault in faults if isinstance(fault.facts, LinkFacts))
+
+
+def unproven_ends(faults: Iterable[IncidentFault]) -> list[str]:
+    return sorted({node for facts in link_facts(faults) for node in facts.unproven_ends})
+
+
+def subjects(faults: Iterable[IncidentFault], kind: str, state: str = "") -> list[str]:
+    return [fault.subject for fault in faults if fault.kind == kind and state in ("", fault.state)]
+
+
+def _pairs(faults: Iterable[IncidentFault]) -> str:
+    return join_limited(sorted({pair_name(parse_link(fault.subject)[0]) for fault in faults}))
+
+
+def _of_etcd(view: IncidentReport) -> Iterator[str]:
+    if view.quorum_lost:
+        yield "etcd accepts no writes"
+    if impact := etcd_facts(view).impact:
+        yield impact
+
+
+def _of_nodes(faults: list[IncidentFault]) -> Iterator[str]:
+    critical = [fault for fault in faults if fault.severity is Severity.CRITICAL]
+    if down := subjects(critical, "liveness", "node down"):
+        yield f"{join_limited(down)} cannot be reached on any path"
+    if duplicates := subjects(faults, "liveness", "duplicate"):
+        yield f"vagus cannot tell apart the machines that report as {join_limited(duplicates)}"
+    if pods := subjects(faults, "pods"):
+        yield f"pods on {join_limited(pods)} cannot reach the pods of some other nodes"
+    booting = [node for node in subjects(faults, "liveness", "node down") if node not in down]
+    if stopped := [*subjects(faults, "liveness", "offline"), *booting]:
+        yield f"the traffic of {join_limited(stopped)} cannot fail over"
+
+
+def _of_traffic(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
+    down = {*subjects(faults, "liveness", "node down"), *subjects(faults, "liveness", "duplicate")}
+    links = [fault for fault in faults if fault.traffic is not None and down.isdisjoint(parse_link(fault.subject)[0])]
+    partial = [each for each in links if each.traffic is PairTraffic.PARTLY_LOST]
+    named = [each for each in partial if each.state == "diverted" or (each.in_use and each.state in _BROKEN)]
+    for state, template in _BROKEN.items():
+        if pairs := _pairs(fault for fault in named if fault.state == state):
+            yield template.format(pairs)
+    if partial and not named:
+        yield f"some traffic is lost for {_pairs(partial)}"
+    if pairs := _pairs(fault for fault in links if fault.traffic is PairTraffic.LOST):
+        yield f"no traffic gets through for {pairs}"
+    yield from limit_lines(list(dict.fromkeys(map(unprotected_text.lost, view.lost))), 3)
+    if pairs := _pairs(fault for fault in links if fault.traffic is PairTraffic.MOVING):
+        yield f"a failover is under way for {pairs}"
+    if pairs := _pairs(fault for fault in links if fault.traffic is PairTraffic.UNKNOWN):
+        yield f"vagus cannot tell whether traffic gets through for {pairs}"
+
+
+def _lesser_effect(view: IncidentReport, faults: list[IncidentFault]) -> str:
+    links, etcd = [fault for fault in faults if fault.kind == "link"], etcd_facts(view)
+    if links and view.cause.kind == "link":
+        return _of_working_pairs(view, links)
+    if etcd.oom_killed:
+        return f"etcd works without {join_limited(etcd.oom_killed)}, and tolerates fewer failures"
+    if subjects(faults, "quorum", "healthy") or etcd.finding_leads:
+        return "etcd has a problem that will not clear by itself"
+    for (kind, state), effect in _EFFECTS.items():
+        if names := subjects(faults, kind, state):
+            return effect.format(join_limited(names))
+    return _of_working_pairs(view, links) if links else "no effect on traffic was detected"
+
+
+def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> str:
+    """Describe faulty links of pairs whose traffic arrives.
+
+    "No traffic is lost" reads as a claim about everything. It needs evidence for the whole fleet, and the agents must
+    have checked that all connections can use the new path.
+    """
+    if any(fault.implied for fault in links):
+        return f"the machines of {_pairs(links)} reach each other, but not all of them can fail over"
+    if all(each.grade == "impaired" for each in links) or any(
+        each.in_use and each.grade == "impaired" for each in links
+    ):
+        return "connections may be slow"
+    if nodes := unproven_ends(links):
+        return (
+            f"the nodes reach each other, but there is no other path to fail over to. Some connections of "
+            f"{join_limited(nodes)} may not have survived the move; the Survival page lists them"
+        )
+    if view.traffic_flows:
+        return "no traffic is lost, but only one working path is left"
+    return f"only one working path is left for {_pairs(links)}. Traffic between other nodes may be lost"
