@@ -79,6 +79,7 @@ class SimAgent:
         self.kernel = SimKernel(config, self.write_fuse.step)
         self.disk = b""
         self.image = b""
+        self.boot_id = "boot"
         self.selector: PathSelector | None = None
         # Seconds that a route change takes in the kernel.
         self.steering_s = 0.002
@@ -142,11 +143,19 @@ class SimAgent:
             self._rng,
             AGENT_KEEPALIVE_S,
         )
-        self._retained["presence"] = encode(report.online_presence(self.config, self.session, "boot", "sim"))
+        self._retained["presence"] = encode(report.online_presence(self.config, self.session, self.boot_id, "sim"))
         outcome = self._run_steering(self._steering.reconcile(selector.overrides, "start"))
         self._on_outcome(outcome, outcome.drift)
         self._client.start()
         self.process.after(self._rng.uniform(0.0, _REPORT_S), self._report)
+
+    def stop(self) -> None:
+        """Stop the agent cleanly, so that it announces its shutdown."""
+        if self._client is not None:
+            presence = encode(report.stopped_presence(self.config, self.session))
+            self._broker.disconnect(self._client, self._topics["presence"], presence)
+            self._client = None
+        self.crash()
 
     def crash(self, reboot: bool = False) -> None:
         self.write_fuse.left = self.output_fuse.left = None
@@ -322,11 +331,12 @@ class SimAgent:
             node=self.name,
             session=self.session,
             seq=self._report_seq,
-            boot_id="boot",
+            boot_id=self.boot_id,
             interval_s=timing.interval_s,
             hold_s=timing.hold_s,
             links=tuple(self._describe(link) for links in self._links.values() for link in links),
             etcd=etcd,
+            unprotected=(),
             epoch=epoch,
             generation=generation,
             event_seq=self._event_seq,

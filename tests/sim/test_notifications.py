@@ -1,0 +1,102 @@
+"""Compares every notification with the simulated true state. `vagus_lab/soak/judge.py` describes the checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+
+import pytest
+
+from seed_share import sixth
+from sim import storms
+from vagus_lab.soak import schedule
+from vagus_lab.soak.judge import CHECKS, RunRecord, SentNotification, judge
+
+SEEDS = range(24)
+# Each case is a seed, which is odd for a fleet with etcd, and its faults.
+CASES = {
+    "blip": (0, "uplink-down:c:0:10"),
+    "reboot": (0, "power-shutdown:c:0:45"),
+    "failover": (0, "overlay-cut:c:0:90"),
+    "clean shutdown": (0, "power-shutdown:c:0:130"),
+    "stopped agent loses Tailscale": (0, "agent-stop:c:0:170 overlay-cut:c:30:140"),
+    "stopped agent loses its line": (0, "agent-stop:c:0:170 uplink-down:c:30:140"),
+    "agent restarts during an outage": (0, "overlay-cut:c:0:200 agent-stop:c:80:60"),
+    "two agents stop and one returns": (0, "agent-stop:c:0:180 agent-stop:d:5:60"),
+    "both paths of a pair fail": (0, "overlay-pair:c,d:0:130 backup-pair:c,d:0:130"),
+    "agent stops while its pair is cut off": (0, "overlay-pair:c,d:0:140 backup-pair:c,d:0:140 agent-stop:d:60:80"),
+    "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
+}
+
+Mutation = Callable[[SentNotification], SentNotification]
+
+
+def saying(text: str) -> Mutation:
+    return lambda sent: sent if sent.resolves else sent._replace(text=text)
+
+
+def downgraded(sent: SentNotification) -> SentNotification:
+    return sent._replace(critical=False)
+
+
+def resolved_early(sent: SentNotification) -> SentNotification:
+    return sent._replace(at=85.0) if sent.resolves else sent
+
+
+# Each mutant changes the notifications that leave the engine in one case. The named check must then fail.
+MUTANTS: list[tuple[str, str, Mutation]] = [
+    ("false-reassurance", "both paths of a pair fail", saying("Impact: No traffic is lost.")),
+    ("false-reassurance", "stopped agent loses Tailscale", saying("To do: This is not urgent.")),
+    ("false-recovery", "failover", resolved_early),
+    ("false-recovery", "clean shutdown", resolved_early),
+    ("false-recovery", "lost quorum", resolved_early),
+    ("false-critical", "failover", lambda sent: sent._replace(critical=True)),
+    ("false-critical", "two agents stop and one returns", lambda sent: sent._replace(critical=True)),
+    ("false-interruption", "failover", saying("Impact: Traffic that uses this path is interrupted.")),
+    ("missed-outage", "clean shutdown", downgraded),
+    ("missed-outage", "both paths of a pair fail", downgraded),
+    ("missed-outage", "lost quorum", downgraded),
+    ("missed-outage", "clean shutdown", lambda sent: sent._replace(at=sent.at + 65)),
+    ("noisy-blip", "failover", lambda sent: sent if sent.resolves else sent._replace(at=5.0)),
+]
+
+
+@cache
+def play(seed: int, faults: str) -> RunRecord:
+    return storms.StormFleet(seed).play(schedule.parse(faults, storms.CHOICES))
+
+
+def assert_truthful(seed: int, faults: str) -> None:
+    parsed = schedule.parse(faults, storms.CHOICES)
+    if failures := judge(play(seed, faults)):
+        pytest.fail("\n".join(storms.explain(seed, parsed, failure) for failure in failures), pytrace=False)
+
+
+@pytest.mark.parametrize("seed", sixth(SEEDS))
+def test_notifications_are_true_under_random_faults(seed: int) -> None:
+    assert_truthful(seed, schedule.to_text(storms.draw(seed)))
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_notifications_are_true(case: str) -> None:
+    assert_truthful(*CASES[case])
+
+
+def test_successful_failover_reassures_and_is_resolved() -> None:
+    """The checks would pass unnoticed if the controller stopped using the phrases that they look for."""
+    first, last = play(*CASES["failover"]).notifications
+    assert "No traffic is lost" in first.text
+    assert "not urgent" in first.text
+    assert last.resolves
+
+
+@pytest.mark.parametrize(("check", "case", "mutate"), MUTANTS, ids=[f"{check}: {case}" for check, case, _ in MUTANTS])
+def test_mutant_is_caught(check: str, case: str, mutate: Mutation) -> None:
+    record = play(*CASES[case])
+    mutant = replace(record, notifications=sorted(map(mutate, record.notifications)))
+    assert check in {failure.check for failure in set(judge(mutant)) - set(judge(record))}, mutant.timeline()
+
+
+def test_every_check_has_a_mutant() -> None:
+    assert {check for check, _, _ in MUTANTS} == set(CHECKS)
