@@ -44,7 +44,8 @@ _ETCD = (_VPS, *(HostSpec(name, site, frozenset({"etcd"})) for name, site in _PI
 # Have the agents monitor the load generators ("hog" and "writer") by name, as an operator would do for processes that
 # are known to be heavy.
 _AGENT = {"report": {"processes": ["tailscaled", "wireguard-go", "etcd", "hog", "writer"]}}
-_CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{_HOOK_PORT}/hook", "severities": ["critical", "warning"]}
+# The faults are brief, so the channel must not wait.
+_CHANNEL = {"name": "ops", "url": f"json://127.0.0.1:{_HOOK_PORT}/hook", "wait_s": 0.0}
 _CONTROLLER: dict[str, Any] = {
     "failover": {"failback_hold_s": 2.0, "max_moves": 100_000, "damping": {"half_life_s": 1.0, "longest_hold_s": 2.0}},
     # Raise the load threshold. All lab hosts share one kernel, so each node reports the load of the whole lab.

@@ -19,7 +19,8 @@ from vagus_controller.history.store import HistoryStore
 from vagus_protocol.messages import Copies, CopyState, LinkState, PeerCopies, Report
 
 # The simulation takes the notifications before the dispatcher, so nothing is ever sent to this address.
-_CHANNEL = Channel(name="phone", url="json://127.0.0.1:9")
+# The situations last less than a minute, so the channel must not wait.
+_CHANNEL = Channel(name="phone", url="json://127.0.0.1:9", wait_s=0.0)
 # The wall clock starts this many seconds in the past, so that every situation ends before the current time.
 _HISTORY_S = 600
 
