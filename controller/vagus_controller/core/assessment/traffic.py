@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from vagus_controller.core.assessment.problem import Key, PairTraffic
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.detector import expects_ping_replies
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -20,6 +21,8 @@ from vagus_protocol.usability import ALIVE
 
 # A failover normally takes about a second. After this many seconds on a dead path, the traffic counts as lost.
 _FAILOVER_S: Final = 10.0
+# An agent needs this many seconds after its probes have failed to get a first reply to its pings.
+_FIRST_PING_S: Final = 4.0
 
 
 class PairImpact(NamedTuple):
@@ -35,7 +38,9 @@ def measure_pair(
     name = "--".join(pair)
     links = {path: verdicts.get(("link", f"{name}/{path}")) for path in fleet.paths_of(pair)}
     in_use = paths_in_use(fleet, failover, pair, now)
-    traffic = _by_pings(fleet, pair, in_use, now) or _by_probes(links, in_use, failover.waiting(pair) is None, now)
+    traffic = _by_pings(verdicts, fleet, pair, in_use, now) or _by_probes(
+        links, in_use, failover.waiting(pair) is None, now
+    )
     return PairImpact(traffic, in_use, cut_by_move(fleet, pair, in_use))
 
 
@@ -56,7 +61,9 @@ def cut_by_move(fleet: Fleet, pair: Pair, in_use: frozenset[str]) -> tuple[Unpro
     return tuple(each for each in lost_in_a_move(fleet, pair) if each.finding.path in ("", *in_use))
 
 
-def _by_pings(fleet: Fleet, pair: Pair, in_use: frozenset[str], now: float) -> PairTraffic | None:
+def _by_pings(
+    verdicts: Mapping[Key, Verdict], fleet: Fleet, pair: Pair, in_use: frozenset[str], now: float
+) -> PairTraffic | None:
     """Judge a pair that lacks an agent. Return None if the probes decide instead."""
     paths = fleet.paths_of(pair)
     views = {
@@ -71,6 +78,9 @@ def _by_pings(fleet: Fleet, pair: Pair, in_use: frozenset[str], now: float) -> P
     if len(views) == 2:
         return None
     [((node, peer), links)] = views.items()
+    is_stopped = (liveness := verdicts.get(("liveness", peer))) is not None and liveness.state == LivenessState.OFFLINE
+    if is_stopped and any(link.state in ALIVE or link.since_s < _FIRST_PING_S for link in links):
+        return PairTraffic.UNKNOWN
     if any(link.state in ALIVE for link in links) or expects_ping_replies(fleet, node, peer):
         return None
     return PairTraffic.UNKNOWN

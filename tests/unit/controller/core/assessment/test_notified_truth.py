@@ -25,6 +25,8 @@ from vagus_protocol.messages import (
     Throttling,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def pods(state="up", **changes):
     links = (PodLink(peer="b", subnet="10.42.1.0/24", state=state),)
@@ -140,6 +142,16 @@ def test_stopped_node_that_refuses_its_peers_pings_is_not_called_unreachable():
     [warning] = fleet.collect_notifications(200)
     assert "warning: a has a stopped agent" in warning
     assert "cannot tell whether traffic gets through" in warning
+
+
+def test_crashed_agent_is_not_critical_while_one_peer_has_yet_to_ping():
+    fleet, down = OwnerHarness(), {"state": LinkState.DOWN, "proven_s": None}
+    fleet.mute.add("a")
+    for path in build.PATHS:
+        fleet.link_fields["a--b", path] = down | {"since_s": 8.0, "pinged_s": 6.0}
+        fleet.link_fields["a--c", path] = down | {"since_s": 0.5}
+    fleet.run(20)
+    assert (fleet.page.summary, fleet.page.severity) == ("a has a stopped agent", Severity.WARNING)
 
 
 @pytest.mark.parametrize("pairs", [("a--b", "a--c", "b--c"), ("a--b",)])
