@@ -15,6 +15,7 @@ FAILOVER: Final = "tests/lab/test_failover.py::test_total_overlay_outage_moves_e
 SLOW_UNITS: Final = (
     "controller/core/incidents/test_correlation_invariants.py",
     "controller/core/incidents/test_grace.py",
+    "controller/core/incidents/test_lifecycle.py",
     "controller/views/test_faults.py",
 )
 # The files and folders in tests/contract that take too long for the quick group. Find them with `-- --durations=20`.

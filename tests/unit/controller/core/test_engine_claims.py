@@ -153,6 +153,7 @@ def test_pairs_stay_managed_if_the_refused_card_only_adds_an_address() -> None:
     assert len(harness.engine.fleet.pairs()) == 3
 
 
+@pytest.mark.slow
 def test_address_that_an_agent_refuses_is_one_warning_and_no_outage() -> None:
     harness = JoinedFleet()
     harness.announce("b", refused=(RefusedClaim(peer="a", code="address", network="100.64.0.1", owner="laptop"),))

@@ -31,6 +31,7 @@ def recorded_moves(harness: ControllerHarness) -> list[str]:
     return [entry.action for entry in harness.outbox.ledger.values() if entry.action in ("failover", "failback")]
 
 
+@pytest.mark.slow
 def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
     harness = ControllerHarness()
     flap(harness, 45)
@@ -47,6 +48,7 @@ def test_flapping_pair_stays_on_backup_while_others_stay_on_primary() -> None:
     assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
+@pytest.mark.slow
 def test_flap_damping_survives_a_controller_restart() -> None:
     harness = ControllerHarness()
     flap(harness, 5)
@@ -57,6 +59,7 @@ def test_flap_damping_survives_a_controller_restart() -> None:
     assert explain_checks(harness)[GuardName.FLAPS][0] == "block"
 
 
+@pytest.mark.slow
 def test_flap_damping_does_not_keep_a_pair_on_a_dead_path() -> None:
     harness = ControllerHarness()
     flap(harness, 5)
@@ -65,6 +68,7 @@ def test_flap_damping_does_not_keep_a_pair_on_a_dead_path() -> None:
     assert harness.pair(NAME).assigned == "overlay"
 
 
+@pytest.mark.slow
 def test_operator_can_fail_back_a_pair_despite_flap_damping() -> None:
     harness = ControllerHarness()
     flap(harness, 5)

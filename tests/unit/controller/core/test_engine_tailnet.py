@@ -89,6 +89,7 @@ def test_locked_out_node_fails_over_and_is_named(status: Tailscale, unlisted: bo
         assert "not urgent" not in text
 
 
+@pytest.mark.slow
 def test_lockout_that_follows_an_outage_is_notified_too() -> None:
     fleet = Tailnet()
     fleet.cut("overlay", "a--b", "a--c")
