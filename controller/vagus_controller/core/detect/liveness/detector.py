@@ -130,7 +130,9 @@ def is_restarting(state: NodeState, now: float) -> bool:
 
 def is_gone_after_shutdown(fleet: Fleet, state: NodeState, now: float) -> bool:
     """Return whether a node whose agent has shut down has had time to reboot, and answers no pings."""
-    if is_restarting(state, now):
+    # A controller that has just connected does not know when the agent shut down, but the node's peers do.
+    links = (seen.link for peer in fleet.fresh_watchers(state.name, now) for seen in peer.links_to(state.name))
+    if is_restarting(state, now) and any(link.since_s < OFFLINE_S for link in links):
         return False
     reached, observations = check_peers(fleet, state.name, now)
     return reached is False and any(expects_ping_replies(fleet, peer.name, state.name) for peer in observations)
@@ -275,7 +277,8 @@ class LivenessDetector:
                 return previous
         elif state.stopped_cleanly:
             status, detail = LivenessState.OFFLINE, None
-            if contact.state not in _NO_CONTACT and is_gone_after_shutdown(fleet, state, now):
+            was_down = previous is not None and previous.state == LivenessState.DOWN
+            if is_gone_after_shutdown(fleet, state, now) or (was_down and not check_peers(fleet, name, now)[0]):
                 status = LivenessState.DOWN
         else:
             status, detail = _classify_overdue(fleet, state, previous, contact, now)

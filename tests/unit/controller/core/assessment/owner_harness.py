@@ -26,15 +26,23 @@ class OwnerHarness(PagingHarness):
         self.channels = channels or (default_channel(),)
         self.off = set()
         self.link_fields = {}
+        self.silent_since = {}
         super().__init__(**failover)
 
     def links(self, node):
         links = []
+        self.silent_since = {name: self.silent_since.get(name, self.now) for name in self.stopped | self.off}
         for link in super().links(node):
             seen = replace(link, **self.link_fields.get(("--".join(sorted((node, link.peer))), link.path), {}))
-            if link.peer in self.stopped | self.off:
+            if link.peer in self.silent_since:
                 answers = link.peer not in self.off and link.state == "up"
-                seen = build.link(link.peer, link.path, "down", since_s=5.0, pinged_s=4.0 if answers else None)
+                seen = build.link(
+                    link.peer,
+                    link.path,
+                    "down",
+                    since_s=self.now - self.silent_since[link.peer],
+                    pinged_s=4.0 if answers else None,
+                )
             links.append(seen)
         return tuple(links)
 

@@ -131,6 +131,9 @@ def test_node_that_shuts_down_and_never_returns_is_unreachable():
     assert "critical: a is unreachable" in alert
     assert "Check the power and network of a" in alert
     assert fleet.page.summary == "a is unreachable"
+    fleet.restart()
+    assert fleet.collect_notifications(100) == []
+    assert fleet.page.summary == "a is unreachable"
 
 
 def test_stopped_node_that_refuses_its_peers_pings_is_not_called_unreachable():
