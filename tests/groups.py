@@ -36,6 +36,7 @@ SLOW_CONTRACTS: Final = (
     "controller/ctl/test_commands.py",
     "controller/maintenance/test_backup.py",
     "controller/mqtt/test_home_assistant.py",
+    "controller/notify/test_resolver.py",
     "controller/test_full_disk.py",
     "controller/test_power_cut.py",
     "packaging/",

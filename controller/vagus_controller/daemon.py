@@ -54,6 +54,7 @@ from vagus_controller.mqtt import redirects
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.mqtt.decompression import ReportExpander
 from vagus_controller.mqtt.home_assistant import HomeAssistant
+from vagus_controller.notify import resolver
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.notify.service import NotificationService
 from vagus_controller.settings.loader import ConfigError
@@ -61,6 +62,7 @@ from vagus_controller.settings.reloader import reload_settings
 from vagus_controller.settings.store import SettingsStore
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
+from vagus_controller.views.delivery import with_delivery_faults
 from vagus_controller.views.snapshot import EngineSnapshot, summary
 from vagus_protocol import __version__, topics
 from vagus_protocol.messages import Certificate
@@ -197,7 +199,9 @@ class Controller:
         )
         brokers = [(broker.host, broker.port) for broker in config.mqtt.brokers if broker.tls]
         self._certificates = certificates.CertificateMonitor(brokers, config.mqtt, recheck_s=60.0)
-        self.operator = LiveOperator(self._engine, self.notifications, self.broker, self.clock, self._guide)
+        self.operator = LiveOperator(
+            self._engine, self.notifications, self.broker, self.clock, self._guide, self._heartbeat
+        )
         self._membership = FleetMembership(self._engine, self._joiner, self._replica, self._restart_soon)
         self._health = ControllerHealth(
             engine=self._engine,
@@ -252,6 +256,7 @@ class Controller:
         # Database readers can get stuck when the disk hangs. The pool has more threads than there can be readers, so
         # that some threads always stay free for other work.
         loop.set_default_executor(ThreadPoolExecutor(4 * MAX_READERS))
+        resolver.RESOLVER.keep_in(self.config.http.accounts / resolver.FILE_NAME)
         self._store.start()
         self.clock.start()
         self._archive.start()
@@ -394,7 +399,8 @@ class Controller:
             self._health.report()
             if started >= status_due:
                 status_due = started + _STATUS_INTERVAL_S
-                self._notifier.status(summary(self._engine, started)[0])
+                failing = self.operator.delivery_faults()
+                self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
                 self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
             self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled)

@@ -38,6 +38,11 @@ VALID: list[tuple[str, dict[str, str], dict[str, Any]]] = [
         {"smtp_host": "smtp.gmail.com", "port": 465, "secure_mode": "ssl", "user": "me"},
     ),
     (
+        "Email",
+        MAIL | {"Recipient": "o'brien@example.org", "Sender": "d'arcy+pi@example.org"},
+        {"targets": [(False, "o'brien@example.org")], "from_addr": (False, "d'arcy+pi@example.org")},
+    ),
+    (
         "Webhook",
         {"Webhook URL": "https://me:p%40ss@hook.example/a/b/?Key=1%262%2541&method=x"},
         {"password": "p@ss", "fullpath": "/a/b/", "method": "POST", "params": {"Key": "1&2%41", "method": "x"}},
@@ -51,6 +56,8 @@ INVALID = [
     ("Telegram", {"Bot token": "abc", "Chat ID": "1"}),
     ("Discord", {"Webhook URL": "https://discord.com/channels/1/2"}),
     ("Email", MAIL | {"Recipient": "me"}),
+    ("Email", MAIL | {"Recipient": "a/b@example.org"}),
+    ("Email", MAIL | {"Recipient": "jörg@example.org"}),
     ("Webhook", {"Webhook URL": "http://["}),
 ]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.server
 import json
+import ssl
 import threading
 from typing import Any
 
@@ -16,9 +17,10 @@ class WebhookReceiver:
     "takes" accepts and records the request, "hangs" reads it and never responds, and "fails" responds with 500.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.mode = "takes"
         self.received: list[dict[str, Any]] = []
+        self.headers: list[dict[str, str]] = []
         self.request_count = 0
         self.reply = b""
         self.unblock = threading.Event()
@@ -32,6 +34,7 @@ class WebhookReceiver:
                     receiver.unblock.wait(30)
                     return
                 if receiver.mode == "takes":
+                    receiver.headers.append(dict(self.headers))
                     receiver.received.append(json.loads(body or "{}"))
                 self.send_response(200 if receiver.mode == "takes" else 500)
                 self.send_header("content-length", str(len(receiver.reply)))
@@ -44,6 +47,8 @@ class WebhookReceiver:
             def log_message(self, *_: object) -> None: ...
 
         self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), WebhookHandler)
+        if tls:
+            self.server.socket = tls.wrap_socket(self.server.socket, server_side=True)
         self.server.daemon_threads = True
         self.url = f"json://127.0.0.1:{self.server.server_port}/{SECRET}"
         self.http_url = self.url.replace("json", "http", 1)

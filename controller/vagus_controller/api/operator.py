@@ -22,9 +22,11 @@ from vagus_controller.models.records import (
     PlanView,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
-from vagus_controller.models.views import AgentView, ChannelView, CheckView, FleetView, NotificationTest
+from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, FleetView, NotificationTest
 from vagus_controller.mqtt.client import BrokerSession
+from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.notify.service import NotificationService
+from vagus_controller.views.delivery import delivery_faults
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.guide import Guide
 from vagus_controller.views.kubernetes import kubernetes_view
@@ -41,6 +43,7 @@ class LiveOperator:
         broker: BrokerSession,
         clock: Callable[[], float],
         guide: Guide | None = None,
+        heartbeat: HeartbeatSender | None = None,
     ) -> None:
         self._engine = engine
         self._commands = Commands(engine)
@@ -48,6 +51,7 @@ class LiveOperator:
         self._broker = broker
         self._clock = clock
         self._guide = guide or Guide()
+        self._heartbeat = heartbeat or HeartbeatSender(clock)
 
     # --- Views -------------------------------------------------------------------------------------------------------
 
@@ -57,7 +61,17 @@ class LiveOperator:
     def snapshot(self) -> EngineSnapshot:
         now = monotonic()
         incidents = self._engine.incidents.tracker.briefs(now)
-        return EngineSnapshot(self._engine, now, at=self._clock(), broker=self._broker.broker, incidents=incidents)
+        return EngineSnapshot(
+            self._engine,
+            now,
+            at=self._clock(),
+            broker=self._broker.broker,
+            incidents=incidents,
+            delivery_faults=self.delivery_faults(),
+        )
+
+    def delivery_faults(self) -> tuple[FaultView, ...]:
+        return delivery_faults(self._notifications.channels(), self._heartbeat.view)
 
     def agent(self, node: str) -> AgentView:
         return agent_view(self._engine.fleet, node)

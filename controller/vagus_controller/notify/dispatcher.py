@@ -17,6 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from time import monotonic
 from typing import Final
 
@@ -25,6 +26,7 @@ from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest
+from vagus_controller.notify import resolver
 from vagus_controller.notify.sender import TIMEOUT_S, AppriseSender
 
 log = logging.getLogger("vagus.notify")
@@ -135,6 +137,7 @@ class _ChannelWorker:
         self._waiting: dict[int, Notification] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
+        self._needs_set_up = True
         self._retry_at = 0.0
         self._failures = 0
         self._sent = self._failed = self._dropped = 0
@@ -149,6 +152,8 @@ class _ChannelWorker:
             self._waiting[notification.incident] = notification
             dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MAX_WAITING]]
             self._dropped += len(dropped)
+            # The channel may work again, so a new notification does not wait for the next retry.
+            self._retry_at = 0.0
             self._wake.notify()
         return dropped
 
@@ -162,7 +167,7 @@ class _ChannelWorker:
     def reconfigure(self, channel: Channel) -> None:
         """Apply new channel settings, which also reloads the URL and resets the retry delay."""
         with self._lock:
-            self.channel = channel
+            self.channel, self._needs_set_up = channel, True
             self._retry_at, self._failures = 0.0, 0
             self._wake.notify()
 
@@ -206,24 +211,40 @@ class _ChannelWorker:
     # --- Methods that run in the delivery thread ---------------------------------------------------------------------
 
     def _run(self) -> None:
-        self.failure = self._sender.set_up(self.channel)
         while True:
             with self._lock:
-                self._wake.wait_for(lambda: self._stopping or bool(self._tests) or self._is_due(), self._wait_s())
+                if not (self._stopping or self._tests or self._needs_set_up):
+                    self._wake.wait(self._wait_s())
                 if self._stopping:
                     return
                 tests, self._tests = self._tests, []
                 due = next(iter(self._waiting.values())) if not tests and self._is_due() else None
+                needs_set_up, self._needs_set_up = self._needs_set_up, False
+            if needs_set_up:
+                self._set_up()
+            # If the process is out of threads, the next round tries again.
+            with suppress(RuntimeError):
+                resolver.RESOLVER.watch(self._sender.hosts)
             for test in tests:
-                test.set_result(self._send_test())
+                # A caller that stops waiting cancels its test.
+                if test.set_running_or_notify_cancel():
+                    test.set_result(self._send_test())
             if due is not None:
                 self._deliver(due)
+
+    def _set_up(self) -> None:
+        url = self._sender.url
+        failure = self._sender.set_up(self.channel)
+        # A failure of the previous URL says nothing about a new one.
+        if failure or self._sender.url != url:
+            self.failure = failure
 
     def _is_due(self) -> bool:
         return bool(self._waiting) and monotonic() >= self._retry_at
 
-    def _wait_s(self) -> float | None:
-        return max(self._retry_at - monotonic(), 0.0) if self._waiting else None
+    def _wait_s(self) -> float:
+        retry_s = max(self._retry_at - monotonic(), 0.0)
+        return min(retry_s, resolver.RETRY_S) if self._waiting else resolver.RETRY_S
 
     def _send_test(self) -> NotificationTest:
         title = "vagus: test notification"
@@ -250,7 +271,10 @@ class _ChannelWorker:
         delay_note = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""
         failure = self._sender.send(self.channel, notification, delay_note)
         with self._lock:
-            if not failure and self._waiting.get(notification.incident) is notification:
+            if failure:
+                self._retry_at = monotonic() + min(_RETRY_S * 2**self._failures, _MAX_RETRY_S)
+                self._failures = min(self._failures + 1, 10)
+            elif self._waiting.get(notification.incident) is notification:
                 del self._waiting[notification.incident]
         self._record_result(failure)
         if not failure:
@@ -263,8 +287,6 @@ class _ChannelWorker:
             if failure:
                 self._failed += 1
                 self._failed_at = self._clock()
-                self._retry_at = monotonic() + min(_RETRY_S * 2**self._failures, _MAX_RETRY_S)
-                self._failures = min(self._failures + 1, 10)
             else:
                 self._sent += 1
                 self._sent_at = self._clock()

@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import os
 import re
-import socket
 import ssl
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from time import monotonic
@@ -25,6 +25,9 @@ from msgspec.structs import replace
 
 from vagus_controller.config import HeartbeatConfig
 from vagus_controller.models.views import HeartbeatView
+from vagus_controller.notify.failures import network_failure
+from vagus_controller.notify.hosts import proxy_hosts
+from vagus_controller.notify.resolver import RESOLVER
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.tls import allow_plain_cas
@@ -57,6 +60,8 @@ class HeartbeatSender:
         self.cancel()
         self._settings, self._started_at = settings, -math.inf
         self._result = HeartbeatView(state="idle", interval_s=settings.interval_s) if settings else HeartbeatView()
+        if settings is not None:
+            threading.Thread(target=_look_up_early, args=(settings,), name="heartbeat", daemon=True).start()
 
     def cancel(self) -> None:
         if self._request is not None:
@@ -94,15 +99,20 @@ class HeartbeatSender:
         return self._request
 
     async def _send(self, settings: HeartbeatConfig) -> None:
+        hosts: set[str] = set()
         try:
             # Read the URL file and the CA certificates outside the timeout. If the disk hangs, this attempt keeps
             # waiting and no new attempt starts. With a timeout, each new attempt would leave one more thread blocked on
             # the disk.
             url, tls = await threads.run("heartbeat", lambda: (heartbeat_url(settings), _load_http_client()))
+            hosts = _hosts(url)
+            RESOLVER.watch(hosts)
             async with asyncio.timeout(TIMEOUT_S):
                 failure = await _ping(url, tls)
+        except ConfigError as error:
+            failure = f"heartbeat.url_file: {error}"
         except Exception as error:
-            failure = _describe_failure(error)
+            failure = network_failure(error, TIMEOUT_S, hosts) or f"the request failed ({type(error).__name__})"
         if failure:
             self._result = replace(self._result, state="fails", failure=failure, last_failed_at=self._clock())
         else:
@@ -120,6 +130,16 @@ def heartbeat_url(settings: HeartbeatConfig) -> str:
     if not valid or not url.isprintable() or " " in url:
         raise ConfigError(["must be a single http or https URL, such as https://hc-ping.com/UUID"])
     return url
+
+
+def _hosts(url: str) -> set[str]:
+    return {urlsplit(url).hostname or "", *proxy_hosts()}
+
+
+def _look_up_early(settings: HeartbeatConfig) -> None:
+    """Look up the monitor's address, in case DNS fails before the first heartbeat. That heartbeat reports any error."""
+    with suppress(ConfigError):
+        RESOLVER.watch(_hosts(heartbeat_url(settings)))
 
 
 @cache
@@ -151,24 +171,3 @@ async def _ping(url: str, tls: ssl.SSLContext) -> str:
             return f"HTTP {response.status_code}: check the URL, and that the monitor is active"
         refused = _REFUSAL.match(await anext(response.aiter_raw(), b""))
         return "the service does not know this monitor: check the URL" if refused else ""
-
-
-def _describe_failure(error: BaseException) -> str:
-    """Describe a failed request without using the library's message, which may contain the secret URL."""
-    cause: BaseException | None = error
-    while cause is not None:
-        match cause:
-            case ConfigError():
-                return f"heartbeat.url_file: {cause}"
-            case TimeoutError():
-                return f"no response within {TIMEOUT_S:g} s"
-            case ssl.SSLCertVerificationError():
-                return "the service's certificate is expired, issued for another name, or not trusted by this machine"
-            case ssl.SSLError():
-                return "TLS failed: check the URL's scheme and port"
-            case socket.gaierror():
-                return "the host name does not resolve"
-            case OSError(errno=int(number)):
-                return os.strerror(number).lower()
-        cause = cause.exceptions[0] if isinstance(cause, ExceptionGroup) else cause.__cause__ or cause.__context__
-    return f"the request failed ({type(error).__name__})"

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import logging
 import re
+import socket
+import sys
 import threading
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.records import Severity
-from vagus_controller.notify import apprise_tls
+from vagus_controller.notify import apprise_tls, mail
+from vagus_controller.notify.failures import network_failure
+from vagus_controller.notify.hosts import service_hosts
 from vagus_controller.notify.markup import format_message
+from vagus_controller.notify.resolver import RESOLVER
 from vagus_runtime.settings import ConfigError, read_line
 
 TIMEOUT_S: Final = 10.0
@@ -52,7 +57,10 @@ class AppriseSender:
         # The Apprise service, and the channel settings and URL from which it was created.
         self._service: Any = None
         self._channel: Channel | None = None
-        self._url = ""
+        self.url = ""
+        self._arguments: dict[str, Any] = {}
+        # The hosts that the service may connect to.
+        self.hosts: set[str] = set()
         self.name = ""
 
     def set_up(self, channel: Channel) -> str:
@@ -65,12 +73,15 @@ class AppriseSender:
             if _API_URL_FILE.fullmatch(channel.url_file) and reads_files(url):
                 return f"its URL {LOCAL_FILE_ERROR}"
             service = create_service(url, self._timeout_s)
+            if url != self.url:
+                self.hosts = service_hosts(create_service(url, self._timeout_s))
         except ConfigError as error:
             return str(error)
         except Exception as error:
             # A library that fails to load must not kill the channel's thread.
             return f"Apprise cannot be used: {type(error).__name__}"
-        self._service, self._channel, self._url = service, channel, url
+        self._service, self._channel, self.url = service, channel, url
+        self._arguments = _plugin_arguments(url)
         self.name = str(service.service_name)
         return ""
 
@@ -80,38 +91,49 @@ class AppriseSender:
             return failure
         # Apprise rejects a notification that has a title but no body.
         text = notification.text or f"Incident {notification.incident}"
-        with _LogCapture() as captured:
+        hosts: set[str] = set()
+        _captured.warning, _captured.error = "the service rejected the notification", None
+        with RESOLVER.handling(hosts.add):
             try:
+                self._prepare_service(notification)
                 content = format_message(self._service, notification.title, text + delay_note)
                 accepted = self._service.notify(**content, notify_type=_NOTIFY_TYPES[notification.severity])
             except Exception as error:
                 # A plugin may raise any exception. Its message may contain the URL, so it is redacted below.
-                captured.lines.append(f"{type(error).__name__}: {error}")
+                _captured.warning, _captured.error = f"{type(error).__name__}: {error}", error
                 accepted = False
+        self.hosts |= hosts
         if accepted:
             return ""
-        return redact(captured.lines[-1] if captured.lines else "the service rejected the notification", self._url)
+        return network_failure(_captured.error, self._timeout_s, hosts) or redact(_captured.warning, self.url)
+
+    def _prepare_service(self, notification: Notification) -> None:
+        plugin = type(self._service).__name__
+        if plugin == "NotifyNtfy" and not self._arguments.get("priority"):
+            self._service.priority = "max" if notification.severity is Severity.CRITICAL else "default"
+        elif plugin == "NotifyRSyslog":
+            # This plugin passes its host straight to a socket, which would bypass `RESOLVER`.
+            self._service.host = socket.getaddrinfo(self._arguments["host"], None, socket.AF_INET)[0][4][0]
 
 
-class _LogCapture(logging.Handler):
-    """A context manager that captures the warnings that Apprise logs in the current thread."""
+class _LogCapture(threading.local):
+    """A log filter that keeps each thread's last warning, and drops all records, because they may contain secret URLs.
 
-    def __init__(self) -> None:
-        super().__init__(logging.WARNING)
-        self.lines: list[str] = []
-        self._thread = threading.get_ident()
+    Apprise reports every network problem as a "connection error". It logs while it handles the exception, so `error`
+    can hold the real cause.
+    """
 
-    def emit(self, record: logging.LogRecord) -> None:
-        if record.thread == self._thread:
-            self.lines.append(record.getMessage())
+    warning = ""
+    error: BaseException | None = None
 
-    def __enter__(self) -> _LogCapture:
-        logging.getLogger("apprise").addHandler(self)
-        return self
-
-    def __exit__(self, *_: object) -> Literal[False]:
-        logging.getLogger("apprise").removeHandler(self)
+    def filter(self, record: logging.LogRecord) -> bool:
+        self.error = sys.exception() or self.error
+        if record.levelno >= logging.WARNING:
+            self.warning = record.getMessage()
         return False
+
+
+_captured: Final = _LogCapture()
 
 
 def channel_url(channel: Channel) -> str:
@@ -171,9 +193,15 @@ def _plugin_arguments(url: str) -> dict[str, Any]:
     The options have their canonical names and decoded values, however the URL spells them.
     """
     from apprise.plugins import url_to_dict
+    from apprise.utils import parse
 
+    mail.apply_corrections(parse)
     # Keep Apprise's messages out of the log, because they may contain complete URLs.
-    logging.getLogger("apprise").propagate = False
+    logger = logging.getLogger("apprise")
+    logger.propagate = False
+    logger.addFilter(_captured)
+    # Apprise logs some SMTP errors only at this level.
+    logger.setLevel(logging.DEBUG)
     try:
         return url_to_dict(url) or {}  # type: ignore[no-untyped-call]
     except Exception:

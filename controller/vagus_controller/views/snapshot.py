@@ -37,6 +37,7 @@ from vagus_controller.models.views import (
     WindowView,
 )
 from vagus_controller.views.copies import copies_view
+from vagus_controller.views.delivery import with_delivery_faults
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.pair_summary import summarize
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
@@ -57,7 +58,9 @@ class EngineSnapshot:
         at: float = 0.0,
         broker: str = "",
         incidents: tuple[IncidentBrief, ...] = (),
+        delivery_faults: tuple[FaultView, ...] = (),
     ) -> None:
+        self._delivery_faults = delivery_faults
         self._engine = engine
         self._now = now
         self._at = at
@@ -84,6 +87,7 @@ class EngineSnapshot:
         text, severity = headline(engine, self._faults)
         quorum = quorum_view(engine.quorum, _dated(engine, engine.quorum_verdict), engine.fleet, now)
         members = {each.node: self.node(each.node) for each in quorum.members if each.node in engine.fleet.nodes}
+        text, severity, faults = with_delivery_faults(text, severity, self._faults, self._delivery_faults)
         view = FleetView(
             fleet=engine.config.fleet,
             controller=engine.config.name,
@@ -103,7 +107,7 @@ class EngineSnapshot:
             quorum=rate_quorum(quorum, members),
             pauses=tuple(pause.view(now) for pause in engine.pauses.active),
             incidents=self._incidents,
-            faults=self._faults,
+            faults=faults,
             leads=engine.leadership.leads,
             standing=engine.leadership.reason,
             windows=tuple(

@@ -9,7 +9,9 @@ import { h } from './dom.js';
  */
 
 const encode = encodeURIComponent;
-const EMAIL = /^[^\s@,;<>]+@[^\s@,;<>]+$/;
+// Apprise would drop other addresses, or shorten them to somebody else's.
+const EMAIL = /^\w[\w'=-]*(?:[.+][\w'=-]+)*@(?:(?:[a-z\d](?:[a-z\d-]*[a-z\d])?\.)+[a-z]{2,}|[a-z\d][a-z\d-]{5,})$/i;
+const EXPECTED_EMAIL = "expected one email address, made of the letters a to z, digits and . _ - + = '";
 
 /** @type {Service[]} */
 export const SERVICES = [
@@ -67,8 +69,8 @@ export const SERVICES = [
     url({ to, server, user, password, sender }) {
       const [, host, port = '587'] = match(server, /^([\w.-]+)(?::(\d{1,5}))?$/, 'SMTP server: expected HOST or HOST:PORT, such as smtp.example.org:587.');
       const from = sender || (EMAIL.test(user) ? user : to);
-      match(to, EMAIL, 'Recipient: expected one email address.');
-      match(from, EMAIL, 'Sender: expected one email address.');
+      match(to, EMAIL, `Recipient: ${EXPECTED_EMAIL}`);
+      match(from, EMAIL, `Sender: ${EXPECTED_EMAIL}`);
       const options = { smtp: host, from, mode: port === '465' ? 'ssl' : 'starttls' };
       return `mailtos://${encode(user)}:${encode(password)}@${host}:${port}/${encode(to)}${query(Object.entries(options))}`;
     },

@@ -243,3 +243,41 @@ def test_host_and_password_of_a_channels_url_are_removed_from_error_messages() -
     for part in ("p@ssword", "p%40ssword", "mail.example.org"):
         assert part not in redacted
     assert "\n" not in redacted
+
+
+def test_alert_after_a_failed_test_is_sent_at_once(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dispatcher, "_RETRY_S", 3600)
+    monkeypatch.setattr(dispatcher, "_MAX_RETRY_S", 3600)
+    webhook.mode = "fails"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    assert "500" in harness.dispatcher.test("ops").result(30).detail
+    webhook.mode = "takes"
+    harness.dispatcher.send([make_notification()])
+    until(lambda: harness.sent, "it is sent")
+
+
+def test_channel_survives_a_test_whose_caller_gave_up(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness]
+) -> None:
+    webhook.mode = "hangs"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    running = harness.dispatcher.test("ops")
+    until(lambda: webhook.request_count, "the test hangs")
+    running.cancel()
+    harness.dispatcher.test("ops").cancel()
+    until(lambda: "no response within" in harness.view.failure, "the test fails")
+    webhook.mode = "takes"
+    harness.dispatcher.send([make_notification()])
+    until(lambda: harness.sent, "it is sent")
+
+
+@pytest.mark.parametrize(("option", "priorities"), [("", ["max", None]), ("&priority=low", ["low", "low"])])
+def test_critical_ntfy_message_is_urgent_unless_the_url_sets_a_priority(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], option: str, priorities: list[str | None]
+) -> None:
+    harness = make_harness(Channel(name="ops", url=f"{webhook.url.replace('json', 'ntfy')}?mode=private{option}"))
+    harness.dispatcher.send([make_notification(1), make_notification(2, severity=Severity.WARNING)])
+    until(lambda: len(harness.sent) == 2, "both are sent")
+    assert [headers.get("X-Priority") for headers in webhook.headers] == priorities

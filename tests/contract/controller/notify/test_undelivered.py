@@ -1,11 +1,12 @@
-"""Tests that a notification still arrives after the controller is killed twice during failed deliveries."""
+"""Tests that a running controller shows failed deliveries, and keeps their notifications across crashes."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import wording
-from contract.controller_process import ControllerProcess
+from contract.controller_process import TOKEN, ControllerProcess, CtlController
+from contract.vagusctl import vagusctl
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
@@ -30,3 +31,25 @@ def test_undelivered_notification_survives_controller_crashes(webhook: WebhookRe
             controller.stop(crash=True)
         assert not any(SECRET.encode() in file.read_bytes() for file in tmp_path.glob("vagus.db*"))
     assert [payload["title"] for payload in webhook.received] == [f"[lab] critical: {wording.SELF_DOUBT}"]
+
+
+def test_status_shows_a_failing_channel_until_it_works(
+    broker: Mosquitto, webhook: WebhookReceiver, tmp_path: Path
+) -> None:
+    controller = CtlController(broker, tmp_path)
+    controller.write_settings("")
+    controller.start()
+    try:
+        controller.ctl("notify", "add", "ops", stdin=webhook.url)
+        webhook.mode = "fails"
+        env = {"VAGUS_URL": f"http://127.0.0.1:{controller.port}", "VAGUS_TOKEN": TOKEN}
+        assert vagusctl("notify", "test", "ops", env=env).returncode
+        until(lambda: "channel ops is failing" in controller.ctl("status"))
+        status = controller.ctl("status")
+        assert "500" in status
+        assert SECRET not in status
+        webhook.mode = "takes"
+        controller.ctl("notify", "test", "ops")
+        until(lambda: "is failing" not in controller.ctl("status"))
+    finally:
+        controller.stop(crash=True)

@@ -1,0 +1,57 @@
+"""Describes why a delivery failed, without the libraries' messages, which may contain a secret URL."""
+
+from __future__ import annotations
+
+import os
+import smtplib
+import socket
+import ssl
+from collections.abc import Iterable
+
+from vagus_controller.notify.resolver import RESOLVER
+
+
+def network_failure(error: BaseException | None, timeout_s: float, hosts: Iterable[str]) -> str:
+    """Return the reason for a failed connection to one of `hosts`, or "" if `error` has another cause."""
+    while error is not None:
+        if reason := _reason(error, timeout_s):
+            stale = any(map(RESOLVER.is_stale, hosts))
+            return f"{reason} (DNS is failing, so vagus used the last known address)" if stale else reason
+        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
+    return ""
+
+
+def _reason(error: BaseException, timeout_s: float) -> str:
+    match error:
+        case TimeoutError():
+            return f"no response within {timeout_s:g} s"
+        case ssl.SSLCertVerificationError():
+            return "the service's certificate is expired, issued for another name, or not trusted by this machine"
+        case ssl.SSLError():
+            return "TLS failed: check the URL's scheme and port"
+        case socket.gaierror(errno=socket.EAI_AGAIN | socket.EAI_FAIL):
+            return "the host name does not resolve, because DNS is failing on the controller's machine"
+        case socket.gaierror():
+            return "the host name does not resolve: check its spelling, and DNS on the controller's machine"
+        case smtplib.SMTPException():
+            return _mail_reason(error)
+        case OSError(errno=int(number)):
+            return os.strerror(number).lower()
+        case ConnectionError():
+            return "the service closed the connection without a response"
+    return ""
+
+
+def _mail_reason(error: smtplib.SMTPException) -> str:
+    match error:
+        case smtplib.SMTPAuthenticationError():
+            return f"the mail server rejected the login or password (SMTP {error.smtp_code})"
+        case smtplib.SMTPRecipientsRefused():
+            return "the mail server rejected the recipient"
+        case smtplib.SMTPSenderRefused():
+            return f"the mail server rejected the sender (SMTP {error.smtp_code})"
+        case smtplib.SMTPResponseException():
+            return f"the mail server rejected the message (SMTP {error.smtp_code})"
+        case smtplib.SMTPServerDisconnected():
+            return "" if error.__context__ else "the mail server closed the connection"
+    return "the mail server does not offer STARTTLS or a password login on this port"

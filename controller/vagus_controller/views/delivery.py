@@ -1,0 +1,43 @@
+"""Shows failing notification channels and a failing heartbeat among the fleet's faults, and in its headline."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from vagus_controller.models.phrases import count
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import ChannelView, FaultView, HeartbeatView
+
+
+def delivery_faults(channels: Iterable[ChannelView], heartbeat: HeartbeatView) -> tuple[FaultView, ...]:
+    faults = []
+    for channel in channels:
+        if channel.failure:
+            advice = f"Fix the cause, then run `vagusctl notify test {channel.name}`."
+            if channel.waiting:
+                advice += f" vagus keeps retrying {count(channel.waiting, 'undelivered notification')}."
+            faults.append(_fault(f"Notification channel {channel.name} is failing", channel.failure, advice))
+    if heartbeat.state == "fails":
+        advice = "Fix the cause, then run `vagusctl heartbeat test`."
+        faults.append(_fault("The heartbeat is failing", heartbeat.failure, advice))
+    return tuple(faults)
+
+
+def _fault(title: str, reason: str, advice: str) -> FaultView:
+    # "incident" is the kind without special handling. An older vagusctl would reject a new kind.
+    text = f"{title}: {reason.rstrip('.')}"
+    return FaultView(kind="incident", severity=Severity.WARNING, title=title, text=text, advice=advice)
+
+
+def with_delivery_faults(
+    summary: str, severity: Severity, faults: Sequence[FaultView], failing: Sequence[FaultView]
+) -> tuple[str, Severity, tuple[FaultView, ...]]:
+    """Return the fleet's summary, severity and faults with `failing` added. The fleet's urgent faults stay first."""
+    if not failing:
+        return summary, severity, tuple(faults)
+    text = ". ".join(fault.text for fault in failing)
+    if severity in (Severity.WARNING, Severity.CRITICAL):
+        # The page folds away all but the first few faults.
+        position = max(1, sum(fault.severity is Severity.CRITICAL for fault in faults))
+        return f"{summary}. {text}", severity, (*faults[:position], *failing, *faults[position:])
+    return text if severity is Severity.OK else f"{text}. {summary}", Severity.WARNING, (*failing, *faults)

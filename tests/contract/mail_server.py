@@ -1,0 +1,60 @@
+"""An SMTP server on loopback that records its recipients."""
+
+from __future__ import annotations
+
+import socketserver
+import ssl
+import threading
+from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+class MailServer(socketserver.TCPServer):
+    """Accepts a login with `password` through `method`, and mail for everyone except "nobody"."""
+
+    def __init__(self, password: str, method: str) -> None:
+        super().__init__(("127.0.0.1", 0), _Session)
+        self.port, self.password, self.method = self.server_address[1], password, method
+        self.recipients: list[str] = []
+
+
+class _Session(socketserver.StreamRequestHandler):
+    server: MailServer
+
+    def exchange(self, reply: str) -> str:
+        self.wfile.write(f"{reply}\r\n".encode())
+        return self.rfile.readline().decode().strip()
+
+    def handle(self) -> None:
+        reply = "220 ready"
+        while command := self.exchange(reply):
+            reply = "250 ok"
+            match command[:4].upper():
+                case "EHLO":
+                    reply = f"250-hello\r\n250 AUTH {self.server.method}"
+                case "AUTH":
+                    if self.server.method == "LOGIN":
+                        self.exchange("334 ")
+                    password = b64decode(self.exchange("334 ")).decode().rpartition("\0")[2]
+                    reply = "235 ok" if password == self.server.password else "535 wrong password"
+                case "RCPT" if "nobody" in command:
+                    reply = "550 unknown"
+                case "RCPT":
+                    self.server.recipients.append(command.partition(":")[2].strip("<>"))
+                case "DATA":
+                    self.exchange("354 go on")
+                    while self.rfile.readline() not in (b".\r\n", b""):
+                        pass
+
+
+@contextmanager
+def mail_server(password: str = "", method: str = "PLAIN", tls: ssl.SSLContext | None = None) -> Iterator[MailServer]:
+    with MailServer(password, method) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
