@@ -1,0 +1,21 @@
+"""A DNS server that resolves every name to 127.0.0.1. Argument: the address to listen on."""
+
+from __future__ import annotations
+
+import socket
+import struct
+import sys
+
+HEADER_SIZE = 12
+TYPE_A = b"\0\1"
+# A pointer to the question's name, type A, class IN, no caching, and the address.
+ANSWER = struct.pack("!HHHIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, 1)
+
+with socket.socket(type=socket.SOCK_DGRAM) as server:
+    server.bind((sys.argv[1], 53))
+    while True:
+        query, client = server.recvfrom(512)
+        question = query[HEADER_SIZE : query.index(0, HEADER_SIZE) + 5]
+        answers = int(question[-4:-2] == TYPE_A)
+        header = query[:2] + struct.pack("!5H", 0x8180, 1, answers, 0, 0)
+        server.sendto(header + question + ANSWER * answers, client)
