@@ -15,11 +15,13 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from vagus_demo import networks, settings
 from vagus_demo.networks import Networks
+from vagus_demo.stall import StallReporter
 from vagus_protocol import signing
 
 NODES: Final = ("austin", "berlin", "tokyo")
@@ -97,7 +99,10 @@ class DemoFleet:
 
     def _wait_until(self, ready: Callable[[], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT_S
+        logs = ((log.stem, log) for log in sorted(self.directory.glob("*.log")))
+        stall = StallReporter("the fleet to start", logs, partial(print, flush=True))
         while time.monotonic() < deadline:
+            stall.report_if_due()
             try:
                 if ready():
                     return

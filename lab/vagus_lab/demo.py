@@ -27,6 +27,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from vagus_demo.stall import StallReporter
 from vagus_lab.copies import (
     ETCD_PEER_PORT,
     DatagramCounts,
@@ -80,6 +81,7 @@ OPTIONAL_WAIT_S = 5.0
 # The busy processes are ended after the cut. This limit exceeds the timeouts of the steps until then.
 LONGEST_LOAD_S = 15 * DEFAULT_TIMEOUT_S
 COLUMNS = 80
+ESSENTIAL_PROGRAMS = ("agent", "controller", "mosquitto", "etcd", "wireguard-overlay", "wireguard-backup")
 
 
 def _wrap(text: str, first: str = "", rest: str | None = None) -> str:
@@ -209,12 +211,15 @@ def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
     lab.start_agents()
     lab.start_controller(port=port)
     report.note(_page_line(lab))
+    _until(
+        lab, lambda: not _silent_nodes(lab), "every node to report", lambda: f"Silent: {', '.join(_silent_nodes(lab))}."
+    )
     lab.wait_routed()
     lab.start_etcd(*ETCD_TIMERS)
-    _until(lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
+    _until(lab, lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
     with contextlib.suppress(StepTimeout):
-        _until(lambda: _transports(lab) == TRANSPORTS, "the best backup paths", timeout_s=OPTIONAL_WAIT_S)
-    transports = _until(lambda: _transports(lab), "the controller to answer")
+        _until(lab, lambda: _transports(lab) == TRANSPORTS, "the best backup paths", timeout_s=OPTIONAL_WAIT_S)
+    transports = _until(lab, lambda: _transports(lab), "the controller to answer")
     report.note(
         f"vagus has built and tested a WireGuard backup for all {PAIRS} pairs of nodes, without port forwarding: "
         f"{transports.get('lan', 0)} on a LAN, {transports.get('direct', 0)} direct, "
@@ -232,12 +237,14 @@ def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
 
 def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
     report.start_section("Cut Tailscale under that load")
-    _until(lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
+    _until(lab, lambda: _is_protected(lab), "both paths of every pair to be proven", lambda: _describe_unprotected(lab))
     _wait_for_copies(lab)
     before = _baseline(lab, traffic)
     cut = lab.cut("overlay")
     report.note("Tailscale now drops every packet silently. Its interfaces stay up.")
-    _until(lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _describe_not_on(lab, "backup"))
+    _until(
+        lab, lambda: _all_on(lab, "backup"), "every pair to move to the backup", lambda: _describe_not_on(lab, "backup")
+    )
     moved = time.monotonic()
     report.check(f"All {PAIRS} pairs moved to the backup.", True)
     _check_traffic(lab, report, traffic, before)
@@ -251,7 +258,7 @@ def _cut_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None:
         lost=lost,
         stall_s=stall.seconds,
     )
-    failovers = _until(lambda: _failovers(lab), "the ledger to record a failover")
+    failovers = _until(lab, lambda: _failovers(lab), "the ledger to record a failover")
     example = failovers.get("--".join(STREAM)) or next(iter(failovers.values()))
     report.note(f'vagus recorded why: "{example}".', failovers=len(failovers))
 
@@ -262,7 +269,10 @@ def _restore_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None
     before = _baseline(lab, traffic)
     restored = lab.restore("overlay")
     _until(
-        lambda: _all_on(lab, "overlay"), "every pair to return to Tailscale", lambda: _describe_not_on(lab, "overlay")
+        lab,
+        lambda: _all_on(lab, "overlay"),
+        "every pair to return to Tailscale",
+        lambda: _describe_not_on(lab, "overlay"),
     )
     took_s = time.monotonic() - restored
     report.check(f"All {PAIRS} pairs returned to Tailscale.", True)
@@ -272,17 +282,17 @@ def _restore_overlay(lab: Lab, report: DemoReport, traffic: DemoTraffic) -> None
 
 
 def _baseline(lab: Lab, traffic: DemoTraffic) -> Baseline:
-    history = _until(lambda: HistorySince(lab), "the controller to answer")
+    history = _until(lab, lambda: HistorySince(lab), "the controller to answer")
     overflows, now = queue_overflows(lab), time.monotonic()
-    return Baseline(now, _etcd_leaders(traffic.etcd, now), overflows, history)
+    return Baseline(now, _etcd_leaders(lab, traffic.etcd, now), overflows, history)
 
 
 def _check_traffic(lab: Lab, report: DemoReport, traffic: DemoTraffic, before: Baseline) -> None:
     """Check that the TCP connection and etcd work now, with no reconnect, election or loss since the baseline."""
     tcp, now = traffic.tcp, time.monotonic()
-    _until(lambda: not tcp.alive or tcp.receipts()[-1].sent > now, "the TCP connection to carry data again")
+    _until(lab, lambda: not tcp.alive or tcp.receipts()[-1].sent > now, "the TCP connection to carry data again")
     report.check("The TCP connection survived.", tcp.alive and tcp.connections() == 1, ended=tcp.ended())
-    leaders = before.leaders | _etcd_leaders(traffic.etcd, now) | traffic.etcd.leaders(before.at)
+    leaders = before.leaders | _etcd_leaders(lab, traffic.etcd, now) | traffic.etcd.leaders(before.at)
     report.check(
         "etcd kept its leader.",
         len(leaders) == 1,
@@ -291,7 +301,9 @@ def _check_traffic(lab: Lab, report: DemoReport, traffic: DemoTraffic, before: B
     )
     counts = count_datagrams(traffic.etcd_port, before.at, now)
     overflows = queue_overflows(lab) - before.overflows
-    [backup_failures] = _until(lambda: [before.history.downs(f"{pair_name(*STREAM)}/backup")], "the list of events")
+    [backup_failures] = _until(
+        lab, lambda: [before.history.downs(f"{pair_name(*STREAM)}/backup")], "the list of events"
+    )
     claim, held = judge_etcd_losses(counts, overflows, backup_failed=bool(backup_failures))
     report.check(claim, held, etcd_sent=counts.sent, etcd_lost=counts.lost, overflows=overflows)
 
@@ -312,14 +324,14 @@ def judge_etcd_losses(counts: DatagramCounts, overflows: int, *, backup_failed: 
     return f"{claim}.", False
 
 
-def _etcd_leaders(etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
+def _etcd_leaders(lab: Lab, etcd: EtcdWatch, since: float) -> set[tuple[str, int]]:
     """Wait until every etcd member has served a read after `since`. Return the leaders and terms that they reported."""
     members = {host.name for host in HOSTS if "etcd" in host.roles}
 
     def serving() -> set[str]:
         return {reading.member for reading in etcd.readings(since) if reading.read_s is not None and reading.leader}
 
-    _until(lambda: serving() == members, "etcd to serve reads", lambda: f"Members that do: {sorted(serving())}")
+    _until(lab, lambda: serving() == members, "etcd to serve reads", lambda: f"Members that do: {sorted(serving())}")
     return etcd.leaders(since)
 
 
@@ -335,13 +347,13 @@ def _overloaded_node(lab: Lab, report: DemoReport) -> Iterator[None]:
     # priority they would starve the host's agent and tunnels.
     hog = lab[victim].hog(tasks, LONGEST_LOAD_S, name="k3s", nice=19)
     try:
-        reason = _until(lambda: _spike_reason(lab, victim, tasks), f"vagus to report a load spike on {victim}")
+        reason = _until(lab, lambda: _spike_reason(lab, victim, tasks), f"vagus to report a load spike on {victim}")
         took_s = time.monotonic() - started_at
         # Wait briefly for the report to name "k3s" as the cause. This may never happen on a busy machine, where the
         # demo's processes get too little CPU to stand out.
         with contextlib.suppress(StepTimeout):
             reason = _until(
-                lambda: _spike_reason(lab, victim, math.inf), "the spike's cause", timeout_s=OPTIONAL_WAIT_S
+                lab, lambda: _spike_reason(lab, victim, math.inf), "the spike's cause", timeout_s=OPTIONAL_WAIT_S
             )
         report.check("vagus reported the load spike.", True)
         report.note(f'Its report: "{reason}".', took_s)
@@ -432,6 +444,7 @@ def _copy_error(lab: Lab) -> str:
 def _wait_for_copies(lab: Lab) -> str:
     """Wait until both ends of the streams are ready to copy, and return "". Return the error if the kernel cannot."""
     outcome = _until(
+        lab,
         lambda: _copy_error(lab) or copies_match(copy_reports(lab), *STREAM, COPIES),
         "the agents to be ready to copy packets",
         lambda: str(copy_reports(lab)),
@@ -440,16 +453,52 @@ def _wait_for_copies(lab: Lab) -> str:
 
 
 def _until(
-    ready: Callable[[], T], description: str, details: Callable[[], str] = str, timeout_s: float = DEFAULT_TIMEOUT_S
+    lab: Lab,
+    ready: Callable[[], T],
+    description: str,
+    details: Callable[[], str] = str,
+    timeout_s: float = DEFAULT_TIMEOUT_S,
 ) -> T:
-    """Poll until `ready` returns a true value, and return it. A controller that does not answer counts as not ready."""
+    """Poll until `ready` returns a true value, and return it. A controller that does not answer counts as not ready.
+
+    A long wait prints the programs' warnings. Raise `LabError` as soon as waiting cannot help.
+    """
+    programs = {
+        f"{name} on {host.name}": process
+        for host in lab.hosts.values()
+        for name, process in host.processes.items()
+        if name in ESSENTIAL_PROGRAMS
+    }
+    logs = ((name, process.log) for name, process in programs.items())
+    stall = StallReporter(description, logs, lambda line: print(_wrap(line, "   "), flush=True))
+
+    def poll() -> T:
+        for name, process in programs.items():
+            if not process.alive:
+                raise LabError(f"{name} exited with status {process.returncode}. Its log ends with: {process.tail(3)}")
+        if stall.report_if_due():
+            _check_login(lab)
+        return ready()
+
     with contextlib.suppress(PollTimeout):
-        return until(ready, description, timeout_s, every_s=0.2, ignoring=(OSError, http.client.HTTPException))
+        return until(poll, description, timeout_s, every_s=0.2, ignoring=(OSError, http.client.HTTPException))
     try:
         detail = details()
     except (OSError, http.client.HTTPException) as error:
         detail = f"The controller does not answer: {error}"
     raise StepTimeout(f"Waited {timeout_s:.0f} s in vain for {description}. {detail}".strip())
+
+
+def _silent_nodes(lab: Lab) -> list[str]:
+    return sorted(lab.hosts.keys() - {node["name"] for node in _fleet(lab)["nodes"] if node["report"]})
+
+
+def _check_login(lab: Lab) -> None:
+    """Raise `LabError` if a certificate or password keeps the first silent node from logging in to the broker."""
+    for name in _silent_nodes(lab)[:1]:
+        command = [sys.executable, "-m", "vagus_lab.login_check", str(lab[name].directory / "agent.toml")]
+        if cause := lab[name].run(command, check=False, timeout_s=DEFAULT_TIMEOUT_S).stdout.strip():
+            raise LabError(f"{name} cannot log in: {cause}.")
 
 
 def _format_duration(seconds: float) -> str:
@@ -534,8 +583,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             try:
                 run_demo(lab, demo_report, options.port)
             except (StepTimeout, PollTimeout, LabError) as error:
-                demo_report.check(str(error), False)
+                # Print the cause last, so that the logs do not push it off the screen.
                 print(lab.logs(15), file=sys.stderr)
+                demo_report.check(str(error), False)
             print("\nAll checks passed." if demo_report.held else "\nA check FAILED; see ✗ above.", flush=True)
             if options.json is not None:
                 report = {"held": demo_report.held, "steps": [asdict(step) for step in demo_report.steps]}

@@ -14,6 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from vagus_lab import demo as lab_demo
+from vagus_lab.harness import Lab, LabError
+from vagus_lab.mosquitto import create_certificates
 from vagus_lab.ports import free_port
 
 ROOT = Path(__file__).parents[2]
@@ -41,6 +44,24 @@ def test_demo_runs_to_completion_and_all_its_checks_pass(tmp_path: Path) -> None
     assert [step["figures"]["etcd_sent"] > 0 for step in claims if "etcd_lost" in step["figures"]] == [True, True]
     assert len([step for step in report["steps"] if "lost" in step["figures"]]) == 2
     assert max(map(len, result.stdout.splitlines())) <= 80
+
+
+def test_demo_stops_with_the_cause_if_the_brokers_certificate_is_rejected(tmp_path: Path, capsys) -> None:
+    agent = {"mqtt": {"ca_file": str(create_certificates(tmp_path).ca)}}
+    with (
+        Lab(lab_demo.HOSTS[:2], tls=True, agent=agent) as lab,
+        pytest.raises(LabError, match=r"certificate .* is rejected"),
+    ):
+        lab_demo.run_demo(lab, lab_demo.DemoReport(), 0)
+    assert "Still waiting for every node to report." in capsys.readouterr().out
+
+
+def test_demo_stops_with_the_log_of_a_program_that_exits() -> None:
+    with (
+        Lab(lab_demo.HOSTS[:2], agent={"colour": 1}) as lab,
+        pytest.raises(LabError, match=r"(?s)agent on .* exited.*colour"),
+    ):
+        lab_demo.run_demo(lab, lab_demo.DemoReport(), 0)
 
 
 def test_demo_cleans_up_its_processes_and_files_when_a_signal_ends_it(tmp_path: Path) -> None:
