@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 _REPORT_EVERY_S: Final = 10.0
-_MAX_WARNINGS: Final = 5
+_MAX_LINES: Final = 6
 # The format of `vagus_runtime.logs`: the time, the level, the logger and the message.
 _WARNING: Final = re.compile(r"^\S+ (?:WARNING|ERROR|CRITICAL) +\S+: (.*)", re.MULTILINE)
 
@@ -17,9 +17,11 @@ _WARNING: Final = re.compile(r"^\S+ (?:WARNING|ERROR|CRITICAL) +\S+: (.*)", re.M
 class StallReporter:
     """Prints what a step is waiting for, and the latest warning in each log. No line is printed twice."""
 
-    def __init__(self, awaited: str, logs: Iterable[tuple[str, Path]], echo: Callable[[str], None]) -> None:
+    def __init__(
+        self, awaited: str, logs: Iterable[tuple[str, Path]], echo: Callable[[str], None], usual_s: float = 0.0
+    ) -> None:
         self._awaited, self._logs, self._echo = awaited, list(logs), echo
-        self._due = time.monotonic() + _REPORT_EVERY_S
+        self._due = time.monotonic() + usual_s + _REPORT_EVERY_S
         self._printed: set[str] = set()
 
     def report_if_due(self) -> bool:
@@ -32,8 +34,8 @@ class StallReporter:
             for message in _WARNING.findall(log.read_text(errors="replace"))[-1:]:
                 sources.setdefault(message, []).append(name)
         warnings = [f"Last warning from {', '.join(names)}: {message}" for message, names in sources.items()]
-        for line in (f"Still waiting for {self._awaited}.", *warnings[:_MAX_WARNINGS]):
-            if line not in self._printed:
+        for line in (f"Still waiting for {self._awaited}.", *warnings):
+            if line not in self._printed and len(self._printed) < _MAX_LINES:
                 self._printed.add(line)
                 self._echo(line)
         return True

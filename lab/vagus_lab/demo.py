@@ -212,7 +212,11 @@ def _start_fleet(lab: Lab, report: DemoReport, port: int) -> None:
     lab.start_controller(port=port)
     report.note(_page_line(lab))
     _until(
-        lab, lambda: not _silent_nodes(lab), "every node to report", lambda: f"Silent: {', '.join(_silent_nodes(lab))}."
+        lab,
+        lambda: not _silent_nodes(lab),
+        "every node to report",
+        lambda: f"Silent: {', '.join(_silent_nodes(lab))}.",
+        usual_s=0,
     )
     lab.wait_routed()
     lab.start_etcd(*ETCD_TIMERS)
@@ -458,10 +462,11 @@ def _until(
     description: str,
     details: Callable[[], str] = str,
     timeout_s: float = DEFAULT_TIMEOUT_S,
+    usual_s: float = 20.0,
 ) -> T:
     """Poll until `ready` returns a true value, and return it. A controller that does not answer counts as not ready.
 
-    A long wait prints the programs' warnings. Raise `LabError` as soon as waiting cannot help.
+    A wait well beyond `usual_s` prints the programs' warnings. Raise `LabError` as soon as waiting cannot help.
     """
     programs = {
         f"{name} on {host.name}": process
@@ -470,7 +475,7 @@ def _until(
         if name in ESSENTIAL_PROGRAMS
     }
     logs = ((name, process.log) for name, process in programs.items())
-    stall = StallReporter(description, logs, lambda line: print(_wrap(line, "   "), flush=True))
+    stall = StallReporter(description, logs, lambda line: print(_wrap(line, "   "), flush=True), usual_s)
 
     def poll() -> T:
         for name, process in programs.items():
