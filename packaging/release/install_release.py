@@ -630,7 +630,11 @@ def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
 def saved_firewall_problems(venv: Path) -> list[str]:
     """Return the release's warnings about the host's saved firewall. Releases before 0.6 have none."""
     command = [str(venv / "bin/python"), "-I", "-m", "vagus_agent.diagnostics.saved_firewall"]
-    return _run(command, venv).stdout.splitlines()
+    try:
+        return _run(command, venv).stdout.splitlines()
+    except (OSError, subprocess.TimeoutExpired):
+        # The release is already active, so this check must not keep its services from being restarted.
+        return []
 
 
 def _site_packages(venv: Path, python: str) -> list[Path]:
