@@ -16,6 +16,7 @@ SLOW_UNITS: Final = (
     "controller/core/incidents/test_correlation_invariants.py",
     "controller/core/incidents/test_grace.py",
     "controller/core/incidents/test_lifecycle.py",
+    "controller/core/incidents/test_lifecycle_controller_faults.py",
     "controller/views/test_faults.py",
 )
 # The files and folders in tests/contract that take too long for the quick group. Find them with `-- --durations=20`.
