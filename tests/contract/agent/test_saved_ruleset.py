@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
+import sys
 from contextlib import closing
 from ipaddress import ip_address, ip_network
 
@@ -11,6 +13,7 @@ import pytest
 
 from access_samples import VPS, filter_rule, policy, settings
 from contract.netns import Netns
+from install_release import saved_firewall_problems
 from vagus_agent.access import table as access_table
 from vagus_agent.access.plan import plan_access
 from vagus_agent.cluster import containers, firewall, snat
@@ -100,3 +103,17 @@ def test_doctors_commands_repair_a_ruleset_that_release_0_5_saved(name, tmp_path
         assert saved_firewall.check(main) == []
         rebooted.run("nft", "-f", str(main))
         assert rebooted.run("nft", "list ruleset") == listing()
+
+
+def test_installer_gets_the_warning_from_the_new_release(tmp_path):
+    (tmp_path / "saved").write_text(listing(install_copies))
+    python = tmp_path / "bin/python"
+    python.parent.mkdir()
+    with_saved_file = f'mount --bind {tmp_path}/saved {saved_firewall.FILE} && exec "$0" "$@"'
+    python.write_text(
+        f'#!/bin/sh\nexec {shlex.join(["unshare", "--mount", "sh", "-c", with_saved_file, sys.executable])} "$@"\n'
+    )
+    python.chmod(0o755)
+    [note] = saved_firewall_problems(tmp_path)
+    assert "contains the table vagus-copies" in note
+    assert "`sed -i" in note
