@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from itertools import combinations
 from typing import TYPE_CHECKING, NamedTuple
 
-from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_link
+from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.incidents.scopes import IncidentCause
 
 if TYPE_CHECKING:
     from sim.controller import SimController

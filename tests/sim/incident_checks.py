@@ -7,9 +7,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sim.inbox import NotificationInbox
+from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S, MAX_SETTLE_S
-from vagus_controller.core.incidents.scopes import IncidentCause, Key, parse_link
+from vagus_controller.core.incidents.scopes import IncidentCause
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, IncidentView, Severity
 
 if TYPE_CHECKING:

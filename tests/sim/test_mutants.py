@@ -282,7 +282,7 @@ def _trusts_retained_presence(patch: pytest.MonkeyPatch) -> None:
 
 
 def _never_resolves_incidents(patch: pytest.MonkeyPatch) -> None:
-    original = scopes.classify_verdict
+    original = lifecycle.classify_verdict
     patch.setattr(
         lifecycle, "classify_verdict", lambda verdict: {"good": "unsure"}.get(found := original(verdict), found)
     )

@@ -195,8 +195,8 @@ class CauseView(View, frozen=True, kw_only=True):
     `kind` is controller, liveness, link, load, quorum, stuck or machine. "stuck" means that a pair must move but
     cannot, or that the pair failed its last drill. "machine" normally means a problem with a node's disk, voltage or
     temperature. With the scope "fleet", "machine" means the controller's own disk. If the target is "certificates",
-    "machine" means the certificates of the broker and the controller. The targets "pod network", "kubernetes", "routes"
-    and "access rules" stand for those problems on any node.
+    "machine" means the certificates of the broker and the controller. The targets "pods", "kubernetes", "routes"
+    and "access" stand for those problems on any node.
 
     `target` names the pair, node or site, and is "" for the fleet. The scope "sites" means the links between two sites,
     with a target such as "x--y". The scope "apart" means groups of nodes that cannot reach each other, with a target

@@ -62,7 +62,7 @@ def observer_problem(snapshot: ApiSnapshot) -> str:
 
 def _disturbances(fleet: ApiSnapshot) -> list[ApiSnapshot]:
     """Return the open incidents, except those about settings, which may last for months or need the upgrade."""
-    standing = [("fleet", "access rules"), ("fleet", "kubernetes")]
+    standing = [("fleet", "access"), ("fleet", "kubernetes")]
     causes = ((incident, incident.get("cause", {})) for incident in fleet["incidents"])
     return [incident for incident, cause in causes if (cause.get("scope"), cause.get("target")) not in standing]
 

@@ -103,10 +103,10 @@ _PAIR_PHRASES: Final = {
 _FLEET_RECOVERIES: Final = {
     "": "the controller saves its history again",
     "certificates": "certificates are valid",
-    "pod network": "the pod network works again",
+    "pods": "the pod network works again",
     "kubernetes": "the routes and addresses of Kubernetes are correct again",
     "routes": "the routes are correct again",
-    "access rules": "the backup follows the tailnet's access rules",
+    "access": "the backup follows the tailnet's access rules",
 }
 
 

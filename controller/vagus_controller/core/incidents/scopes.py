@@ -96,10 +96,10 @@ CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 FLEET_CAUSES: Final = {
     "certificate": CERTIFICATES,
     "store": IncidentCause("machine", "fleet"),
-    "pods": IncidentCause("machine", "fleet", "pod network"),
+    "pods": IncidentCause("machine", "fleet", "pods"),
     "cluster": IncidentCause("machine", "fleet", "kubernetes"),
     "drift": IncidentCause("machine", "fleet", "routes"),
-    "access": IncidentCause("machine", "fleet", "access rules"),
+    "access": IncidentCause("machine", "fleet", "access"),
 }
 # The kinds of verdict, with causes before their consequences.
 KIND_ORDER: Final = (
