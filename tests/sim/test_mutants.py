@@ -373,7 +373,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("own-prefixes-only", _writes_a_default_route, 0),
     ("trial-ends", _extends_trial_deadline, 48),
     ("clear-leaves-nothing", _clears_only_overrides, 0),
-    ("incident-ends", _never_resolves_incidents, 1),
+    ("incident-ends", _never_resolves_incidents, 0),
     ("one-incident", _keeps_trouble_in_two_incidents, 0),
     ("notified-once", _forgets_sent_notifications, 9),
     ("last-notification-true", _hides_a_fault_in_an_old_incident, 11),
