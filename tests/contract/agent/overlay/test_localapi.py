@@ -43,7 +43,7 @@ def socket_path() -> Iterator[str]:
 
 
 async def run_probe(
-    socket_path: str, response: bytes | None, *, hold: bool = False
+    socket_path: str, response: bytes | None, *, hold: bool = False, timeout_s: float = 60
 ) -> tuple[Tailscale, dict[str, TailscaleConnection], bytes]:
     """Run the probe against a server that sends `response`, and return its results and the raw request.
 
@@ -64,7 +64,8 @@ async def run_probe(
             writer.close()
 
     probe = TailscaleProbe(
-        config.TailscaleConfig(socket=socket_path, timeout_s=0.5), {"backup": (ip_network("10.9.0.0/24"),), "lte": ()}
+        config.TailscaleConfig(socket=socket_path, timeout_s=timeout_s),
+        {"backup": (ip_network("10.9.0.0/24"),), "lte": ()},
     )
     if response is None:
         status, relays, _ = await probe.read(PEERS)
@@ -138,7 +139,7 @@ def test_each_failure_to_query_tailscaled_gives_a_descriptive_error(
 
 @pytest.mark.parametrize("response", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n{"])
 def test_silent_tailscaled_causes_a_timeout_error(socket_path: str, response: bytes) -> None:
-    status, _, _ = asyncio.run(run_probe(socket_path, response, hold=True))
+    status, _, _ = asyncio.run(run_probe(socket_path, response, hold=True, timeout_s=0.5))
     assert status.error == f"{socket_path}: tailscaled did not answer in 0.5 s"
 
 
