@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+import health_detection
 import load_rivals
 import load_traces
 import table
@@ -446,6 +447,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=3003)
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--only", default="", help='one detector, as "vagus"')
+    parser.add_argument("--health", action="store_true", help="measure the disk and CPU rules instead of load spikes")
     parser.add_argument("--cost", action="store_true")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="of surge.py or steal.py")
     parser.add_argument("--json", type=Path, metavar="FILE")
@@ -459,6 +461,9 @@ def main() -> None:
     if options.cost:
         figures["cost"] = measure_cost()
         show_cost(figures["cost"])
+    elif options.health:
+        figures["health"] = health_detection.measure(options.nodes, options.seed)
+        health_detection.show(figures["health"])
     else:
         figures["load"] = run_detectors(options.nodes, options.seed, options.days, options.jobs, options.only)
         show_loads(figures["load"])

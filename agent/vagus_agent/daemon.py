@@ -39,6 +39,8 @@ from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe
+from vagus_agent.collectors.systemd_bus import SystemdBus
+from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import Config, Network
 from vagus_agent.copies.service import CopyService
 from vagus_agent.diagnostics import facts, status, systemd
@@ -236,6 +238,7 @@ class Agent:
             systemd.run_watchdog(self._notifier),
             self._settings.run_reloads(),
             self._checks.run(),
+            self._units.run(),
             self._kubernetes.run(),
             self._certificates.run(),
             self._obstacles.run(self._failover.route_check_timer.wake),
@@ -311,6 +314,7 @@ class Agent:
     def _create_collectors(self, config: Config) -> None:
         self._system = SystemProbe(config.report, interfaces=[path.interface for path in config.paths])
         self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)
+        self._units = UnitProbe(SystemdBus())
         self._kubernetes = KubernetesProbe(config.kubernetes)
         brokers = [(broker.host, broker.port) for broker in config.mqtt.brokers if broker.tls]
         self._certificates = CertificateMonitor(brokers, config.mqtt, recheck_s=300.0)
@@ -482,6 +486,7 @@ class Agent:
             system=self._system,
             etcd=self._etcd,
             kubernetes=self._kubernetes,
+            units=self._units,
             checks=self._checks,
             certificates=self._certificates,
             prober=self._prober,

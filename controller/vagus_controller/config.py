@@ -201,6 +201,13 @@ class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defa
         return {limit.key: value for limit in LIMITS if (value := getattr(self, limit.key)) is not None}
 
 
+class HealthRule(ScopedSection, frozen=True, kw_only=True):
+    """Ignores a unit, a mount or another subject, or requires that a service is running."""
+
+    name: str
+    action: Literal["ignore", "require"] = "ignore"
+
+
 class DampingConfig(Section, frozen=True, kw_only=True):
     # Flap damping works as in BGP: a pair that changes paths too often collects a penalty. Each move adds 1000. Each
     # failure of the primary path adds 500 if the pair is waiting to fail back. When the penalty exceeds `suppress`, the
@@ -397,6 +404,7 @@ class Config(Section, frozen=True, kw_only=True):
     liveness: LivenessConfig = LivenessConfig()
     load: LoadConfig = LoadConfig()
     thresholds: tuple[Threshold, ...] = ()
+    health: tuple[HealthRule, ...] = ()
     failover: FailoverConfig = FailoverConfig()
     drill: DrillConfig = DrillConfig()
     report: ReportConfig = ReportConfig()

@@ -78,6 +78,10 @@ password_file = {_toml_string(directory / "password")}
 [store]
 url = {_toml_string(f"sqlite:///{directory}/vagus.db")}
 
+# All nodes run on this machine, and each would report the same full disk or failed service.
+[[health]]
+name = "*"
+
 [failover]
 failback_hold_s = {FAILBACK_HOLD_S}
 """

@@ -7,3 +7,5 @@ from typing import Final
 MIN_CORES: Final = 3.2
 # The share of load1 that Linux keeps at each update (kernel/sched/loadavg.c).
 LOAD1_DECAY: Final = 1884 / 2048
+# All cores count as busy from this share of user and system time.
+SATURATED_CPU: Final = 0.9

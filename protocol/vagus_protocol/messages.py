@@ -263,6 +263,20 @@ class Disk(Message, frozen=True, kw_only=True):
     mount: Text
     used: Share
     free_bytes: Count
+    # None if the file system has no fixed number of inodes. Agents before release 0.6 send none of these fields.
+    inodes_used: Share | None = None
+    # True if the file system refuses writes although it is meant to accept them.
+    read_only: bool = False
+    # The number of errors that the file system has recorded, or None if it has no such counter.
+    errors: Count | None = None
+
+
+class DegradedRaid(Message, frozen=True, kw_only=True):
+    """A software RAID in which only `working` of its `disks` are in use."""
+
+    device: Text
+    disks: Count
+    working: Count
 
 
 class DiskIo(Message, frozen=True, kw_only=True):
@@ -391,6 +405,9 @@ class System(Message, frozen=True, kw_only=True):
     # The Wi-Fi interface of the default route. "" if that route is wired or does not exist.
     wifi: Text = ""
     unread: tuple[Unread, ...] = ()
+    degraded_raids: tuple[DegradedRaid, ...] = ()
+    # The share of the kernel's connection tracking table that is in use.
+    conntrack_used: Share | None = None
 
 
 class EtcdMember(Message, frozen=True, kw_only=True):
@@ -489,6 +506,30 @@ class Service(Message, frozen=True, kw_only=True):
     reason: Text = ""
 
 
+MAX_BROKEN_UNITS: Final = 32
+
+
+class ActiveServices(Message, frozen=True, kw_only=True):
+    """The active systemd services. Those in `exited` have done their work and have no process, such as wg-quick."""
+
+    running: tuple[Text, ...] = ()
+    exited: tuple[Text, ...] = ()
+
+
+class Units(Message, frozen=True, kw_only=True):
+    """The state of the node's systemd units, or the `error` that keeps the agent from reading it.
+
+    `active` is large, so most reports leave it out. The last list of the same session stays valid while `revision` is
+    unchanged.
+    """
+
+    failed: Annotated[tuple[Text, ...], Meta(max_length=MAX_BROKEN_UNITS)] = ()
+    restarting: Annotated[tuple[Text, ...], Meta(max_length=MAX_BROKEN_UNITS)] = ()
+    revision: Count = 0
+    active: ActiveServices | None = None
+    error: Text = ""
+
+
 class PodLink(Message, frozen=True, kw_only=True):
     """The result of pinging a peer's pod subnet from this node's pod subnet, over the route that pods use.
 
@@ -548,6 +589,8 @@ class KubernetesNode(Message, frozen=True, kw_only=True):
     pod_networks: Annotated[tuple[Text, ...], Meta(max_length=2)] = ()
     control_plane: bool = False
     etcd: bool = False
+    # The conditions DiskPressure, MemoryPressure and PIDPressure, if they are true.
+    pressures: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
 class Kubernetes(Message, frozen=True, kw_only=True):
@@ -763,6 +806,10 @@ class Report(Payload, frozen=True, kw_only=True):
     hold_s: Seconds = 0.0
     # The load samples that the node has held back since its previous report, oldest first.
     samples: Annotated[tuple[LoadSample, ...], Meta(max_length=MAX_LOAD_SAMPLES)] = ()
+    # None on a node without systemd, and if the agent's release is older than 0.6.
+    units: Units | None = None
+    # The node's wall clock as a Unix timestamp. Its only use is to find a clock that is wrong.
+    clock: Count | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):

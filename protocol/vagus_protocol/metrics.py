@@ -191,6 +191,9 @@ METRICS: Final = {
     ),
     "memory_used": Metric("Memory in use", SHARE, _system(memory_used)),
     "swap_used": Metric("Swap in use", SHARE, _system(_swap)),
+    "conntrack_used": Metric(
+        "Usage of the conntrack table", SHARE, _field("system.conntrack_used"), "vagus_node_conntrack_used_ratio"
+    ),
     "temperature": Metric("CPU temperature", CELSIUS, _field("system.temperature_c"), "vagus_node_temperature_celsius"),
     "throttled": Metric(
         "Time throttled by the firmware",

@@ -38,7 +38,7 @@ echo '/dev/vdb /opt/vagus/current ext4 defaults' >/etc/fstab
 printf '[Service]\\nExecStart=python3 /opt/vagus/current/guest.py\\nRestart=always' >/etc/systemd/system/guest.service
 """
 _KERNEL: Final = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=guest.service"
-_MODULES: Final = ("vagus_agent", "vagus_protocol", "vagus_runtime", "msgspec", "psutil", "paho", "pyroute2")
+_MODULES: Final = ("vagus_agent", "vagus_protocol", "vagus_runtime", "jeepney", "msgspec", "psutil", "paho", "pyroute2")
 
 
 class VirtualMachine:

@@ -30,6 +30,7 @@ _PAGE_NODES: Final = 20
 _PAGE_BYTES: Final = 2 << 20
 _TIMEOUT_S: Final = 10.0
 _ROLE: Final = "node-role.kubernetes.io/"
+_PRESSURES: Final = ("DiskPressure", "MemoryPressure", "PIDPressure")
 _REFUSALS: Final = {
     401: "rejects the credentials; if the cluster has renewed them, restart the agent",
     403: "does not let this identity list Nodes; use kube-proxy's or the scheduler's, not a kubelet's",
@@ -158,6 +159,7 @@ async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _Nod
 def _to_message(node: _ApiNode) -> KubernetesNode:
     ready = next((entry.status for entry in node.status.conditions if entry.type == "Ready"), "")
     addresses = [entry.address for entry in node.status.addresses if entry.type == "InternalIP"]
+    conditions = {entry.type for entry in node.status.conditions if entry.status == "True"}
     return KubernetesNode(
         name=node.metadata.name[:253],
         ready={"True": True, "False": False}.get(ready),
@@ -165,4 +167,5 @@ def _to_message(node: _ApiNode) -> KubernetesNode:
         pod_networks=tuple(entry[:50] for entry in node.spec.pod_networks[:2]),
         control_plane=f"{_ROLE}control-plane" in node.metadata.labels,
         etcd=f"{_ROLE}etcd" in node.metadata.labels,
+        pressures=tuple(name for name in _PRESSURES if name in conditions),
     )

@@ -12,7 +12,6 @@ directly. psutil finds /proc through `psutil.PROCFS_PATH`.
 
 from __future__ import annotations
 
-import errno
 import glob
 import hashlib
 import os
@@ -28,10 +27,12 @@ from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.collectors.container import ContainerLoad
+from vagus_agent.collectors.disks import DiskProbe
 from vagus_agent.collectors.hang_guard import HangGuard
 from vagus_agent.collectors.sensors import Sensors, parse_int
 from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
-from vagus_protocol.messages import Disk, DiskIo, NetIo, Pressure, Process, System, Unread
+from vagus_protocol.load import SATURATED_CPU
+from vagus_protocol.messages import DiskIo, NetIo, Pressure, Process, System, Unread
 
 # Searching all processes by name is expensive. The PIDs are therefore split into this number of groups, and each read
 # searches one group, plus all new PIDs. A process that changes its name is found after at most one full round.
@@ -41,11 +42,12 @@ RESCAN_S: Final = 60.0
 # The agent looks for the processes that use the most CPU only while the machine is busy. Busy means at least this
 # number of running or blocked tasks per core.
 _BUSY_PER_CORE: Final = 2
+# The machine also counts as busy once all cores have been in use for this many seconds.
+_SATURATED_S: Final = 120.0
 # How often the active tasks are counted in each report interval. More samples give a more accurate average load.
 _SAMPLES: Final = 4
 # The kernel truncates a process name to 15 bytes (TASK_COMM_LEN minus the terminating zero).
 COMM_LENGTH: Final = 15
-_OCTAL: Final = re.compile(r"\\([0-7]{3})")
 _OOM_KILL: Final = re.compile(r"oom_kill +([0-9]{1,15})\b")
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
@@ -101,7 +103,12 @@ class SystemProbe:
     """
 
     def __init__(
-        self, report: config.ReportConfig, proc: str = "/proc", sys: str = "/sys", interfaces: Iterable[str] = ()
+        self,
+        report: config.ReportConfig,
+        proc: str = "/proc",
+        sys: str = "/sys",
+        interfaces: Iterable[str] = (),
+        fstab: str = "/etc/fstab",
     ) -> None:
         """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones."""
         self._report = report
@@ -110,6 +117,9 @@ class SystemProbe:
         self._sys = sys
         self._hang_guard = HangGuard()
         self._sensors = Sensors(sys, self._read_text)
+        self._file_systems = DiskProbe(proc, sys, fstab, self._hang_guard, self._read_text)
+        # For how many seconds all cores have been busy.
+        self._saturated_s = 0.0
         self._container = ContainerLoad(proc)
         # Whether the task counts in /proc/stat describe this machine. In an LXC container with lxcfs, they describe the
         # host instead.
@@ -192,7 +202,10 @@ class SystemProbe:
         with self._count_lock:
             self._active += active
             self._samples += 1
-            self._top_processes.step(now, active >= _BUSY_PER_CORE * cores)
+            self._top_processes.step(now, self._is_busy(active, cores))
+
+    def _is_busy(self, active: float, cores: int) -> bool:
+        return active >= _BUSY_PER_CORE * cores or self._saturated_s >= _SATURATED_S
 
     def _pop_mean(self) -> float | None:
         """Return the mean number of active tasks since the last call, or None if they were not counted in that time."""
@@ -223,6 +236,7 @@ class SystemProbe:
         stat = _ProcStat.parse(self._read_text(f"{self._proc}/stat") or "")
         cpu = _cpu_shares(self._cpu, stat.cpu)
         self._cpu = stat.cpu
+        self._saturated_s = self._saturated_s + elapsed if (cpu[0] or 0.0) + (cpu[1] or 0.0) >= SATURATED_CPU else 0.0
         self._cores = stat.cores or os.cpu_count() or 1
         if self._has_own_task_counts:
             load1, load5, load15 = self._load()
@@ -232,12 +246,12 @@ class SystemProbe:
             stat = stat._replace(running=None, blocked=None)
             active = self._container.update(self._cores, cpu[4], elapsed)
             load1, load5, load15 = self._container.averages
-            self._top_processes.step(now, active >= _BUSY_PER_CORE * self._cores)
+            self._top_processes.step(now, self._is_busy(active, self._cores))
         segments = _parse_tcp_counters(self._read_text(f"{self._proc}/net/snmp"))
         net = self._net()
         nics = [nic for name, nic in net.items() if name != "lo"]
         memory = self._memory()
-        disks, unread = self._disk_usage()
+        disks, unread = self._file_systems.read(self._report.mounts)
         return System(
             cores=self._cores,
             load1=load1,
@@ -277,6 +291,8 @@ class SystemProbe:
             busiest=self._top_processes.top,
             wifi=self._wifi,
             unread=unread + self._hanging_sources(),
+            degraded_raids=self._file_systems.raids,
+            conntrack_used=self._conntrack_used(),
         )
 
     def _read_text(self, path: str) -> str | None:
@@ -319,21 +335,10 @@ class SystemProbe:
 
         return self._hang_guard.call(f"{self._proc}/{file}", run_query)
 
-    def _disk_usage(self) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
-        """Return the usage of each configured mount, and the mounts whose usage is unknown.
-
-        If nothing is mounted on a configured directory, its usage counts as unknown. The kernel would return the usage
-        of the parent directory's disk.
-        """
-        disks, unread = [], []
-        mounted = _mount_points(_read(f"{self._proc}/self/mountinfo"))
-        for mount in self._report.mounts:
-            usage = self._hang_guard.call(mount, partial(_mount_usage, mount, mounted))
-            if isinstance(usage, Disk):
-                disks.append(usage)
-            elif usage is not None:
-                unread.append(Unread(what=mount, cause=usage))
-        return tuple(disks), tuple(unread)
+    def _conntrack_used(self) -> float | None:
+        prefix = f"{self._proc}/sys/net/netfilter/nf_conntrack"
+        count, limit = parse_int(_read(f"{prefix}_count") or ""), parse_int(_read(f"{prefix}_max") or "")
+        return round(min(count / limit, 1.0), 2) if count is not None and limit else None
 
     def _disk_io(self, elapsed: float) -> tuple[DiskIo, ...]:
         last = self._devices
@@ -448,6 +453,7 @@ class SystemProbe:
         self._disks = self._with_device("block")
         self._interfaces = self._paths | self._with_device("class/net")
         self._sensors.discover()
+        self._file_systems.rescan()
         stat = f"{self._proc}/stat"
         self._has_own_task_counts = self._hang_guard.call(stat, partial(_same_device, stat, self._proc)) is not False
         self._wifi = self._find_wifi()
@@ -554,32 +560,6 @@ def _same_device(file: str, directory: str) -> bool | None:
         return os.stat(file).st_dev == os.stat(directory).st_dev
     except OSError:
         return None
-
-
-def _mount_points(mountinfo: str | None) -> dict[str, str]:
-    """Map each mount point to the directory that is mounted there: usually "/", the root of the file system.
-
-    If several mounts share a mount point, the latest mount wins. The mount point is field 5 of mountinfo, and the
-    mounted directory is field 4; see proc(5). mountinfo escapes whitespace and backslashes in octal.
-    """
-    lines = (line.split(" ", 5) for line in (mountinfo or "").split("\n"))
-    return {_OCTAL.sub(lambda match: chr(int(match[1], 8)), line[4]): line[3] for line in lines if len(line) > 4}
-
-
-def _mount_usage(mount: str, mounted: dict[str, str]) -> Disk | str:
-    """Return a mount's usage, or the reason why it is unknown. This call may hang forever."""
-    try:
-        source = mounted.get(os.path.realpath(mount, strict=True), "")
-        if mounted and not source:
-            return "not-mounted"
-        # systemd's sandbox hides a directory by mounting an empty directory from /run over it. The usage would then
-        # describe /run, not the hidden disk.
-        if source.endswith("/inaccessible/dir"):
-            return "EACCES"
-        usage = psutil.disk_usage(mount)
-    except OSError as error:
-        return errno.errorcode.get(error.errno or 0, "error")
-    return Disk(mount=mount, used=min(1.0, usage.percent / 100), free_bytes=usage.free)
 
 
 def _read(path: str) -> str | None:

@@ -32,6 +32,9 @@ CALM_REPORT_S: Final = 10.0
 OWN_CARD_S: Final = 120.0
 # Check, without writing, that the disk still accepts writes.
 DISK_CHECK_S: Final = 14.0
+# Ask systemd about its units, and repeat the list of active services although it has not changed.
+UNITS_S: Final = 30.0
+SERVICE_LIST_S: Final = 600.0
 
 # --- traffic and tunnels ---------------------------------------------------------------------------------------------
 

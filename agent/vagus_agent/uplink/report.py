@@ -196,6 +196,7 @@ def _shortened(report: Report) -> Iterator[Report]:
     The fields that the controller needs least for its decisions are dropped first.
     """
     yield report
+    report = replace(report, units=report.units and replace(report.units, active=None))
     report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
     yield (report := _with_links(report, reason="", obstacle=""))
     yield (report := replace(report, relayed=()))

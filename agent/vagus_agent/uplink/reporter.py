@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from time import monotonic
+from time import monotonic, time
 
+import msgspec
 from msgspec.structs import replace
 
 from vagus_agent.access.service import AccessService
@@ -18,6 +19,7 @@ from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe, boot_id, machine_hash
+from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import METERED_REPORT_FACTOR, Config
 from vagus_agent.copies.service import CopyService
 from vagus_agent.failover.saver import StateSaver
@@ -53,6 +55,7 @@ class ReportSources:
     etcd: EtcdProbe | None
     kubernetes: KubernetesProbe
     checks: ServiceChecks
+    units: UnitProbe
     certificates: CertificateMonitor
     prober: Prober
     links: LinkTable
@@ -221,14 +224,17 @@ class Reporter:
             unprotected=sources.unprotected.report(),
             copies=sources.copies.report(),
             access=sources.access.report,
+            units=sources.units.for_report(sources.controllers.changes, now),
+            clock=max(round(time()), 0),
         )
 
     def _publish(self, message: Report, now: float) -> int:
         """Publish a report, and return its size in bytes. The size determines the interval until the next report."""
         sources = self._sources
         payload = report.encode_report(message)
-        # The list of Kubernetes Nodes is added to a report only rarely. Leave it out of the returned size, so that it
-        # does not delay the next report.
+        # The lists of Kubernetes Nodes and of active services are rarely sent. Leave them out of the returned size,
+        # so that they do not delay the next report.
+        services = message.units and message.units.active
         nodes = sources.kubernetes.pop_update(now)
         calm = self._batcher.is_calm(now)
         compress = (calm or len(sources.links.all) > report.FEW_LINKS) and sources.controllers.allows_compression()
@@ -238,7 +244,7 @@ class Reporter:
                 payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm
             )
         sources.link_reporter.mark_reported()
-        return len(payload)
+        return len(payload) - (len(msgspec.json.encode(services)) if services else 0)
 
     def _look_for_leader(self) -> None:
         """Try a broker earlier in the list if no leading controller is connected to the current one."""

@@ -97,6 +97,21 @@ class _FleetCollector(Collector):
         yield states
         yield loads
         yield from families.values()
+        yield from self._health_metrics()
+
+    def _health_metrics(self) -> Iterator[Metric]:
+        labels = ("node", "site")
+        faults = _gauge("vagus_node_fault", "1 for each lasting fault of the machine", *labels, "code", "subject")
+        used = _gauge("vagus_node_mount_used_ratio", "Usage of each file system", *labels, "mount")
+        free = _gauge("vagus_node_mount_free_bytes", "Free space of each file system", *labels, "mount")
+        for node in self._fleet.nodes:
+            for fault in node.health:
+                faults.add_metric([node.name, node.site, fault.code, fault.subject], 1)
+            system = node.report.system if node.report is not None and not node.stale else None
+            for mount, disk in {disk.mount: disk for disk in (system.disks if system is not None else ())}.items():
+                used.add_metric([node.name, node.site, mount], disk.used)
+                free.add_metric([node.name, node.site, mount], disk.free_bytes)
+        yield from (faults, used, free)
 
     def _pair_metrics(self) -> Iterator[Metric]:
         pairs = self._fleet.pairs

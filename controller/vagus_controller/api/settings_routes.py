@@ -1,4 +1,4 @@
-"""Routes for settings that operators change at run time: /api/v1/windows, /thresholds and /settings."""
+"""Routes for settings that operators change at run time: /api/v1/windows, /thresholds, /health-rules and /settings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from vagus_controller.api.auth import ApiRequest, require_manager
 from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
-from vagus_controller.config import Threshold, Window, with_limits
+from vagus_controller.config import HealthRule, Threshold, Window, with_limits
 from vagus_controller.models.hours import zones
 from vagus_controller.models.records import MAX_REASON_LENGTH, Refused, View
 from vagus_controller.models.views import Operator, WindowView
@@ -57,6 +57,21 @@ class ThresholdView(with_limits(_ScopeView, required=True), frozen=True, kw_only
     If `in_file` is true, they come from the settings file and can only be changed there.
     """
 
+    in_file: bool
+
+
+class HealthRuleAsk(_ScopeAsk, frozen=True, kw_only=True):
+    """A request to set a rule, with the fields of `[[health]]`. The action "reset" removes the rule."""
+
+    name: Annotated[str, Meta(min_length=1, max_length=256)]
+    action: Literal["ignore", "require", "reset"]
+
+
+class HealthRuleView(_ScopeView, frozen=True, kw_only=True):
+    """A rule that ignores a subject or requires a service. If `in_file` is true, it comes from the settings file."""
+
+    name: str
+    action: Literal["ignore", "require"]
     in_file: bool
 
 
@@ -151,8 +166,29 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
 
     return (
         *(thresholds, set_threshold),
+        *_health_routes(operator, settings),
         *(windows, time_zones, add_window, remove_window, versions, warnings, toml, restore),
     )
+
+
+def _health_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
+    @get("/health-rules", sync_to_thread=False, summary="Ignored units and mounts, and services that must be running")
+    def health_rules() -> tuple[HealthRuleView, ...]:
+        in_file = settings.file_config.health
+        return tuple(HealthRuleView(**asdict(rule), in_file=rule in in_file) for rule in settings.config.health)
+
+    @put("/health-rules", status_code=204, summary="Ignore a unit or a mount, require a service, or remove such a rule")
+    async def set_health_rule(request: ApiRequest, data: RequestBody[HealthRuleAsk]) -> None:
+        rule = HealthRule(scope=data.scope, target=data.target, name=data.name)
+        if data.action == "reset":
+            await settings.remove_health_rule(rule, who=get_actor(request))
+            return
+        rule = replace(rule, action=data.action)
+        validate_section(rule)
+        rule = replace(rule, target=find_target(operator.snapshot(), data.scope, data.target))
+        await settings.set_health_rule(rule, who=get_actor(request))
+
+    return health_rules, set_health_rule
 
 
 def _version_views(settings: SettingsStore) -> list[VersionView]:

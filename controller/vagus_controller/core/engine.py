@@ -46,6 +46,7 @@ from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.machine.detector import MachineDetector, store_verdict
+from vagus_controller.core.detect.machine.health import HealthMonitor, Surroundings
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import Verdict
@@ -170,7 +171,7 @@ class Engine:
         self.failover = FailoverPolicy(config.failover, self.links)
         self.quorum = QuorumDetector(config)
         self.load = LoadDetector(config, self._thresholds)
-        self.machines = MachineDetector(self._thresholds)
+        self.machines = MachineDetector(self._thresholds, HealthMonitor(config.health, self.fleet.site_of))
         self.cluster = KubernetesDetector()
         self.certificates = CertificateDetector(config.fleet, now)
         self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, self.outbox)
@@ -239,6 +240,7 @@ class Engine:
         """
         self.config = self.fleet.config = config
         self._thresholds.reconfigure(config.thresholds)
+        self.machines.health.reconfigure(config.health)
         self.failover.reconfigure(config.failover)
         self.liveness.reconfigure(config.liveness.blind_share)
         self.links.reconfigure(config.failover)
@@ -379,9 +381,19 @@ class Engine:
             self.outbox.notices(notices)
         if node in self.fleet.nodes:
             self.load.on_report(node, report, now)
-            self.machines.on_report(node, report, now)
+            self.machines.on_report(node, report, now, self._surroundings(node))
             self.certificates.observe(node, report.certificates, now)
             self.cluster.observe(report, now)
+
+    def _surroundings(self, node: str) -> Surroundings:
+        cluster, load = self.cluster, self.load.verdicts.get(node)
+        pressures = cluster.nodes[node].pressures if cluster.current and node in cluster.nodes else ()
+        return Surroundings(
+            pressures=None if cluster.errors and not cluster.current else pressures,
+            api_error=cluster.errors.get(node, ""),
+            has_load_spike=load is not None and load.severity in (Severity.WARNING, Severity.CRITICAL),
+            wall_offset=self._wall_offset,
+        )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
         event = decode(payload, Event)

@@ -6,7 +6,7 @@ from typing import Final
 
 COMMAND_GROUPS: Final = {
     "See what is happening": ("status", "watch", "nodes", "links", "quorum", "why", "events"),
-    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve"),
+    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "health"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
     "Prepare for a failure": ("survival", "kubernetes", "drill", "drills"),
     "Set up and maintain": ("notify", "heartbeat", "windows", "thresholds", "settings", "users", "tokens", "upgrade"),
@@ -54,6 +54,8 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
         ("Every Sunday night, for one site", "windows add 'sun 02:00-04:00' --site tokyo --reason updates"),
         ("Once, for the whole fleet", "windows add '2030-12-24 22:00-02:00' --reason 'new switch'"),
     ),
+    "health ignore": (("Ignore a disk that is often unplugged", "health ignore /mnt/usb --node tokyo"),),
+    "health require": (("Report k3s even if it was stopped on purpose", "health require k3s.service"),),
     "thresholds set": (("Let one node run hotter", "thresholds set --node tokyo --temperature 85"),),
     "users add": (("Add a user who can give commands", "users add ines --role operator"),),
     "tokens create": (("Create a read-only token for Prometheus", "tokens create prometheus --expires 90d"),),

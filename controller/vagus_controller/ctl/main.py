@@ -25,6 +25,7 @@ from vagus_controller.ctl import (
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
+from vagus_controller.ctl.health import health
 from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.nodes import nodes
 from vagus_controller.ctl.output import Json, Verbose, new_console, parse_duration, show
@@ -620,6 +621,7 @@ app.add_typer(users, name="users")
 app.add_typer(tokens, name="tokens")
 app.add_typer(windows, name="windows")
 app.add_typer(thresholds, name="thresholds")
+app.add_typer(health, name="health")
 app.add_typer(settings, name="settings")
 
 

@@ -151,7 +151,7 @@ def windows_add(
     json: Json = False,
 ) -> None:
     """Add a window, for the fleet, a site or a node."""
-    data = _client(context).request("POST", "/windows", {"at": at, "reason": reason, **_scope_body(site, node)})
+    data = _client(context).request("POST", "/windows", {"at": at, "reason": reason, **scope_body(site, node)})
     show(json, data, WindowView, lambda console, window: tables.print_windows(console, [window]))
 
 
@@ -206,7 +206,7 @@ def thresholds_set(
     This replaces all thresholds of that fleet, site or node. Give no values to remove them. A node's thresholds
     override its site's, which override the fleet's.
     """
-    body: dict[str, Any] = _scope_body(site, node)
+    body: dict[str, Any] = scope_body(site, node)
     for limit in LIMITS:
         units = {"": 1, limit.symbol.lower(): 1, **limit.units}
         body[limit.key] = parse_number(
@@ -246,7 +246,7 @@ def settings_restore(
     show(json, data, list[VersionRow], _print_versions)
 
 
-def _scope_body(site: str | None, node: str | None) -> dict[str, str]:
+def scope_body(site: str | None, node: str | None) -> dict[str, str]:
     if site is not None and node is not None:
         raise CtlError("specify either --site SITE or --node NODE; omit both for the whole fleet", 2)
     scope = "site" if site is not None else "node" if node is not None else "fleet"

@@ -39,6 +39,8 @@ class StatePersistence:
         engine.interrupted.add(self._store.open_entries(OPEN))
         if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):
             log.error("load baselines are corrupt (%s): relearning them", error)
+        if (saved := load("health")) is not None and (error := engine.machines.health.restore(saved, monotonic())):
+            log.error("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
             log.error("the availability history is corrupt (%s); starting a new one", error)
 
@@ -67,12 +69,13 @@ class StatePersistence:
         return self._store.wait_for_state("incidents", timeout_s)
 
     def save_baselines(self, now: float) -> None:
-        """Save each node's usual load and the availability totals.
+        """Save each node's usual load and disk usage, and the availability totals.
 
-        Both change constantly, so they are saved apart from the other state, and less often.
+        They change constantly, so they are saved apart from the other state, and less often.
         """
         self._baselines_due = now + _BASELINE_SAVE_INTERVAL_S
         self._store.save_state("load", self._engine.load.dump_state(now))
+        self._store.save_state("health", self._engine.machines.health.dump_state(now))
         self._store.save_state("availability", self._availability.dump())
 
     def tick(self, now: float) -> None:

@@ -26,7 +26,7 @@ from vagus_controller.models.records import (
     View,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
-from vagus_protocol.messages import Etcd, Link, Report, Verification
+from vagus_protocol.messages import ActiveServices, Etcd, Link, Report, Verification
 
 Pair = tuple[str, str]
 
@@ -57,6 +57,15 @@ class RelayView(View, frozen=True, kw_only=True):
     pairs: tuple[str, ...]
     bytes: int | None
     bps: float | None
+
+
+class HealthFaultView(View, frozen=True, kw_only=True):
+    """A lasting fault of a machine. `subject` is the name under which a rule can ignore it."""
+
+    code: str
+    subject: str
+    severity: Severity
+    text: str
 
 
 class NodeView(View, frozen=True, kw_only=True):
@@ -102,6 +111,10 @@ class NodeView(View, frozen=True, kw_only=True):
     full_disk: bool = False
     # The temperature threshold that applies to this node, or None if it reports no temperature.
     temperature_limit_c: float | None = None
+    # The faults of the node's disks, services and so on, and the names in the `[[health]]` rules that apply to it.
+    health: tuple[HealthFaultView, ...] = ()
+    ignored: tuple[str, ...] = ()
+    required: tuple[str, ...] = ()
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
     drawn_s: float = 0.0
 
@@ -162,6 +175,8 @@ class AgentView(View, frozen=True, kw_only=True):
     paths: tuple[PathSetting, ...]
     peers: tuple[PeerSetting, ...]
     steering: Steering | None
+    # The active systemd services, or None if they are unknown.
+    services: ActiveServices | None = None
 
 
 class LinkEnd(View, frozen=True, kw_only=True):

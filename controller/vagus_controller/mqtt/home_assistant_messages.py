@@ -121,6 +121,14 @@ def _messages(view: FleetView, prefix: str, retained_topics: Container[str]) -> 
             suggested_display_precision=1,
             value_template="{{ value_json.load }}",
         )
+        yield config(
+            *("binary_sensor", f"{object_id}_machine", node_device, state),
+            name="Machine problem",
+            device_class="problem",
+            value_template="{{ None if 'faults' not in value_json else 'ON' if value_json.faults else 'OFF' }}",
+            json_attributes_topic=state,
+            json_attributes_template="{{ {'faults': value_json.get('faults')} | tojson }}",
+        )
         for sensor in SENSORS:
             topic, payload = config(
                 *("sensor", f"{object_id}_{sensor.name}", node_device, state),
@@ -167,7 +175,16 @@ def _node_state(node: NodeView) -> dict[str, Any]:
     readings = {
         sensor.name: sensor.rounded(system.sensors[sensor.name]) for sensor in SENSORS if sensor.name in system.sensors
     }
-    return {"online": node.online, "load": round(system.load1 / system.cores, 1), **readings}
+    faults = {} if node.stale else {"faults": _machine_faults(node)}
+    return {"online": node.online, "load": round(system.load1 / system.cores, 1), **readings, **faults}
+
+
+def _machine_faults(node: NodeView) -> list[str]:
+    """Return codes and subjects. A description has figures that would cause an update with every report."""
+    if node.machine is None or node.machine.severity is Severity.INFO:
+        return []
+    faults = [f"{fault.code} {fault.subject}" for fault in node.health]
+    return faults if any(fault.code == node.machine.state for fault in node.health) else [node.machine.state, *faults]
 
 
 def _pair_state(pair: PairView) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.config import Channel, Config, HeartbeatConfig, NotifyConfig, Threshold, Window
+from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse
 from vagus_controller.models.names import name_key
@@ -26,6 +26,7 @@ from vagus_protocol.messages import WindowOrder
 _MAX_VERSIONS: Final = 50
 _MAX_WINDOWS: Final = 200
 _MAX_CHANNELS: Final = 50
+_MAX_HEALTH_RULES: Final = 500
 
 
 class Additions(Struct, frozen=True, kw_only=True):
@@ -38,6 +39,7 @@ class Additions(Struct, frozen=True, kw_only=True):
     channels: tuple[Channel, ...] = ()
     thresholds: tuple[Threshold, ...] = ()
     heartbeat: HeartbeatConfig | None = None
+    health: tuple[HealthRule, ...] = ()
 
     def channel(self, name: str) -> Channel:
         """Return the notification channel with this name. Raises KeyError if there is none."""
@@ -96,17 +98,23 @@ def merge(file_config: Config, additions: Additions) -> Config:
     channels = (*file_config.notify.channel, *(item for item in additions.channels if item.name not in names))
     scopes = {scope_key(item) for item in file_config.thresholds}
     thresholds = (*file_config.thresholds, *(item for item in additions.thresholds if scope_key(item) not in scopes))
+    ruled = set(map(rule_key, file_config.health))
     return replace(
         file_config,
         failover=replace(file_config.failover, windows=windows),
         notify=NotifyConfig(channel=channels),
         thresholds=thresholds,
+        health=(*file_config.health, *(rule for rule in additions.health if rule_key(rule) not in ruled)),
         heartbeat=file_config.heartbeat or additions.heartbeat,
     )
 
 
 def scope_key(threshold: Threshold) -> tuple[str, str]:
     return threshold.scope, name_key(threshold.target)
+
+
+def rule_key(rule: HealthRule) -> tuple[str, str, str]:
+    return rule.scope, name_key(rule.target), rule.name
 
 
 def add_window(window: Window, file_config: Config) -> SettingsChange:
@@ -204,5 +212,25 @@ def remove_threshold(scope: str, target: str) -> SettingsChange:
                 "set one"
             )
         return replace(current, thresholds=others)
+
+    return change
+
+
+def set_health_rule(rule: HealthRule) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        others = tuple(existing for existing in current.health if rule_key(existing) != rule_key(rule))
+        if len(others) >= _MAX_HEALTH_RULES:
+            raise Refused(f"limit of {_MAX_HEALTH_RULES} rules reached: use one rule for a site or the fleet")
+        return replace(current, health=(*others, rule))
+
+    return change
+
+
+def remove_health_rule(rule: HealthRule) -> SettingsChange:
+    def change(current: Additions, _number: int) -> Additions:
+        others = tuple(existing for existing in current.health if rule_key(existing) != rule_key(rule))
+        if others == current.health:
+            raise Refused(f"{covered(rule)} has no rule of its own for {rule.name}: `vagusctl health` lists all rules")
+        return replace(current, health=others)
 
     return change

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import ipaddress
+import re
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -18,6 +19,7 @@ from vagus_controller.config import (
     DampingConfig,
     DrillConfig,
     FailoverConfig,
+    HealthRule,
     HeartbeatConfig,
     HistoryConfig,
     HomeAssistantConfig,
@@ -71,6 +73,10 @@ _MAX_PREFIX_LENGTH = 200
 # The maximum number of entries in each list of the `[report]` settings, and the maximum length of an entry. The lists
 # must stay small, because the controller includes them in every message that assigns paths to a node.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
+_SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
+_HEALTH_SUBJECT = re.compile(
+    r"/.*|check:.+|cpu|clock|conntrack|tailscale|kubernetes|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
+)
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.
 _MIN_HEARTBEATS = 5
@@ -174,9 +180,10 @@ def _check_config(config: Config, report_error: ErrorSink) -> None:
                     element("http.public_status.group", index, group.name) + ".nodes",
                     f"{format_value(node)} is not in nodes",
                 )
-    scoped: list[tuple[str, Window | Threshold]] = [
+    scoped: list[tuple[str, Window | Threshold | HealthRule]] = [
         *((element("failover.windows", index), section) for index, section in enumerate(config.failover.windows)),
         *((element("thresholds", index), section) for index, section in enumerate(config.thresholds)),
+        *((element("health", index), section) for index, section in enumerate(config.health)),
     ]
     for key, section in scoped:
         if section.scope == "node" and config.nodes and name_key(section.target) not in config.nodes:
@@ -330,7 +337,23 @@ def _check_threshold(threshold: Threshold, report_error: ErrorSink) -> None:
     within(ranges)(threshold, report_error)
 
 
-def _check_scope(table: Threshold | Window, noun: str, report_error: ErrorSink) -> None:
+def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
+    _check_scope(rule, "a rule", report_error)
+    if len(rule.name) > 256 or not rule.name.isprintable():
+        report_error("name", "must have at most 256 characters, and no control characters")
+    elif rule.action == "require" and not _SERVICE_NAME.fullmatch(rule.name):
+        report_error(
+            "name", f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}"
+        )
+    elif not _HEALTH_SUBJECT.fullmatch(rule.name):
+        report_error(
+            "name",
+            "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, cpu, clock, conntrack, "
+            f"tailscale or kubernetes, not {format_value(rule.name)}",
+        )
+
+
+def _check_scope(table: Threshold | Window | HealthRule, noun: str, report_error: ErrorSink) -> None:
     if table.scope == "fleet" and table.target:
         report_error(
             "target",
@@ -565,6 +588,7 @@ _CHECKS: dict[type, settings.Check] = {
     LivenessConfig: _check_liveness,
     LoadConfig: _check_load,
     Threshold: _check_threshold,
+    HealthRule: _check_health_rule,
     FailoverConfig: _check_failover,
     DampingConfig: _check_damping,
     QualityConfig: _check_quality,

@@ -20,7 +20,7 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.config import Channel, Config, HeartbeatConfig, Threshold, Window
+from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse, with_zone
@@ -39,9 +39,12 @@ from vagus_controller.settings.additions import (
     change_channel,
     merge,
     remove_channel,
+    remove_health_rule,
     remove_threshold,
     remove_window,
+    rule_key,
     scope_key,
+    set_health_rule,
     set_threshold,
 )
 from vagus_controller.settings.toml_export import as_toml
@@ -289,6 +292,24 @@ class SettingsStore:
         if self.has_file_threshold(scope, target):
             label = f"{scope} {target}" if target else "the fleet"
             raise Refused(f"the thresholds for {label} are in the settings file: change them there")
+
+    # --- health rules --------------------------------------------------------------------------------------------
+
+    async def set_health_rule(self, rule: HealthRule, *, who: str) -> None:
+        self._require_editable_rule(rule)
+        if rule not in self._versions.current.health:
+            description = f"{rule.name} {'ignored' if rule.action == 'ignore' else 'required'} for {covered(rule)}"
+            await self._commit(set_health_rule(rule), description, rule.target or "fleet", who)
+
+    async def remove_health_rule(self, rule: HealthRule, *, who: str) -> None:
+        """Remove the rule that has the same scope, target and name as `rule`."""
+        self._require_editable_rule(rule)
+        description = f"rule about {rule.name} removed for {covered(rule)}"
+        await self._commit(remove_health_rule(rule), description, rule.target or "fleet", who)
+
+    def _require_editable_rule(self, rule: HealthRule) -> None:
+        if rule_key(rule) in map(rule_key, self.file_config.health):
+            raise Refused(f"the rule for {rule.name} is in the settings file: change it there")
 
     # --- maintenance windows: standby controllers copy them from the leader, to keep them after a takeover -----------
 

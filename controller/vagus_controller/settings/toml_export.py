@@ -14,6 +14,7 @@ def as_toml(additions: Additions) -> str:
         *(("[[failover.windows]]", section) for section in additions.windows.values()),
         *(("[[notify.channel]]", section) for section in additions.channels),
         *(("[[thresholds]]", section) for section in additions.thresholds),
+        *(("[[health]]", section) for section in additions.health),
         ("[heartbeat]", additions.heartbeat),
     ]
     return "\n".join(_format_table(header, section) for header, section in tables if section is not None)

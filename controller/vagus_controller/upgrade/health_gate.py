@@ -15,6 +15,13 @@ from typing import Any
 
 ApiSnapshot = dict[str, Any]
 
+# These warnings about a machine can stay open for days, and an upgraded agent may be the first to report them. They
+# neither block an upgrade nor count as its failure.
+UNRELATED_WARNINGS = (
+    *("read-only-disk", "missing-mount", "disk-errors", "degraded-raid", "low-disk-space", "full-conntrack-table"),
+    *("failed-service", "failing-check", "unknown-service-state", "kubernetes-pressure", "busy-cpu", "wrong-clock"),
+    "no-coordination-server",
+)
 # A baseline records the fleet's state before an upgrade. Use this empty baseline if no state was recorded. The health
 # check then looks only at the upgraded nodes.
 EMPTY_BASELINE: ApiSnapshot = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
@@ -60,10 +67,15 @@ def observer_problem(snapshot: ApiSnapshot) -> str:
     return ""
 
 
+def _is_unrelated(incident: ApiSnapshot) -> bool:
+    state = incident.get("cause", {}).get("state")
+    return state in UNRELATED_WARNINGS and incident["severity"] == "warning" and incident["troubles"] <= 1
+
+
 def _disturbances(fleet: ApiSnapshot) -> list[ApiSnapshot]:
     """Return the open incidents, except those about settings, which may last for months or need the upgrade."""
     standing = [("fleet", "access"), ("fleet", "kubernetes")]
-    causes = ((incident, incident.get("cause", {})) for incident in fleet["incidents"])
+    causes = ((incident, incident.get("cause", {})) for incident in fleet["incidents"] if not _is_unrelated(incident))
     return [incident for incident, cause in causes if (cause.get("scope"), cause.get("target")) not in standing]
 
 

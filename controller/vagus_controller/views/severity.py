@@ -137,7 +137,9 @@ def rate_node(
     stopped reporting. `blind` is True if the controller has lost contact with the fleet.
     """
     stale = node.report is not None and (silent or node.liveness.state in _GONE)
-    current = () if stale or node.machine is None else (node.machine.state, *problems)
+    current = (
+        () if stale or node.machine is None else (node.machine.state, *problems, *(fault.code for fault in node.health))
+    )
     if blind:
         severity, label = Severity.UNKNOWN, "Unknown"
     else:
@@ -148,9 +150,10 @@ def rate_node(
         severity=severity,
         label=label,
         stale=stale,
+        health=() if stale else node.health,
         hot=any(problem in _HOT for problem in current),
         low_memory="low-memory" in current,
-        full_disk="full-disk" in current,
+        full_disk="full-disk" in current or "low-disk-space" in current,
     )
 
 

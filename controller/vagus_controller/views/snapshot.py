@@ -8,6 +8,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.machine import text as machine_text
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
@@ -22,6 +23,7 @@ from vagus_controller.models.views import (
     AgentView,
     FaultView,
     FleetView,
+    HealthFaultView,
     LinkEnd,
     MemberView,
     MoveWarning,
@@ -41,6 +43,7 @@ from vagus_controller.views.delivery import with_delivery_faults
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.pair_summary import summarize
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
+from vagus_protocol.messages import ActiveServices
 
 
 class EngineSnapshot:
@@ -199,6 +202,7 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
     load = engine.load.verdicts.get(name)
     system = report.system if report is not None else None
     liveness, machine = engine.liveness.verdicts.get(name), engine.machines.verdicts.get(name)
+    rules = engine.machines.health.rules(name)
     return NodeView(
         name=name,
         site=state.site,
@@ -221,6 +225,17 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         drift=observed.drift if observed is not None else (),
         report=report,
         relaying=_relaying(engine, name, now),
+        health=tuple(
+            HealthFaultView(
+                code=each.code.value,
+                subject=each.subject,
+                severity=each.severity,
+                text=machine_text.describe([each.problem]),
+            )
+            for each in engine.machines.health.faults(name)
+        ),
+        ignored=rules.ignored,
+        required=rules.required,
         temperature_limit_c=engine.machines.temperature_limit(name, system)
         if system is not None and system.temperature_c is not None
         else None,
@@ -245,11 +260,12 @@ def _relaying(engine: Engine, name: str, now: float) -> tuple[RelayView, ...]:
     return tuple(views)
 
 
-def agent_view(fleet: Fleet, name: str) -> AgentView:
+def agent_view(fleet: Fleet, name: str, services: ActiveServices | None = None) -> AgentView:
     """Return the settings that a node's agent announced. Raises KeyError for an unknown node."""
     state = fleet.nodes[name]
     presence, observed = state.presence, state.observed
     return AgentView(
+        services=services,
         node=name,
         boot_id=state.boot_id or (presence.boot_id if presence is not None else ""),
         version=presence.version if presence is not None else "",

@@ -270,6 +270,8 @@ def controller_settings(host: LabHost, nodes: Iterable[str], broker: LabHost, *,
             "password_file": str(directory / "operator-password"),
         },
         "store": {"url": f"sqlite:///{directory}/vagus.db"},
+        # Every host sees this machine's disks and CPU, whose state must not decide a test.
+        "health": [{"name": "/*"}, {"name": "cpu"}],
     }
     if tls:
         settings["mqtt"]["ca_file"] = str(broker.directory / "broker" / "ca.pem")

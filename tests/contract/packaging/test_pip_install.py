@@ -21,7 +21,7 @@ from wheelhouse import Wheelhouse, default_cache
 
 LIBRARIES = Path(sysconfig.get_path("purelib"))
 # The libraries that `dependencies` in pyproject.toml installs when no extra is selected.
-BASE_DEPENDENCIES = ("msgspec", "paho", "psutil", "pyroute2")
+BASE_DEPENDENCIES = ("jeepney", "msgspec", "paho", "psutil", "pyroute2")
 _BUILD = "import sys, hatchling.build as build; print(getattr(build, sys.argv[1])(sys.argv[2]))"
 
 

@@ -249,6 +249,6 @@ def test_disk_usage_is_measured_even_if_pods_have_added_many_mounts(tmpfs: Tmpfs
     tmpfs.run("sh", "-ec", f'{pods}; echo >"$0/150/full"', str(folder))
     probe = (
         "from vagus_agent.config import ReportConfig; from vagus_agent.collectors.system import SystemProbe;"
-        f"print([disk.used for disk in SystemProbe(ReportConfig(mounts=('{folder}/150',))).read(0.0).disks])"
+        f"print([disk.used for disk in SystemProbe(ReportConfig(mounts=('{folder}/150',))).read(0.0).disks[:1]])"
     )
     assert tmpfs.run(sys.executable, "-c", probe) == "[1.0]"

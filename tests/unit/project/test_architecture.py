@@ -314,6 +314,7 @@ _PURE = frozenset(
             "hashlib",
         ),
         *("heapq", "hmac", "ipaddress", "itertools", "math", "msgspec", "operator", "re", "statistics", "struct"),
+        *("fnmatch", "posixpath", "shlex"),
         "typing",
         "unicodedata",
         "zlib",
@@ -330,6 +331,7 @@ PURE_MODULES = (
     ),
     *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
     *within(f"{AGENT}.access", "probes plan"),
+    *within(f"{AGENT}.collectors", "mounts restarts"),
     *within(f"{AGENT}.schedule", "periods"),
     *within(
         f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"

@@ -75,6 +75,8 @@ export const testChannel = (channel) => call('POST', '/notifications/test', { ch
 export const thresholds = () => call('GET', '/thresholds');
 // `threshold`: scope, target, and values; without any, those there are removed.
 export const setThreshold = (threshold) => call('PUT', '/thresholds', threshold);
+// `rule`: scope, target, name, action.
+export const setHealthRule = (rule) => call('PUT', '/health-rules', rule);
 export const heartbeat = () => call('GET', '/heartbeat');
 // `changes`: url, interval_s; what is left out stays.
 export const setHeartbeat = (changes) => call('PUT', '/heartbeat', changes);

@@ -10,7 +10,7 @@ const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value)
 const none = (words) => h('p.empty', {}, words);
 const WIDTH = 100;
 
-function level(name, value, words, severity = 'ok') {
+export function level(name, value, words, severity = 'ok') {
   const width = Math.max(0, Math.min(1, value)) * WIDTH;
   return [
     h('dt', { title: name }, name),
@@ -29,7 +29,6 @@ export function machineBody(node) {
   const unwritten = node.report?.unwritten;
   if (!told) return [none('The agent has not reported on the machine yet.')];
   if (node.stale) return [none('The node is not reporting, so there are no current figures. The charts show the last ones.')];
-  const fullest = Math.max(...(told.disks ?? []).map((disk) => disk.used));
   const kinds = [['cores', told.psi_cpu], ['disks', told.psi_io], ['memory', told.psi_memory]];
   const used = told.memory_bytes && told.memory_available_bytes != null ? 1 - told.memory_available_bytes / told.memory_bytes : null;
   const states = [['user', told.cpu_user], ['system', told.cpu_system], ['I/O wait', told.cpu_iowait], ['steal', told.cpu_steal]];
@@ -52,7 +51,6 @@ export function machineBody(node) {
       {},
       used === null ? [h('dt', {}, 'memory'), h('span'), h('dd', {}, ABSENT)] : level('memory', used, `${share(used)} of ${bytes(told.memory_bytes)}`, node.low_memory ? 'warning' : 'ok'),
       told.swap_bytes ? level('swap', (told.swap_used_bytes ?? 0) / told.swap_bytes, `${bytes(told.swap_used_bytes)} of ${bytes(told.swap_bytes)}`) : null,
-      (told.disks ?? []).map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, node.full_disk && disk.used === fullest ? 'warning' : 'ok')),
       (told.unread ?? []).map((one) => [h('dt', { title: one.what }, one.what), h('span'), h('dd.text-warning', {}, missing(one))]),
       unwritten && [h('dt', { title: unwritten.what }, unwritten.what), h('span'), h('dd.text-warning', {}, `not writable for ${duration(unwritten.since_s ?? 0)}`)],
     ),

@@ -7,6 +7,7 @@ import * as api from './api.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { covers, isLinkFault } from './faults.js';
 import { bytes, closed, duration, known, plural, text, worst } from './format.js';
+import { healthBody, onRuleClick, runningServices } from './health.js';
 import { incidentList } from './incidentlines.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
@@ -75,7 +76,7 @@ function draw(fleet) {
     return;
   }
   const pairs = myPairs(fleet);
-  const now = [node.version, node.epoch, node.generation, node.drift.length, node.report?.session, node.liveness.state].join(' ');
+  const now = [node.version, node.epoch, node.generation, node.drift.length, node.report?.session, node.report?.units?.revision, node.report?.units?.error, Boolean(node.report?.units?.active), node.liveness.state].join(' ');
   if (now !== askedFor) {
     askedFor = now;
     ask();
@@ -93,6 +94,11 @@ function draw(fleet) {
   place('relay-card').hidden = !node.relaying.length;
   replaceChildren(place('relay'), ...relayBody(node));
   replaceChildren(place('machine'), ...machineBody(node));
+  replaceChildren(place('health'), ...healthBody(node, agent));
+  const running = runningServices(node, agent);
+  place('running').hidden = !running.rows.length;
+  say('running-title', running.title);
+  replaceChildren(place('running-list'), ...running.rows);
   place('services-card').hidden = !node.report?.services?.length;
   replaceChildren(place('services'), ...servicesBody(node));
   say('overlay-title', node.report?.etcd ? 'etcd and Tailscale' : 'Tailscale');
@@ -198,6 +204,7 @@ function drawTime(node) {
 }
 
 document.addEventListener('click', onPauseClick);
+place('health-card').addEventListener('click', (event) => onRuleClick(name, event));
 
 learn(drawSoon);
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from vagus_controller.config import Threshold, Window
+from vagus_controller.config import HealthRule, Threshold, Window
 from vagus_controller.models.hours import with_zone
 
 
-def covered(setting: Window | Threshold) -> str:
+def covered(setting: Window | Threshold | HealthRule) -> str:
     return "the fleet" if setting.scope == "fleet" else f"{setting.scope} {setting.target}"
 
 

@@ -21,7 +21,11 @@ from vagus_protocol.codec import MAX_PAYLOAD, decode
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, Report
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
-NODE = {"metadata": {"name": "pi"}, "status": {"conditions": [{"type": "Ready", "status": "False"}]}}
+CONDITIONS = {"Ready": "False", "DiskPressure": "True", "PIDPressure": "False"}
+NODE = {
+    "metadata": {"name": "pi"},
+    "status": {"conditions": [{"type": name, "status": status} for name, status in CONDITIONS.items()]},
+}
 ONE_NODE = OK + json.dumps({"metadata": {}, "items": [NODE]}).encode()
 # A kubeconfig as k3s writes it. Only root can read the files that it references.
 K3S = """clusters:
@@ -79,7 +83,7 @@ def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: st
 
 def test_probe_reads_the_kubernetes_nodes_with_credentials_from_systemd(probe, credentials) -> None:
     result = first_report(probe, credentials, K3S, ONE_NODE)
-    assert result == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False),))
+    assert result == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False, pressures=("DiskPressure",)),))
     assert [probe.pop_update(KUBERNETES_REPEAT_S - 1), probe.pop_update(KUBERNETES_REPEAT_S)] == [None, result]
 
 

@@ -34,6 +34,7 @@ PERMISSIONS = {
     "delete upgrades/rollout": (OPERATORS, None),
     "delete guide": (OPERATORS, None),
     "put thresholds": (OPERATORS, {}),
+    "put health-rules": (OPERATORS, {}),
     "get users": (OPERATORS, None),
     "post users": (MANAGERS, {"name": "ines", "role": "viewer", "password": PASSWORD}),
     "put users/1": (MANAGERS, {}),

@@ -188,6 +188,21 @@ def test_api_token_cannot_add_a_notification_channel(api_server: ApiServer, api:
     assert response.status_code == 403
 
 
+def test_health_rules_can_be_set_exported_and_removed(
+    api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+) -> None:
+    assert "ignored" in ctl("health", "ignore", "/mnt/usb", "--node", "pi-osaka").stdout
+    assert "such as k3s.service" in ctl("health", "require", "k3s").stderr
+    assert "must be running" in ctl("health", "require", "k3s.service").stdout
+    for name in ("10.0.0.1:22", "*.service", "/mnt/usb", "a\n.service"):
+        assert api.put("/health-rules", json={"name": name, "action": "require"}).is_client_error
+    assert "no rule of its own" in ctl("health", "reset", "/mnt/usb").stderr
+    assert ctl("health", "reset", "/mnt/usb", "--node", "pi-osaka").returncode == 0
+    assert api.get("/settings/toml").json()["toml"] == '[[health]]\nname = "k3s.service"\naction = "require"\n'
+    api_server.settings.reload(replace(FILE_CONFIG, health=api_server.settings.config.health))
+    assert "in the settings file" in ctl("health", "reset", "k3s.service").stderr
+
+
 def test_thresholds_can_be_set_exported_and_removed(
     api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:

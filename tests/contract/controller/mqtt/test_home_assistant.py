@@ -61,7 +61,7 @@ def wait_for_entities(broker: Mosquitto, *entities: str) -> dict[str, bytes]:
 
 
 FLEET = ("health", "problem", "quorum")
-A, B = ("node_a_online", "node_a_load"), ("node_b_online", "node_b_load")
+A, B = ("node_a_online", "node_a_load", "node_a_machine"), ("node_b_online", "node_b_load", "node_b_machine")
 
 
 def is_leader_presence(message: RecordedMessage) -> bool:

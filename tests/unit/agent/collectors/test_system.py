@@ -401,11 +401,31 @@ def test_board_that_is_not_a_pi_reports_throttling_but_not_voltage(host: FakeHos
     assert host.make_probe().read(0.0).throttling == Throttling(voltage_known=False)
 
 
+def test_conntrack_usage_is_missing_until_the_module_is_loaded(host: FakeHost) -> None:
+    probe = host.make_probe()
+    assert probe.read(0.0).conntrack_used is None
+    host.write("proc/sys/net/netfilter/nf_conntrack_count", "7680\n")
+    host.write("proc/sys/net/netfilter/nf_conntrack_max", "8192\n")
+    assert probe.read(2.0).conntrack_used == 0.94
+
+
+def test_process_is_named_if_all_cores_stay_busy_at_a_low_load(host: FakeHost) -> None:
+    probe = host.make_probe()
+    for now in range(0, 200, 10):
+        stat = PI_STAT.replace("running 26", "running 5").replace("blocked 3", "blocked 0")
+        host.write("proc/stat", stat.replace("cpu  1000", f"cpu  {now * 400}"))
+        host.set_process(7, "ffmpeg", started=1, ticks=now * 400)
+        system = probe.read(now)
+    assert [process.name for process in system.busiest] == ["ffmpeg"]
+
+
 def test_unmounted_disk_is_reported_as_not_mounted(host: FakeHost, tmp_path: Path) -> None:
     (tmp_path / "my usb").mkdir()
     root = "23 1 179:2 / / rw - ext4 /dev/root rw\n"
     host.write("proc/self/mountinfo", root)
-    probe = SystemProbe(ReportConfig(mounts=("/", f"{tmp_path}/my usb")), str(host.proc), str(host.sys))
+    probe = SystemProbe(
+        ReportConfig(mounts=("/", f"{tmp_path}/my usb")), str(host.proc), str(host.sys), fstab=os.devnull
+    )
     system = probe.read(0.0)
     assert [disk.mount for disk in system.disks] == ["/"]
     assert system.unread == (Unread(what=f"{tmp_path}/my usb", cause="not-mounted"),)

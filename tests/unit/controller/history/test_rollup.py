@@ -50,6 +50,7 @@ def test_every_charted_metric_is_extracted_from_a_complete_report() -> None:
         memory_available_bytes=250,
         swap_bytes=200,
         swap_used_bytes=50,
+        conntrack_used=0.1,
         disks=(Disk(mount="/", used=0.41, free_bytes=1),),
         disk_io=(DiskIo(device="mmcblk0", busy=0.5),),
         net_io=(NetIo(interface="eth0", received_bps=2048.0, sent_bps=10.4),),

@@ -43,7 +43,7 @@ def test_every_entity_has_a_valid_home_assistant_discovery_config() -> None:
         assert config["availability_topic"] == f"vagus/1/{view.fleet}/controllers/{view.controller}"
         assert config["device"]["identifiers"]
     unique = [config["unique_id"] for config in by_topic.values()]
-    assert len(set(unique)) == len(unique) == 3 + 2 * len(view.nodes) + len(view.pairs)
+    assert len(set(unique)) == len(unique) == 3 + 3 * len(view.nodes) + len(view.pairs)
     assert all(owns_topic(view.fleet, PREFIX, topic) for topic in messages)
 
 

@@ -5,7 +5,8 @@ The problems are:
 - an unwritable disk, or a device that does not respond;
 - undervoltage or overheating;
 - processes killed for lack of memory (OOM kills);
-- disk use, memory use or a sensor value above its threshold;
+- the lasting faults that `health.py` finds, such as a full disk or a failed service;
+- memory use or a sensor value above its threshold;
 - network stalls, which are repeated brief delays of packets;
 - an address that the controller or another node refuses, because it belongs to another device.
 
@@ -22,7 +23,7 @@ from typing import Final
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.facts import (
     FalseClaim,
-    FullDisk,
+    HealthCode,
     HighSensor,
     HighTemperature,
     LowMemory,
@@ -32,13 +33,14 @@ from vagus_controller.core.detect.machine.facts import (
     Throttled,
     Undervoltage,
 )
+from vagus_controller.core.detect.machine.health import HealthMonitor, Surroundings
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import UNKNOWN_S, Facts, Hysteresis, Verdict, next_verdict
 from vagus_controller.core.fleet.facts import ClaimRefusal
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import SERVICE, OomHistory
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
-from vagus_protocol.messages import Report, Stalls, System
+from vagus_protocol.messages import Report, Stalls, System, Unwritten
 from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 
 # A problem counts as over after this many seconds without its symptom. The wait is needed because undervoltage and heat
@@ -54,7 +56,7 @@ _MIN_UNDERVOLTAGE_S: Final = 10.0
 _HOT_S: Final = 240.0
 # Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
 _MIN_STALLS: Final = 4
-# Once a disk counts as full, its used fraction must fall this far below the threshold to end the warning.
+# Once memory is low, its used fraction must fall this far below the threshold to end the warning.
 _CLEAR_MARGIN: Final = 0.02
 _WARM_S: Final = 60.0
 # Memory use must stay above its threshold for this many seconds to cause a warning. The warning ends when memory use
@@ -64,13 +66,18 @@ _LOW_MEMORY_S: Final = 30.0
 # temperature. The temperature itself must be checked, because a Pi 5 does not report throttling.
 _DEFAULT_LIMIT_C: Final = 80.0
 
+_UNWRITABLE: Final = (HealthCode.FULL_DISK, HealthCode.READ_ONLY)
+_NOTHING_KNOWN: Final = Surroundings()
+
 _Finding = tuple[str, Severity, MachineProblem]
 
 
 class MachineDetector:
     """Tracks machine problems. `verdicts` has an entry for every node that has reported."""
 
-    def __init__(self, thresholds: Thresholds = NO_THRESHOLDS) -> None:
+    def __init__(self, thresholds: Thresholds = NO_THRESHOLDS, health: HealthMonitor | None = None) -> None:
+        self.health = health or HealthMonitor()
+        self._stopped: set[str] = set()
         self._thresholds = thresholds
         self.verdicts: dict[str, Verdict] = {}
         self._updates: list[Verdict] = []
@@ -100,7 +107,9 @@ class MachineDetector:
         """
         return self._thresholds.for_node(node).get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
 
-    def on_report(self, node: str, report: Report, now: float) -> None:
+    def on_report(self, node: str, report: Report, now: float, around: Surroundings = _NOTHING_KNOWN) -> None:
+        self._stopped.discard(node)
+        self.health.on_report(node, report, self._thresholds.for_node(node).get("disk_used"), around, now)
         system = report.system
         flags = system.throttling if system is not None else None
         clear_after_s = max(_CLEAR_AFTER_S, 2 * report.interval_s)
@@ -134,7 +143,8 @@ class MachineDetector:
         if system is not None:
             findings += self._check_thresholds(node, system, clear_after_s, now, hot=hot_s is not None)
             for device in system.unread:
-                if device.cause == "hangs" and (device.since_s or 0.0) >= UNKNOWN_S:
+                hangs = device.cause == "hangs" and (device.since_s or 0.0) >= UNKNOWN_S
+                if hangs and not self.health.rules(node).ignores(device.what):
                     findings.append(("unresponsive-device", Severity.WARNING, device))
         self._update_verdict(node, findings, now)
 
@@ -165,16 +175,11 @@ class MachineDetector:
     def _check_thresholds(
         self, node: str, system: System, clear_after_s: float, now: float, *, hot: bool
     ) -> Iterator[_Finding]:
-        """Yield the disks, sensors and temperature that are above their thresholds.
+        """Yield the sensors and temperature that are above their thresholds.
 
         If `hot` is True, thermal throttling is already reported, so the temperature is skipped.
         """
         limits = self._thresholds.for_node(node)
-        for disk in system.disks if "disk_used" in limits else ():
-            limit = limits["disk_used"]
-            margin = _CLEAR_MARGIN if (node, disk.mount) in self._episodes else 0.0
-            if self._track_symptom(node, disk.mount, disk.used >= limit - margin, 0.0, now) is not None:
-                yield "full-disk", Severity.WARNING, FullDisk(disk.mount, disk.used, limit)
         for sensor in SENSORS if system.sensors else ():
             value, threshold = system.sensors.get(sensor.name), limits.get(sensor.key, sensor.threshold)
             if value is None or threshold is None:
@@ -219,6 +224,7 @@ class MachineDetector:
     def on_presence(self, state: NodeState | None, now: float) -> None:
         """Forget a node's running measurements when its agent shuts down. Its verdict stays until the next report."""
         if state is not None and state.stopped_cleanly and state.name in self.verdicts:
+            self._stopped.add(state.name)
             self._stall_reports.pop(state.name, None)
             self._low_memory.pop(state.name, None)
             self._oom[state.name].on_agent_stopped()
@@ -245,19 +251,29 @@ class MachineDetector:
             claim = refusals[0].claim
             false_claim = FalseClaim(claim, tuple(each.node for each in refusals if each.claim == claim))
             findings = [("refused-address", Severity.WARNING, false_claim), *findings]
+        faults = self.health.faults(node) if node not in self._stopped else []
+        if any(fault.code in _UNWRITABLE for fault in faults):
+            findings = [finding for finding in findings if not _is_refused_write(finding[2])]
+        problems = [finding[0] for finding in findings if finding[1] is not Severity.INFO]
+        problems += [fault.id for fault in faults if not self.health.is_effect(node, fault)]
+        findings = [*findings, *((fault.code.value, fault.severity, fault.problem) for fault in faults)]
+        if faults:
+            findings.sort(key=lambda finding: -SEVERITY_ORDER.index(finding[1]))
         state = findings[0][0] if findings else "well"
         severity = max((finding[1] for finding in findings), key=SEVERITY_ORDER.index, default=Severity.OK)
         reason = text.describe(finding[2] for finding in findings)
         remedy = next(
             (text.oom_remedy(node, finding[2]) for finding in findings if isinstance(finding[2], OutOfMemory)), ""
         )
-        facts = Facts(
-            remedy=remedy, problems=tuple(finding[0] for finding in findings if finding[1] is not Severity.INFO)
-        )
+        facts = Facts(remedy=remedy, problems=tuple(problems))
         previous = self.verdicts.get(node)
         verdict = self.verdicts[node] = next_verdict(previous, "machine", node, state, severity, reason, (), now, facts)
         if verdict is not previous:
             self._updates.append(verdict)
+
+
+def _is_refused_write(problem: MachineProblem) -> bool:
+    return isinstance(problem, Unwritten) and problem.cause in ("ENOSPC", "EROFS")
 
 
 def _stalled(stalls: dict[str, Stalls], wifi: str) -> Stalled:

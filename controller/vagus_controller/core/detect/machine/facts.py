@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import NamedTuple
 
-from vagus_protocol.messages import RefusedClaim, Unread, Unwritten
+from vagus_protocol.messages import DegradedRaid, RefusedClaim, Unread, Unwritten
 from vagus_protocol.metrics import Sensor
 
 
@@ -61,8 +62,110 @@ class FalseClaim(NamedTuple):
     refused_by: tuple[str, ...]
 
 
+class HealthCode(StrEnum):
+    """The faults that the owner can ignore. A fault that can cause others comes before them."""
+
+    FULL_DISK = "full-disk"
+    READ_ONLY = "read-only-disk"
+    MISSING_MOUNT = "missing-mount"
+    DISK_ERRORS = "disk-errors"
+    DEGRADED_RAID = "degraded-raid"
+    LOW_SPACE = "low-disk-space"
+    CONNTRACK = "full-conntrack-table"
+    FAILED_SERVICE = "failed-service"
+    FAILING_CHECK = "failing-check"
+    API_SERVER = "kubernetes-api-failure"
+    PRESSURE = "kubernetes-pressure"
+    CPU = "busy-cpu"
+    CLOCK = "wrong-clock"
+    COORDINATION = "no-coordination-server"
+    UNKNOWN_SERVICE = "unknown-service-state"
+
+
+class LowSpace(NamedTuple):
+    mount: str
+    used: float
+    free_bytes: int
+    full_in_s: float | None = None
+
+
+class LowInodes(NamedTuple):
+    mount: str
+    used: float
+
+
+class ReadOnlyDisk(NamedTuple):
+    mount: str
+
+
+class DiskErrors(NamedTuple):
+    """`errors` is None if the file system cannot be read at all."""
+
+    mount: str
+    errors: int | None
+
+
+class MissingMount(NamedTuple):
+    mount: str
+
+
+class FailedUnit(NamedTuple):
+    name: str
+
+
+class RestartingUnit(NamedTuple):
+    name: str
+
+
+class StoppedUnit(NamedTuple):
+    name: str
+
+
+class UnknownUnit(NamedTuple):
+    name: str
+
+
+class FailingCheck(NamedTuple):
+    """`source` is the node that runs the check."""
+
+    name: str
+    source: str
+    reason: str
+
+
+class BusyCpu(NamedTuple):
+    busy_s: float
+    process: str
+
+
+class FullConntrack(NamedTuple):
+    used: float
+
+
+class WrongClock(NamedTuple):
+    ahead_s: float
+
+
+class NoCoordination(NamedTuple):
+    nodes: tuple[str, ...]
+
+
+class NodePressure(NamedTuple):
+    conditions: tuple[str, ...]
+
+
+class ApiServerDown(NamedTuple):
+    error: str
+    nodes: tuple[str, ...]
+
+
+DiskProblem = LowSpace | LowInodes | ReadOnlyDisk | DiskErrors | MissingMount | DegradedRaid
+ServiceProblem = FailedUnit | RestartingUnit | StoppedUnit | UnknownUnit | FailingCheck
+SystemProblem = BusyCpu | FullConntrack | WrongClock | NoCoordination | NodePressure | ApiServerDown
+HealthProblem = DiskProblem | ServiceProblem | SystemProblem
 MachineProblem = (
-    Unwritten
+    HealthProblem
+    | Unwritten
     | Unread
     | Undervoltage
     | Throttled

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from vagus_controller.core.detect.machine import health_text
 from vagus_controller.core.detect.machine.facts import (
     FalseClaim,
     FullDisk,
@@ -39,7 +40,7 @@ _DISK: Final = {
 
 
 def describe(problems: Iterable[MachineProblem]) -> str:
-    return "; ".join(map(_problem, problems)) or "no problem reported"
+    return "; ".join(limit_lines(list(map(_problem, problems)))) or "no problem reported"
 
 
 def oom_remedy(node: str, problem: OutOfMemory) -> str:
@@ -90,3 +91,5 @@ def _problem(problem: MachineProblem) -> str:
                 command = f"sudo iw dev {wifi} set power_save off"
                 return f"{delay}. Wi-Fi is the likely cause, so use a cable, or try `{command}`"
             return f"{delay}: check both ends for Wi-Fi, or for an upload that saturates the uplink"
+        case _:
+            return health_text.describe(problem)

@@ -1,0 +1,85 @@
+"""`vagusctl health`, which ignores a unit or a mount, or marks a service as one that must be running."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+from msgspec import Struct
+from rich.console import Console
+
+from vagus_controller.ctl import tables
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.output import Json, show
+from vagus_controller.ctl.settings import NodeOption, SiteOption, scope_body
+
+health = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})
+
+_Name = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME",
+        help="A unit, a mount point, a RAID device, check:NAME, cpu, clock, conntrack, tailscale or kubernetes.",
+    ),
+]
+_Service = Annotated[str, typer.Argument(metavar="SERVICE", help="A systemd service, such as k3s.service.")]
+
+
+class HealthRuleRow(Struct):
+    scope: str
+    target: str
+    name: str
+    action: str
+    in_file: bool
+
+
+@health.callback(invoke_without_command=True)
+def health_list(context: typer.Context, json: Json = False) -> None:
+    """Ignore a unit or a mount, or require a service.
+
+    Without a command, this lists the rules.
+    """
+    if context.invoked_subcommand is None:
+        show(json, context.find_root().obj.client().request("GET", "/health-rules"), list[HealthRuleRow], _print_rules)
+
+
+@health.command()
+def ignore(context: typer.Context, name: _Name, site: SiteOption = None, node: NodeOption = None) -> None:
+    """Never report a unit, a mount or another subject.
+
+    In the name, * matches any text.
+    """
+    _set_rule(context, name, "ignore", site, node)
+
+
+@health.command()
+def require(context: typer.Context, name: _Service, site: SiteOption = None, node: NodeOption = None) -> None:
+    """Report a service whenever it is not running."""
+    _set_rule(context, name, "require", site, node)
+
+
+@health.command()
+def reset(context: typer.Context, name: _Name, site: SiteOption = None, node: NodeOption = None) -> None:
+    """Remove the rule for a name."""
+    _set_rule(context, name, "reset", site, node)
+
+
+def _set_rule(context: typer.Context, name: str, action: str, site: str | None, node: str | None) -> None:
+    body = {**scope_body(site, node), "name": name, "action": action}
+    client = context.find_root().obj.client()
+    client.request("PUT", "/health-rules", body)
+    show(False, client.request("GET", "/health-rules"), list[HealthRuleRow], _print_rules)
+
+
+def _print_rules(console: Console, rules: list[HealthRuleRow]) -> None:
+    columns = (TableColumn("scope"), TableColumn("name", wraps=True), TableColumn("rule"), TableColumn("set in", 1))
+    rows = [
+        (
+            f"{rule.scope} {rule.target}".strip(),
+            rule.name,
+            "ignored" if rule.action == "ignore" else "must be running",
+            "settings file" if rule.in_file else "page or vagusctl",
+        )
+        for rule in rules
+    ]
+    tables.table(console, columns, rows, "Nothing is ignored or required. See `vagusctl health --help`.")

@@ -1,0 +1,101 @@
+"""Causes real faults on a booted host, and follows each to its notification and its recovery.
+
+The agent runs under the shipped unit, in a fleet that only monitors. All waiting times are the defaults.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+
+import pytest
+
+from hosts import Hosts
+from joined_fleet import JoinedFleet
+from playbook_fleet import REPOSITORY
+from vagus_lab.harness.hosts import HERE
+from vagus_lab.polling import until
+
+# The slowest fault, a restart loop, takes about four minutes to be reported.
+TIMEOUT_S = 600
+SERVICES = {
+    "broken": "ExecStart=/bin/sh -c 'test ! -e /run/fault && exec sleep infinity'",
+    "looping": "ExecStart=/bin/sh -c 'test ! -e /run/fault && exec sleep infinity'\nRestart=always\nRestartSec=5",
+    "web": "ExecStart=/usr/bin/python3 -m http.server -b 127.0.0.1 -d /srv 8000",
+    "periodic": "ExecStart=/bin/true\nRestart=always\nRestartSec=10",
+    "unwanted": "ExecStart=/bin/false",
+}
+MOUNTS = ("/mnt/data", "/mnt/files", "/mnt/card", "/mnt/usb")
+
+
+@pytest.fixture(scope="module")
+def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> JoinedFleet:
+    vps = JoinedFleet(booted("austin"))
+    host = vps.hosts["austin"]
+    vps.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null")
+    vps.send_release(REPOSITORY, tmp_path_factory.mktemp("dist"))
+    for name, settings in SERVICES.items():
+        host.write(f"/etc/systemd/system/{name}.service", f"[Service]\n{settings}\n")
+    host.write("/etc/fstab", "".join(f"tmpfs {mount} tmpfs size=4m,nr_inodes=100 0 0\n" for mount in MOUNTS))
+    host.ssh(f"mkdir -p {' '.join(MOUNTS)}; systemctl daemon-reload; mount -a; systemctl start {' '.join(SERVICES)}")
+    vps.run_on("austin", "cd vagus-* && ./install-release --release . --parts agent,controller --activate")
+    vps.run_on("austin", "cd vagus-* && vagus-controller setup home --auto --monitor-only")
+    vps.until(lambda: any(node["report"] for node in vps.ctl_json("nodes")))
+    host.ssh("cat >> /etc/vagus/agent.toml", input='\n[[checks]]\nname = "site"\ntcp = "127.0.0.1:8000"\n')
+    host.ssh("systemctl reload vagus-agent")
+    (vps.dir / "notified").touch()
+    host.spawn([sys.executable, str(HERE / "webhook.py"), "8080", str(vps.dir / "notified")], name="webhook")
+    host.ssh("vagusctl notify add phone", input="json://127.0.0.1:8080\n")
+    # The root disk and any RAID belong to the machine that runs the tests.
+    host.ssh("for name in / '/dev/md*' unwanted.service; do vagusctl health ignore \"$name\"; done")
+    host.ssh("vagusctl health require web.service --node austin")
+    return vps
+
+
+def notifications(vps: JoinedFleet) -> str:
+    messages = map(json.loads, (vps.dir / "notified").read_text().splitlines())
+    return "\n".join(f"{message['title']}\n{message['message']}" for message in messages)
+
+
+def wait_for(vps: JoinedFleet, *phrases: str) -> None:
+    until(
+        lambda: all(phrase in notifications(vps) for phrase in phrases),
+        lambda: f"{phrases} in {notifications(vps)}",
+        timeout_s=TIMEOUT_S,
+        every_s=1,
+    )
+    sys.stdout.write(notifications(vps))
+    (vps.dir / "notified").write_text("")
+
+
+def test_sandboxed_agent_sees_writable_disks_and_all_units(vps: JoinedFleet) -> None:
+    [node] = vps.ctl_json("nodes")
+    system = node["report"]["system"]
+    assert {disk["mount"] for disk in system["disks"] if not disk.get("read_only")} == {"/", *MOUNTS}
+    assert (system.get("unread"), node["report"]["units"]["failed"]) == (None, ["unwanted.service"])
+
+
+def test_service_faults_are_notified(vps: JoinedFleet) -> None:
+    vps.run_on("austin", "touch /run/fault; systemctl restart broken looping; systemctl stop web")
+    wait_for(
+        vps,
+        *("broken.service has failed", "looping.service keeps restarting"),
+        *("web.service must be running", "127.0.0.1:8000 refused the connection"),
+    )
+    subjects = {fault["subject"] for fault in vps.ctl_json("nodes")[0]["health"]}
+    assert subjects == {"broken.service", "looping.service", "web.service", "check:site"}
+    vps.run_on("austin", "rm /run/fault; systemctl start broken web")
+
+
+def test_disk_faults_are_notified(vps: JoinedFleet) -> None:
+    vps.run_on("austin", "mount -o remount,ro /mnt/card; umount /mnt/usb; cd /mnt/files; touch $(seq 94)")
+    wait_for(vps, "/mnt/card has turned read-only", "is mounted on /mnt/usb", "/mnt/files has used 95% of its inodes")
+    vps.run_on("austin", "head -c 5M /dev/zero > /mnt/data/ballast", fails=True)
+    wait_for(vps, "critical", "/mnt/data is 100% full")
+    vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
+
+
+def test_recovery_is_notified(vps: JoinedFleet) -> None:
+    wait_for(vps, "austin has recovered")
+    assert not vps.ctl_json("nodes")[0]["health"]

@@ -1,0 +1,46 @@
+"""Tests the disks and services on a node's page."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+from playwright.sync_api import Page, expect
+
+from browser import samples
+from browser.samples import OSAKA
+from browser.site_harness import SiteHarness
+from vagus_controller.config import HealthRule
+from vagus_controller.models.records import Severity
+from vagus_controller.models.views import HealthFaultView
+from vagus_protocol.messages import ActiveServices
+
+
+def publish(site: SiteHarness, **changes: object) -> None:
+    fleet = samples.healthy()
+    nodes = tuple(replace(node, **changes) if node.name == OSAKA else node for node in fleet.nodes)
+    site.publish("fleet", replace(fleet, nodes=nodes))
+
+
+def test_full_disk_is_red_and_can_be_ignored_and_watched_again(page: Page, site: SiteHarness) -> None:
+    publish(site, health=(HealthFaultView(code="full-disk", subject="/boot", severity=Severity.CRITICAL, text=""),))
+    site.open(page, f"/nodes/{OSAKA}")
+    expect(page.locator("#health .bar")).to_have_class(["bar ok", "bar critical"])
+    expect(page.locator("#health")).to_contain_text("systemd units is unknown")
+    page.get_by_role("button", name="Ignore: /boot").click()
+    expect(page.locator("#toasts")).to_contain_text("/boot is now ignored")
+    assert site.settings.config.health == (HealthRule(scope="node", target=OSAKA, name="/boot"),)
+    publish(site, ignored=("/boot",))
+    page.get_by_role("button", name="Watch again: /boot").click()
+    expect(page.locator("#toasts")).to_contain_text("watched as usual")
+    assert site.settings.config.health == ()
+
+
+def test_running_service_can_be_required(page: Page, site: SiteHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent, services = samples.agent, ActiveServices(running=("k3s.service", "<b>.service"))
+    monkeypatch.setattr(samples, "agent", lambda *arguments: replace(agent(*arguments), services=services))
+    site.open(page, f"/nodes/{OSAKA}")
+    page.get_by_text("2 running services").click()
+    expect(page.locator("#running")).to_contain_text("<b>.service")
+    page.get_by_role("button", name="Must be running: k3s.service").click()
+    expect(page.locator("#toasts")).to_contain_text("must now be running")
+    assert [(rule.name, rule.action) for rule in site.settings.config.health] == [("k3s.service", "require")]

@@ -1,0 +1,81 @@
+"""Tests the unit probe in virtual time. `tests/ansible/test_health.py` runs it against a real systemd."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from vagus_agent.collectors.systemd_bus import ListedUnit, SystemdBus
+from vagus_agent.collectors.units import UnitProbe
+
+
+class ScriptedBus(SystemdBus):
+    def __init__(self) -> None:
+        self.units = {"k3s.service": ("active", "running")}
+        self.properties: dict[str, object] = {"NRestarts": 0, "Result": "exit-code"}
+
+    def list_units(self, states: list[str], patterns: list[str]) -> list[ListedUnit]:
+        return [ListedUnit(name, *state, "/") for name, state in self.units.items() if state[0] in states]
+
+    def service_property(self, unit: ListedUnit, name: str) -> object:
+        return self.properties[name]
+
+
+def looping_at(bus: ScriptedBus, restarts: Callable[[int], int]) -> list[int]:
+    probe, times = UnitProbe(bus), []
+    for now in range(0, 7200, 30):
+        bus.properties["NRestarts"] = restarts(now)
+        probe.poll(now)
+        times += [now] * len(probe.latest.restarting)
+    return times
+
+
+@pytest.mark.parametrize("period_s", [5, 45, 100, 600])
+def test_loop_is_found_without_gaps_although_every_poll_sees_the_service_running(period_s: int) -> None:
+    times = looping_at(ScriptedBus(), lambda now: min(now, 3600) // period_s)
+    assert times[0] <= 360 + 3 * period_s
+    assert times == list(range(times[0], times[-1] + 1, 30))
+    assert 3600 <= times[-1] <= 3700 + 3 * period_s
+
+
+@pytest.mark.parametrize(
+    "restarts",
+    [lambda _: 500, lambda now: min(now, 90) // 5, lambda now: now // 3000],
+    ids=["long ago", "during the boot", "rare"],
+)
+def test_a_few_restarts_are_no_loop(restarts: Callable[[int], int]) -> None:
+    assert looping_at(ScriptedBus(), restarts) == []
+
+
+def test_service_that_succeeds_and_starts_again_is_no_loop() -> None:
+    bus = ScriptedBus()
+    bus.units["k3s.service"], bus.properties["Result"] = ("activating", "auto-restart"), "success"
+    assert looping_at(bus, lambda now: now // 60) == []
+
+
+def test_failed_job_stays_failed_until_it_succeeds() -> None:
+    bus, seen = ScriptedBus(), []
+    probe = UnitProbe(bus)
+    bus.units |= dict.fromkeys(("session-4.scope", "run-u7.service", "sshd@1-x.service"), ("failed", "failed"))
+    for state in ("failed", "activating", "inactive"):
+        bus.units["run-backup.service"] = (state, "")
+        probe.poll(0)
+        seen.append(probe.latest.failed)
+    assert seen == [("run-backup.service",), ("run-backup.service",), ()]
+
+
+def test_list_of_services_is_sent_only_when_a_controller_may_lack_it() -> None:
+    bus = ScriptedBus()
+    probe = UnitProbe(bus)
+    probe.poll(0)
+    sent = [probe.for_report(*each).active is not None for each in ((1, 0), (1, 10), (2, 20), (2, 30), (2, 700))]
+    assert sent == [True, False, True, False, True]
+    bus.units.clear()
+    probe.poll(710)
+    assert probe.for_report(2, 710).active.running == ()
+
+
+def test_missing_bus_is_reported_as_an_error(tmp_path: Path) -> None:
+    probe = UnitProbe(SystemdBus(f"{tmp_path}/bus"))
+    probe.poll(0)
+    assert probe.latest.error.startswith(f"{tmp_path}/bus: ")

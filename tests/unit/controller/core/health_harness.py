@@ -1,0 +1,92 @@
+"""A controller with default settings and one channel, whose nodes report the state of their machines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
+from vagus_controller.config import HealthRule, NotifyConfig
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.models.views import FleetView
+from vagus_controller.views.snapshot import EngineSnapshot
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.notifications import NOON, channel
+from vagus_protocol.messages import ActiveServices, Disk, Kubernetes, KubernetesNode, System, Units
+
+# Returns the fields of `Report` or `System` that differ from a healthy node's, or None if the node is silent. The
+# arguments are the node's name and the seconds since the fault began.
+Fault = Callable[[str, float], dict[str, Any] | None]
+STEP_S = 10.0
+HEALTHY_UNITS = Units(revision=1, active=ActiveServices(running=("k3s.service",)))
+
+
+def on_a(**fields: Any) -> Fault:
+    return lambda node, _: fields if node == "a" else {}
+
+
+def on_all(**fields: Any) -> Fault:
+    return lambda _node, _: fields
+
+
+def disk(used: float, size_gb: float = 32, **fields: Any) -> tuple[Disk]:
+    return (Disk(mount="/mnt/my-data", used=used, free_bytes=int((1 - used) * size_gb * 1e9), **fields),)
+
+
+def cluster(**of_a: Any) -> Kubernetes:
+    nodes = (KubernetesNode(name=name, **{"ready": True, **(of_a if name == "a" else {})}) for name in NODES)
+    return Kubernetes(nodes=tuple(nodes))
+
+
+class HealthHarness(ControllerHarness):
+    def __init__(self, *rules: HealthRule) -> None:
+        self._fault, self._began_at = on_all(), 0.0
+        super().__init__()
+        self.set_rules(*rules)
+
+    def set_rules(self, *rules: HealthRule) -> None:
+        self.config = replace(self.config, health=rules, notify=NotifyConfig(channel=(channel(),)))
+        self.engine.reconfigure(self.config)
+
+    def restart(self) -> None:
+        health = self.engine.machines.health.dump_state(self.now)
+        self.engine = Engine(self.config, KEY, "s2", self.outbox, self.now)
+        assert self.engine.incidents.restore(self.outbox.incident_state, self.now) == ""
+        assert self.engine.machines.health.restore(health, self.now) == ""
+        self.connect()
+
+    def report(self, *nodes: str) -> None:
+        for node in nodes or NODES:
+            if (changes := self._fault(node, self.now - self._began_at)) is None:
+                continue
+            self.seq += 1
+            fields = {"links": self.links(node), "units": HEALTHY_UNITS, "kubernetes": cluster(), "disks": disk(0.4)}
+            fields |= {"cpu_user": 0.1, "cpu_system": 0.02, "memory_bytes": 4 << 30, "memory_available_bytes": 2 << 30}
+            fields |= changes
+            clock = round(NOON + self.now + fields.pop("clock_ahead_s", 0))
+            system = build.system(**{key: fields.pop(key) for key in fields.keys() & System.__struct_fields__})
+            self.receive(
+                node, "report", build.report(node, self.seq, system=system, clock=clock, interval_s=STEP_S, **fields)
+            )
+
+    def live(self, seconds: float, fault: Fault | None = None) -> list[Notification]:
+        """Run for `seconds` with `fault` or without any, and return the new notifications."""
+        if fault is not self._fault:
+            self._fault, self._began_at = fault or on_all(), self.now
+        before = len(self.outbox.notifications)
+        for _ in range(round(seconds / STEP_S)):
+            self.now += STEP_S
+            # The engine would take such a long step for a suspension of its process.
+            self.engine._last_call_at = self.now
+            self.report()
+            self.engine.tick(self.now, NOON + self.now)
+        return self.outbox.notifications[before:]
+
+    @property
+    def view(self) -> FleetView:
+        return EngineSnapshot(
+            self.engine, self.now, incidents=self.engine.incidents.tracker.briefs(self.now)
+        ).full_view()

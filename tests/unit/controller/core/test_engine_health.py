@@ -1,0 +1,205 @@
+"""Follows each entry of "What vagus detects" from the agents' reports to its notification and its recovery.
+
+`tests/ansible/test_health.py` does the same with real faults on a booted host.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import NamedTuple
+
+import msgspec
+import pytest
+
+from sources import REPOSITORY
+from unit.controller.core.engine_harness import NODES
+from unit.controller.core.health_harness import Fault, HealthHarness, cluster, disk, on_a, on_all
+from vagus_controller.api.metrics import render_metrics
+from vagus_controller.config import HealthRule
+from vagus_controller.core.detect.machine.facts import HealthCode
+from vagus_controller.models.records import Severity
+from vagus_controller.mqtt.home_assistant_messages import retained
+from vagus_controller.upgrade import health_gate
+from vagus_lab.offline import messages as build
+from vagus_lab.offline.notifications import notification_kinds as kinds
+from vagus_protocol import topics
+from vagus_protocol.messages import (
+    ActiveServices,
+    Certificate,
+    DegradedRaid,
+    Kubernetes,
+    Process,
+    Service,
+    Tailscale,
+    Throttling,
+    Units,
+    Unread,
+)
+
+FAILED = Units(failed=("my-backup.service",))
+STOPPED = Units(revision=2, active=ActiveServices())
+REFUSED = (Service(name="web", ok=False, peer="a", reason="refused the connection"),)
+OFFLINE = Tailscale(backend_state="Running", offline=True)
+BUSY = on_a(cpu_user=0.97, busiest=(Process(name="ffmpeg", count=1, cpu=3.8, rss_bytes=1),))
+REQUIRE_K3S = HealthRule(name="k3s.service", action="require")
+
+
+class Case(NamedTuple):
+    row: str
+    phrase: str
+    fault: Fault
+    within_s: float = 180
+    healthy: Fault | None = None
+
+
+def others(node: str) -> list[str]:
+    return [name for name in NODES if name != node]
+
+
+def dead_backup(node: str, _: float) -> dict[str, object]:
+    states = {"overlay": "up", "backup": "down"}
+    return {"links": tuple(build.link(peer, *each) for peer in others(node) for each in states.items())}
+
+
+def etcd(*alarms: str) -> Fault:
+    return lambda node, _: {"etcd": build.member(node, *others(node), alarms=alarms)}
+
+
+def runaway_log(node: str, elapsed_s: float) -> dict[str, object]:
+    return {"disks": disk(0.4 + 0.6 * elapsed_s / 7000)} if node == "a" else {}
+
+
+CASES = (
+    Case("links", "backup", dead_backup),
+    Case("nodes", "not reporting", lambda node, _: None if node == "a" else {}),
+    Case("load", "load spike", on_a(active_mean=30.0, runnable=30, load1=30.0)),
+    Case("memory", "use reached 98%", on_a(memory_available_bytes=80 << 20)),
+    Case("hardware", "power supply", on_a(throttling=Throttling(undervoltage=True))),
+    Case("etcd", "NOSPACE", etcd("NOSPACE"), healthy=etcd()),
+    Case("expiry", "expires", on_a(certificates=(Certificate(where="vps:8883", expires_s=5 * 86400),))),
+    Case("disk space", "/mnt/my-data is 93% full", on_a(disks=disk(0.93))),
+    Case("disk space", "critical: full disk on a", on_a(disks=disk(1.0)), 30),
+    Case("disk space", "95% of its inodes", on_a(disks=disk(0.4, inodes_used=0.95))),
+    Case("disk space", "100% of its inodes", on_a(disks=disk(0.4, inodes_used=1.0)), 30),
+    Case("disk space", "will be full in about 60 min", runaway_log, 3900),
+    Case("mounts", "has turned read-only", on_a(disks=disk(0.4, read_only=True))),
+    Case("mounts", "recorded 3 errors", on_a(disks=disk(0.4, errors=3))),
+    Case("mounts", "sudo mount '/my usb'", on_a(unread=(Unread(what="/my usb", cause="not-mounted"),))),
+    Case("mounts", "sudo mount /mnt/my-nas", on_a(units=Units(failed=("mnt-my\\x2dnas.mount",)))),
+    Case("mounts", "1 of 2 disks", on_a(degraded_raids=(DegradedRaid(device="/dev/md0", disks=2, working=1),))),
+    Case("services", "journalctl -eu my-backup.service", on_a(units=FAILED)),
+    Case("services", "k3s.service keeps restarting", on_a(units=Units(restarting=("k3s.service",)))),
+    Case("services", "failing check on a", lambda node, _: {} if node == "a" else {"services": REFUSED}),
+    Case("services", "the check db", on_a(services=(Service(name="db", ok=False),))),
+    Case("CPU", "ffmpeg uses the most", BUSY, 3700),
+    Case("Kubernetes", "MemoryPressure", on_all(kubernetes=cluster(pressures=("MemoryPressure",)))),
+    Case("Kubernetes", "does not answer", on_all(kubernetes=Kubernetes(error="the API server does not answer")), 300),
+    Case("network", "conntrack table is 95% full", on_a(conntrack_used=0.95)),
+    Case("network", "a, b, c cannot reach its coordination server", on_all(tailscale=OFFLINE), 1900),
+    Case("clock", "90 s behind", on_a(clock_ahead_s=-90), 2500),
+)
+
+
+def test_every_row_of_the_manual_has_a_case() -> None:
+    section = (REPOSITORY / "docs/alerts.md").read_text().split("## What vagus detects")[1].split("\n## ")[0]
+    assert set(re.findall(r"^\| \[?(\w[\w ]*\w)", section, re.MULTILINE)) == {"subject", *(case.row for case in CASES)}
+
+
+def test_every_code_is_in_the_reference() -> None:
+    page = (REPOSITORY / "docs/reference/health.md").read_text()
+    assert [code for code in HealthCode if f"`{code}`" not in page] == []
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.phrase)
+def test_fault_and_recovery_are_each_notified_once(case: Case) -> None:
+    harness = HealthHarness()
+    assert harness.live(20, case.healthy) == []
+    [sent] = harness.live(case.within_s, case.fault)
+    assert case.phrase in f"{sent.title}\n{sent.text}"
+    assert harness.view.severity is not Severity.OK
+    if case.within_s > 300:
+        # A new controller process must not take the time that it needs to find the fault again for a recovery.
+        harness.restart()
+        assert set(kinds(harness.live(450, case.fault))) <= {"summary"}
+    assert kinds(harness.live(600 if case.within_s > 300 else 270, case.healthy)) == ["over"]
+    assert harness.view.severity is Severity.OK
+
+
+HARMLESS = {
+    "large disk": (on_a(disks=disk(0.96, 4000)), 300),
+    "restart of a service": (on_a(units=FAILED, services=REFUSED), 100),
+    "restart of k3s": (on_all(kubernetes=Kubernetes(error="refused"), units=STOPPED), 100),
+    "slow boot": (lambda _, elapsed_s: {"uptime_s": elapsed_s, "units": STOPPED, "services": REFUSED}, 260),
+    "port without a cable": (on_a(units=Units(failed=("NetworkManager-wait-online.service",), revision=1)), 300),
+    "lost list of services": (on_a(units=Units(revision=7)), 620),
+    "wrong clock on the controller": (on_all(clock_ahead_s=500), 2500),
+}
+
+
+@pytest.mark.parametrize("name", HARMLESS)
+def test_harmless_event_sends_nothing(name: str) -> None:
+    harness, (fault, seconds) = HealthHarness(REQUIRE_K3S), HARMLESS[name]
+    assert harness.live(seconds, fault) + harness.live(60) == []
+
+
+def test_stopped_service_is_a_fault_only_while_it_is_required() -> None:
+    harness, fault = HealthHarness(), on_a(units=STOPPED)
+    assert harness.live(180, fault) == []
+    harness.set_rules(REQUIRE_K3S)
+    [sent] = harness.live(180, fault)
+    assert "systemctl start k3s.service" in sent.text
+    harness.set_rules()
+    assert kinds(harness.live(300, fault)) == ["over"]
+
+
+def test_required_service_on_an_old_agent_is_reported_as_unknown() -> None:
+    [sent] = HealthHarness(REQUIRE_K3S).live(960, on_a(units=None))
+    assert "its state is unknown" in sent.text
+
+
+def test_ignoring_ends_the_incident_of_that_node_only() -> None:
+    harness, fault = HealthHarness(), on_all(units=FAILED)
+    harness.live(180, fault)
+    harness.set_rules(HealthRule(scope="node", target="a", name="my-*"))
+    harness.live(300, fault)
+    assert [node.name for node in harness.view.nodes if node.severity is Severity.OK] == ["a"]
+
+
+def test_fault_does_not_end_while_systemd_cannot_be_read() -> None:
+    harness = HealthHarness()
+    harness.live(180, on_a(units=FAILED))
+    assert harness.live(600, on_a(units=Units(error="no answer"))) == []
+
+
+def test_second_failed_unit_is_notified() -> None:
+    harness = HealthHarness()
+    harness.live(400, on_a(units=FAILED))
+    [sent] = harness.live(400, on_a(units=Units(failed=(*FAILED.failed, "k3s.service"))))
+    assert "k3s.service has failed" in sent.text
+
+
+def test_faults_that_a_node_already_has_arrive_in_one_notification() -> None:
+    harness = HealthHarness()
+    harness.live(30, on_a(units=None, disks=disk(0.93, errors=1)))
+    [sent] = harness.live(600, on_a(units=FAILED, disks=disk(0.93, errors=1), services=REFUSED))
+    assert all(phrase in sent.text for phrase in ("93% full", "1 error", "my-backup.service", "check web"))
+
+
+def test_fault_reaches_prometheus_and_home_assistant_but_blocks_no_upgrade() -> None:
+    harness = HealthHarness()
+    harness.live(180, on_a(units=FAILED))
+    view = harness.view
+    series = b'vagus_node_fault{code="failed-service",node="a",site="a",subject="my-backup.service"} 1'
+    assert series in render_metrics(view, 0, 0)
+    states = (json.loads(retained(view, "ha")[topics.assistant("test", f"nodes/{node}")]) for node in "ab")
+    assert [state["faults"] for state in states] == [["failed-service my-backup.service"], []]
+
+    def blockers() -> list[str]:
+        fleet = json.loads(msgspec.json.encode(harness.view))
+        return health_gate.blockers({"fleet": fleet, "plans": [], "drills": []}, list(NODES))
+
+    assert blockers() == []
+    harness.live(30, on_a(disks=disk(1.0)))
+    assert len(blockers()) == 1
+    assert set(health_gate.UNRELATED_WARNINGS) < set(HealthCode)
