@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from hosts import Hosts
+from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
 from playbook_fleet import REPOSITORY
 from vagus_lab.harness.hosts import HERE
@@ -31,7 +31,7 @@ MOUNTS = ("/mnt/data", "/mnt/files", "/mnt/card", "/mnt/usb")
 
 @pytest.fixture(scope="module")
 def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> JoinedFleet:
-    vps = JoinedFleet(booted("austin"))
+    vps = JoinedFleet(booted("austin", placements={"austin": HostPlacement("100.64.0.1", "fd7a:115c:a1e0::1")}))
     host = vps.hosts["austin"]
     vps.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null")
     vps.send_release(REPOSITORY, tmp_path_factory.mktemp("dist"))
@@ -40,8 +40,8 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
     host.write("/etc/fstab", "".join(f"tmpfs {mount} tmpfs size=4m,nr_inodes=100 0 0\n" for mount in MOUNTS))
     host.ssh(f"mkdir -p {' '.join(MOUNTS)}; systemctl daemon-reload; mount -a; systemctl start {' '.join(SERVICES)}")
     vps.run_on("austin", "cd vagus-* && ./install-release --release . --parts agent,controller --activate")
-    vps.run_on("austin", "cd vagus-* && vagus-controller setup home --auto --monitor-only")
-    vps.until(lambda: any(node["report"] for node in vps.ctl_json("nodes")))
+    vps.run_on("austin", "cd vagus-* && vagus-controller setup --auto --monitor-only --yes")
+    vps.until(lambda: any((node["report"] or {}).get("units") for node in vps.ctl_json("nodes")))
     host.ssh("cat >> /etc/vagus/agent.toml", input='\n[[checks]]\nname = "site"\ntcp = "127.0.0.1:8000"\n')
     host.ssh("systemctl reload vagus-agent")
     (vps.dir / "notified").touch()
@@ -66,7 +66,7 @@ def wait_for(vps: JoinedFleet, *phrases: str) -> None:
         every_s=1,
     )
     sys.stdout.write(notifications(vps))
-    (vps.dir / "notified").write_text("")
+    sys.stdout.flush()
 
 
 def test_sandboxed_agent_sees_writable_disks_and_all_units(vps: JoinedFleet) -> None:
@@ -76,26 +76,28 @@ def test_sandboxed_agent_sees_writable_disks_and_all_units(vps: JoinedFleet) -> 
     assert (system.get("unread"), node["report"]["units"]["failed"]) == (None, ["unwanted.service"])
 
 
-def test_service_faults_are_notified(vps: JoinedFleet) -> None:
+def test_faults_of_services_and_mounts_are_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "touch /run/fault; systemctl restart broken looping; systemctl stop web")
+    vps.run_on("austin", "mount -o remount,ro /mnt/card; umount /mnt/usb; cd /mnt/files; touch $(seq 94)")
     wait_for(
         vps,
-        *("broken.service has failed", "looping.service keeps restarting"),
-        *("web.service must be running", "127.0.0.1:8000 refused the connection"),
+        *("broken.service has failed", "web.service must be running", "127.0.0.1:8000 refused the connection"),
+        *("/mnt/card has turned read-only", "is mounted on /mnt/usb", "/mnt/files has used 95% of its inodes"),
     )
-    subjects = {fault["subject"] for fault in vps.ctl_json("nodes")[0]["health"]}
-    assert subjects == {"broken.service", "looping.service", "web.service", "check:site"}
-    vps.run_on("austin", "rm /run/fault; systemctl start broken web")
 
 
-def test_disk_faults_are_notified(vps: JoinedFleet) -> None:
-    vps.run_on("austin", "mount -o remount,ro /mnt/card; umount /mnt/usb; cd /mnt/files; touch $(seq 94)")
-    wait_for(vps, "/mnt/card has turned read-only", "is mounted on /mnt/usb", "/mnt/files has used 95% of its inodes")
+def test_restart_loop_and_full_disk_are_notified(vps: JoinedFleet) -> None:
+    def subjects() -> set[str]:
+        return {fault["subject"] for fault in vps.ctl_json("nodes")[0]["health"]}
+
+    until(lambda: "looping.service" in subjects(), "the restart loop", timeout_s=TIMEOUT_S, every_s=10)
     vps.run_on("austin", "head -c 5M /dev/zero > /mnt/data/ballast", fails=True)
-    wait_for(vps, "critical", "/mnt/data is 100% full")
-    vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
+    wait_for(vps, "critical", "/mnt/data is 100% full", "looping.service keeps restarting")
+    assert subjects() == {"broken.service", "looping.service", "web.service", "check:site", *MOUNTS}
 
 
 def test_recovery_is_notified(vps: JoinedFleet) -> None:
+    vps.run_on("austin", "rm /run/fault; systemctl start broken web")
+    vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
     wait_for(vps, "austin has recovered")
     assert not vps.ctl_json("nodes")[0]["health"]

@@ -9,6 +9,7 @@ from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.machine.text import state_name
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict
 from vagus_controller.core.fleet import unprotected_text
@@ -341,7 +342,7 @@ def load(verdicts: Sequence[Verdict]) -> FaultText:
 
 def machine(verdicts: Sequence[Verdict]) -> FaultText:
     first, nodes = verdicts[0], join_names([verdict.subject for verdict in verdicts])
-    label = _capitalize(first.state.replace("-", " "))
+    label = _capitalize(state_name(first.state))
     return FaultText(f"{label} on {nodes}", f"On {first.subject}, {first.reason}.", label=label)
 
 

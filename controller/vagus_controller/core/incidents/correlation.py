@@ -41,6 +41,7 @@ from typing import Final
 
 from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.machine.health import can_stop_services
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -408,6 +409,8 @@ class Correlation:
         missing = self._missing() if trouble.state != "churning" else frozenset()
         concerned = missing or frozenset(members)
         keys: list[Key] = [(kind, node) for node in members if node in concerned for kind in ("liveness", "load")]
+        machines = filter(None, (self.active_trouble(("machine", node)) for node in sorted(missing)))
+        keys += [each.key for each in machines if each.verdict is not None and can_stop_services(each.verdict)]
         pairs = [(a, b) for index, a in enumerate(members) for b in members[index + 1 :]]
         keys += [
             key for key, _ in self._troubled_links(("",), *(pair for pair in pairs if not concerned.isdisjoint(pair)))

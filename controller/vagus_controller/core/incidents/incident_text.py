@@ -13,6 +13,7 @@ from typing import Final
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
+from vagus_controller.core.detect.machine.text import state_name
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet.fleet import Fleet
@@ -233,6 +234,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     """Say how an incident's cause ended. `causes` holds the problems that make up the cause."""
     if any(trouble.ending is Ending.THRESHOLD_CHANGED for trouble in causes):
         return f"a threshold for {_link(cause.subject) or 'the fleet'} was changed"
+    if any(trouble.ending is Ending.IGNORED for trouble in causes):
+        return f"the fault on {cause.target} is now ignored"
     if {trouble.state for trouble in causes} == {"needs-approval"}:
         return f"no move of {_pair(cause.target)} is waiting for approval"
     removed = [trouble for trouble in causes if trouble.ending is Ending.UNCONFIGURED]
@@ -308,7 +311,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if cause.kind == "machine" and cause.scope == "fleet":
         return f"{f'controller {first.key[1]}' if first else 'the controller'} cannot save its history"
     if cause.kind == "machine":
-        return f"{state.replace('-', ' ') or 'hardware problem'} on {cause.target}"
+        return f"{state_name(state) or 'hardware problem'} on {cause.target}"
     if cause.kind == "stuck":
         return _PAIR_PHRASES.get(state, _PAIR_PHRASES["stuck"]).format(" and ".join(cause.target.split("--")))
     if cause.kind == "controller":

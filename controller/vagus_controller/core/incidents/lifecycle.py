@@ -45,6 +45,7 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
+from vagus_controller.core.detect.machine.facts import IGNORED
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict, VerdictKind
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -304,7 +305,8 @@ class Incidents:
             return
         if health == "good":
             has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
-            self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else verdict, now, at)
+            ending = Ending.IGNORED if verdict.state == IGNORED else verdict
+            self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))
         elif trouble.ended_at is not None and (

@@ -190,7 +190,8 @@ def _faults(faults: Sequence[IncidentFault]) -> Iterator[str]:
         elif fault.kind == "link" and (pairs := links[cause.path, link_problem(fault.state)]) > 1:
             yield f"{path_name(cause.path)} {link_problem(fault.state)} for {pairs} pairs"
         else:
-            problems = ", ".join(fault.facts.problems) if fault.kind == "machine" else ""
+            codes = dict.fromkeys(problem.partition(" ")[0] for problem in fault.facts.problems)
+            problems = ", ".join(codes) if fault.kind == "machine" else ""
             yield describe_cause(cause, problems or fault.state, 1, None)
 
 

@@ -106,6 +106,7 @@ class Ending(Enum):
 
     UNCONFIGURED = auto()
     THRESHOLD_CHANGED = auto()
+    IGNORED = auto()
 
 
 class IncidentEvent(Enum):

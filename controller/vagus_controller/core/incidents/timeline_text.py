@@ -18,6 +18,7 @@ from vagus_controller.models.records import IncidentStep, LedgerEntry
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
     Ending.THRESHOLD_CHANGED: "no longer reported, after a threshold was changed",
+    Ending.IGNORED: "no longer reported, because it is now ignored",
     Ending.UNCONFIGURED: "no longer configured",
 }
 _HEADINGS: Final = {

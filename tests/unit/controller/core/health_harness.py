@@ -8,13 +8,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
-from vagus_controller.config import HealthRule, NotifyConfig
+from vagus_controller.config import Channel, HealthRule, NotifyConfig
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
-from vagus_lab.offline.notifications import NOON, channel
+from vagus_lab.offline.notifications import NOON
 from vagus_protocol.messages import ActiveServices, Disk, Kubernetes, KubernetesNode, System, Units
 
 # Returns the fields of `Report` or `System` that differ from a healthy node's, or None if the node is silent. The
@@ -48,7 +48,9 @@ class HealthHarness(ControllerHarness):
         self.set_rules(*rules)
 
     def set_rules(self, *rules: HealthRule) -> None:
-        self.config = replace(self.config, health=rules, notify=NotifyConfig(channel=(channel(),)))
+        self.config = replace(
+            self.config, health=rules, notify=NotifyConfig(channel=(Channel(name="ops", url="json://127.0.0.1"),))
+        )
         self.engine.reconfigure(self.config)
 
     def restart(self) -> None:

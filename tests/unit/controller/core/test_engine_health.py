@@ -28,6 +28,7 @@ from vagus_protocol.messages import (
     ActiveServices,
     Certificate,
     DegradedRaid,
+    Etcd,
     Kubernetes,
     Process,
     Service,
@@ -95,6 +96,7 @@ CASES = (
     Case("CPU", "ffmpeg uses the most", BUSY, 3700),
     Case("Kubernetes", "MemoryPressure", on_all(kubernetes=cluster(pressures=("MemoryPressure",)))),
     Case("Kubernetes", "does not answer", on_all(kubernetes=Kubernetes(error="the API server does not answer")), 300),
+    Case("Kubernetes", "Ready", on_all(kubernetes=cluster(ready=False))),
     Case("network", "conntrack table is 95% full", on_a(conntrack_used=0.95)),
     Case("network", "a, b, c cannot reach its coordination server", on_all(tailscale=OFFLINE), 1900),
     Case("clock", "90 s behind", on_a(clock_ahead_s=-90), 2500),
@@ -162,7 +164,8 @@ def test_ignoring_ends_the_incident_of_that_node_only() -> None:
     harness, fault = HealthHarness(), on_all(units=FAILED)
     harness.live(180, fault)
     harness.set_rules(HealthRule(scope="node", target="a", name="my-*"))
-    harness.live(300, fault)
+    [sent] = harness.live(300, fault)
+    assert "ignored" in sent.title
     assert [node.name for node in harness.view.nodes if node.severity is Severity.OK] == ["a"]
 
 
@@ -177,6 +180,27 @@ def test_second_failed_unit_is_notified() -> None:
     harness.live(400, on_a(units=FAILED))
     [sent] = harness.live(400, on_a(units=Units(failed=(*FAILED.failed, "k3s.service"))))
     assert "k3s.service has failed" in sent.text
+
+
+@pytest.mark.parametrize("has_etcd", [False, True])
+def test_full_disk_that_stops_k3s_is_one_incident_that_names_the_disk(has_etcd: bool) -> None:
+    def fault(node: str, elapsed_s: float) -> dict[str, object]:
+        fields = etcd()(node, elapsed_s) if has_etcd else {}
+        if elapsed_s > 100:
+            fields["kubernetes"] = cluster(ready=False, pressures=("DiskPressure",))
+        if node == "a":
+            fields["disks"] = disk(1.0)
+        if node == "a" and elapsed_s > 60:
+            fields |= {"units": Units(restarting=("k3s.service",)), "kubernetes": Kubernetes(error="refused")}
+            fields["etcd"] = Etcd(answering=False, absence="gone", fault="refused") if has_etcd else None
+        return fields
+
+    harness = HealthHarness()
+    sent = harness.live(600, fault)
+    assert "/mnt/my-data is 100% full" in sent[0].text
+    # The risk to etcd's quorum concerns the whole cluster, and gets an update.
+    assert [each.incident for each in sent] == [sent[0].incident] * (1 + has_etcd)
+    assert kinds(harness.live(600, etcd() if has_etcd else None)) == ["over"]
 
 
 def test_faults_that_a_node_already_has_arrive_in_one_notification() -> None:

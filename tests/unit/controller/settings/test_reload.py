@@ -12,7 +12,7 @@ from unit.controller.core.detect.load.load_harness import LoadHarness
 from unit.controller.core.engine_harness import HOLD_S, ControllerHarness
 from unit.controller.core.failover.policy_harness import DOWN, UP, PolicyHarness
 from vagus_controller import config
-from vagus_controller.config import Config
+from vagus_controller.config import Config, HealthRule
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.settings.reload import plan
 from vagus_controller.views.snapshot import EngineSnapshot
@@ -23,6 +23,7 @@ RUNNING = Config(fleet="f", name="c", mqtt=config.MqttConfig(brokers=()), fleet_
 RELOADABLE: dict[str, dict[str, Any]] = {
     "liveness.silent_intervals": {"liveness": config.LivenessConfig(silent_intervals=9.0)},
     "load.enter_per_core": {"load": config.LoadConfig(enter_per_core=3.0)},
+    "health": {"health": (HealthRule(name="cpu"),)},
     "thresholds": {"thresholds": (config.Threshold(disk_used=0.9),)},
     "failover.mode": {"failover": config.FailoverConfig(mode="recommend")},
     "failover.damping.half_life_s": {"failover": config.FailoverConfig(damping=config.DampingConfig(half_life_s=9.0))},

@@ -22,6 +22,7 @@ from typing import Final
 
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.facts import (
+    IGNORED,
     FalseClaim,
     HealthCode,
     HighSensor,
@@ -259,7 +260,7 @@ class MachineDetector:
         findings = [*findings, *((fault.code.value, fault.severity, fault.problem) for fault in faults)]
         if faults:
             findings.sort(key=lambda finding: -SEVERITY_ORDER.index(finding[1]))
-        state = findings[0][0] if findings else "well"
+        state = findings[0][0] if findings else IGNORED if self.health.has_dropped_fault(node) else "well"
         severity = max((finding[1] for finding in findings), key=SEVERITY_ORDER.index, default=Severity.OK)
         reason = text.describe(finding[2] for finding in findings)
         remedy = next(

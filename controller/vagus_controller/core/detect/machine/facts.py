@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from vagus_protocol.messages import DegradedRaid, RefusedClaim, Unread, Unwritten
 from vagus_protocol.metrics import Sensor
+
+# The state of a machine whose last fault has just ended because of a rule, and not because it was repaired.
+IGNORED: Final = "ignored"
 
 
 class Undervoltage(NamedTuple):

@@ -25,7 +25,8 @@ from vagus_controller.core.detect.machine.facts import (
 )
 from vagus_controller.core.detect.machine.forecast import DiskForecast, SavedForecast
 from vagus_controller.core.detect.machine.rules import NodeRules
-from vagus_controller.core.detect.machine.symptoms import CLEAR_S, Symptom, SymptomTracker
+from vagus_controller.core.detect.machine.symptoms import CLEAR_S, HOLD_S, Symptom, SymptomTracker
+from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import ActiveServices, LinkState, Report, Service, System
@@ -41,8 +42,9 @@ _CLOCK_S: Final = 2400.0
 _COORDINATION_S: Final = 1800.0
 # k3s needs minutes to restart on a Pi.
 _API_SERVER_S: Final = 240.0
-# A fault counts as the result of another if it began at most this many seconds before or after it.
-_RELATED_S: Final = 900.0
+# A fault counts as the result of another if it began at most this many seconds after it. A disk that stays full must
+# not hide every later fault.
+EFFECT_WITHIN_S: Final = 1800.0
 
 _ORDER: Final = tuple(HealthCode)
 _SERVER_SUBJECTS: Final = {HealthCode.COORDINATION: "tailscale", HealthCode.API_SERVER: "kubernetes"}
@@ -82,6 +84,7 @@ class _NodeHealth:
         self.disks = DiskWatch(self.tracker)
         self.units = services.UnitWatch()
         self.cpu = CpuWatch()
+        self.has_dropped_fault = False
         self.reported_at: float | None = None
         # The time until which the node's last report counts as current.
         self.valid_until = 0.0
@@ -148,15 +151,16 @@ class HealthMonitor:
             key=lambda fault: (fault.severity is not Severity.CRITICAL, _ORDER.index(fault.code), fault.subject),
         )
 
+    def has_dropped_fault(self, node: str) -> bool:
+        """Return whether a changed rule has ended a fault at the node's last report."""
+        return node in self._nodes and self._nodes[node].has_dropped_fault
+
     def is_effect(self, node: str, fault: Symptom) -> bool:
         """Return whether another fault of the node has probably caused this one."""
         tracker = self._nodes[node].tracker
         return any(
             fault.code in _EFFECTS.get(cause.code, ())
-            and (
-                cause.severity is Severity.CRITICAL
-                or abs(tracker.began_at(fault) - tracker.began_at(cause)) <= _RELATED_S
-            )
+            and -HOLD_S <= tracker.began_at(fault) - tracker.began_at(cause) <= EFFECT_WITHIN_S
             for cause in tracker.faults
         )
 
@@ -177,6 +181,7 @@ class HealthMonitor:
         if system is not None:
             symptoms += health.disks.symptoms(system, disk_used, now, is_refused=report.unwritten is not None)
             symptoms += _check_kernel(health, system, around, step_s, now)
+        health.has_dropped_fault = any(_is_unwanted(fault, rules) for fault in health.tracker.faults)
         health.tracker.forget(lambda symptom: _is_unwanted(symptom, rules))
         health.tracker.update(
             (symptom for symptom in symptoms if not rules.ignores(symptom.subject)),
@@ -228,6 +233,12 @@ class HealthMonitor:
         limit_s = _CLOCK_ERROR_S[self._nodes[node].tracker.is_fault(HealthCode.CLOCK, "clock")]
         if error_s is not None and abs(error_s) >= limit_s:
             yield Symptom(HealthCode.CLOCK, "clock", WrongClock(round(error_s)), _CLOCK_S)
+
+
+def can_stop_services(verdict: Verdict) -> bool:
+    """Return whether a verdict on a machine is about a disk that accepts no writes."""
+    is_full = verdict.state == HealthCode.FULL_DISK and verdict.severity is Severity.CRITICAL
+    return is_full or verdict.state == HealthCode.READ_ONLY
 
 
 def _check_kernel(

@@ -37,6 +37,11 @@ _DISK: Final = {
     "EACCES": ("the agent has no permission", "run `sudo chown -R vagus-agent` on that directory"),
     "hangs": ("its disk is not responding", "check `sudo dmesg` there, and the disk's cable or server"),
 }
+_SPELLING: Final = {"cpu": "CPU", "raid": "RAID", "api": "API", "kubernetes": "Kubernetes"}
+
+
+def state_name(state: str) -> str:
+    return " ".join(_SPELLING.get(word, word) for word in state.split("-")).replace("read only", "read-only")
 
 
 def describe(problems: Iterable[MachineProblem]) -> str:
