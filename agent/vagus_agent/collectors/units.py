@@ -104,7 +104,10 @@ class UnitProbe:
 
     def _restarts_by_design(self, unit: ListedUnit) -> bool:
         """Return whether the service has finished without an error, and uses `Restart=always` in place of a timer."""
-        return unit.substate == "auto-restart" and self._bus.service_property(unit, "Result") == "success"
+        if unit.substate != "auto-restart" or self._bus.service_property(unit, "Result") != "success":
+            return False
+        # A start resets the result to "success", so check that the service has not started since it was listed.
+        return bool(self._bus.service_property(unit, "ExecMainCode") == os.CLD_EXITED)
 
 
 def _active_services(services: list[ListedUnit]) -> ActiveServices | None:

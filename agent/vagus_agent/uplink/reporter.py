@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from time import monotonic, time
+from time import monotonic
 
 import msgspec
 from msgspec.structs import replace
@@ -225,7 +225,7 @@ class Reporter:
             copies=sources.copies.report(),
             access=sources.access.report,
             units=sources.units.for_report(sources.controllers.changes, now),
-            clock=max(round(time()), 0),
+            clock=max(round(read_clocks()[0]), 0),
         )
 
     def _publish(self, message: Report, now: float) -> int:

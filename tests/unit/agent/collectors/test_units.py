@@ -12,7 +12,7 @@ from vagus_agent.collectors.units import UnitProbe
 class ScriptedBus(SystemdBus):
     def __init__(self) -> None:
         self.units = {"k3s.service": ("active", "running")}
-        self.properties: dict[str, object] = {"NRestarts": 0, "Result": "exit-code"}
+        self.properties: dict[str, object] = {"NRestarts": 0, "Result": "exit-code", "ExecMainCode": 1}
 
     def list_units(self, states: list[str], patterns: list[str]) -> list[ListedUnit]:
         return [ListedUnit(name, *state, "/") for name, state in self.units.items() if state[0] in states]
@@ -51,6 +51,9 @@ def test_service_that_succeeds_and_starts_again_is_no_loop() -> None:
     bus = ScriptedBus()
     bus.units["k3s.service"], bus.properties["Result"] = ("activating", "auto-restart"), "success"
     assert looping_at(bus, lambda now: now // 60) == []
+    # This service has crashed, and started again while the probe was reading it.
+    bus.properties["ExecMainCode"] = 0
+    assert looping_at(bus, lambda now: now // 60)
 
 
 def test_failed_job_stays_failed_until_it_succeeds() -> None:
