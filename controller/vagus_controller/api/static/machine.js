@@ -45,7 +45,7 @@ export function machineBody(node) {
       SENSORS.filter(({ name }) => told.sensors?.[name] != null).map((sensor) => fact(sensor.title, reading(sensor, told.sensors[sensor.name]))),
       fact('Power and throttling', power(told.throttling)),
     ),
-    h('h3', {}, 'Memory, disks and network'),
+    h('h3', {}, 'Memory, disk I/O and network'),
     h(
       'dl.of',
       {},

@@ -81,8 +81,8 @@ class HealthHarness(ControllerHarness):
         before = len(self.outbox.notifications)
         for _ in range(round(seconds / STEP_S)):
             self.now += STEP_S
-            # The engine would take such a long step for a suspension of its process.
-            self.engine._last_call_at = self.now
+            # The engine would take such a long step for a suspension or an overload of its process.
+            self.engine._last_call_at = self.engine._local_health._at = self.now
             self.report()
             self.engine.tick(self.now, NOON + self.now)
         return self.outbox.notifications[before:]

@@ -68,6 +68,7 @@ def test_every_charted_metric_is_extracted_from_a_complete_report() -> None:
         observed("a", paths={"b": "overlay"}),
     )
     assert values == {
+        "conntrack_used": 100,
         "load": 50,
         "runnable": 3,
         "psi_cpu": 400,
