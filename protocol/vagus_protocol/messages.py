@@ -265,7 +265,7 @@ class Disk(Message, frozen=True, kw_only=True):
     free_bytes: Count
     # None if the file system has no fixed number of inodes. Agents before release 0.6 send none of these fields.
     inodes_used: Share | None = None
-    # True if the file system refuses writes although it is meant to accept them.
+    # True if the file system refuses writes although it should accept them.
     read_only: bool = False
     # The number of errors that the file system has recorded, or None if it has no such counter.
     errors: Count | None = None

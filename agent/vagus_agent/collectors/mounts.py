@@ -119,7 +119,7 @@ def _is_sandbox_bind(mount: Mount, root: Mount) -> bool:
 
 
 def has_turned_read_only(mount: Mount, fstab: Fstab, *, was_writable: bool) -> bool:
-    """Return whether the file system refuses writes although it is meant to accept them."""
+    """Return whether the file system refuses writes although it should accept them."""
     if not _STOPPED.isdisjoint(mount.options):
         return True
     if mount.is_writable or mount.type in ("squashfs", "erofs", "iso9660", "udf"):

@@ -55,6 +55,13 @@ def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
     ):
         # An outage has only just ended, and what is left of it may end too.
         return True
+    if (
+        wait_s
+        and report.severity is not Severity.CRITICAL
+        and any(each.state == "node down" for each in report.faults.values())
+    ):
+        # The node answers pings again. Within a minute, it is either back or has a stopped agent.
+        return True
     worst = [fault for fault in report.faults.values() if rank(fault.severity) >= rank(report.severity)]
     return not any(has_lasted(fault, wait_s, now) for fault in [each for each in worst if not each.implied] or worst)
 

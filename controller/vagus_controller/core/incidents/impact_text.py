@@ -24,10 +24,7 @@ _EFFECTS: Final = {
     ("liveness", "cut off"): "other nodes still reach {}, but vagus gets no reports from there",
     ("quorum", "unknown"): "etcd may accept no writes",
     ("kubelet", ""): "Kubernetes starts no pods on {}, and may evict the running ones",
-    (
-        "machine",
-        "refused-address",
-    ): "traffic of {} may not fail over, or may not arrive, until the address is corrected",
+    ("machine", "refused-address"): "traffic of {} may not fail over or arrive, until the address is corrected",
     ("machine", "low-memory"): "the kernel may soon kill a process on {}",
     ("machine", "out-of-memory"): "services on {} may have been interrupted",
     ("machine", "full-disk"): "programs on {} cannot save data once the disk has no room",

@@ -7,6 +7,7 @@ import pytest
 from unit.controller.core.assessment.owner_harness import OwnerHarness, default_channel
 from vagus_controller.config import NotifyConfig
 from vagus_controller.models.records import Severity
+from vagus_protocol.messages import LinkState
 
 
 @pytest.mark.parametrize("seconds", [16, 60])
@@ -42,6 +43,17 @@ def test_repeated_blips_send_one_warning_and_do_not_hide_a_long_outage(gap_s):
     fleet.off.add("a")
     [alert] = fleet.collect_notifications(90)
     assert "critical: a is unreachable" in alert
+
+
+def test_machine_that_answers_pings_again_is_not_notified_as_unreachable():
+    fleet = OwnerHarness()
+    fleet.blip("a", 20)
+    fleet.mute.add("a")
+    for pinged_s in (10.0, 60.0):
+        pinged = {"state": LinkState.DOWN, "proven_s": None, "since_s": 30.0, "pinged_s": pinged_s}
+        fleet.link_fields = {(pair, path): pinged for pair in ("a--b", "a--c") for path in ("overlay", "backup")}
+        fleet.run(90)
+    assert [each.title for each in fleet.notifications] == ["[test] warning: a has a stopped agent"]
 
 
 def test_pair_that_works_only_for_moments_is_critical():
@@ -87,7 +99,7 @@ def test_outage_is_not_reported_from_stale_data_while_the_controller_has_no_brok
         ((default_channel(wait_s=600),), "will be notified if"),
     ],
 )
-def test_incident_says_why_it_sent_no_notification(channels, reason):
+def test_incident_shows_why_it_sent_no_notification(channels, reason):
     fleet = OwnerHarness()
     fleet.configure(notify=NotifyConfig(channel=channels))
     fleet.cut("backup", "a--b")
