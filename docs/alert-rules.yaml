@@ -74,7 +74,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} was shut down, or its agent was stopped"
+          summary: "The agent on {{ $labels.node }} was stopped"
           description: "Start it again. If it is gone for good, run vagusctl nodes remove {{ $labels.node }}."
       - alert: VagusNodeSilent
         expr: vagus_node_liveness{state="unknown"} == 1 and on (instance) vagus_controller_state{state="connected"} == 1

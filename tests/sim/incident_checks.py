@@ -100,11 +100,9 @@ class IncidentChecks:
 
     def incident(self, controller: SimController, view: IncidentView) -> None:
         key = (controller.name, controller.disk_generation, view.id)
-        critical = {
-            (trouble.kind, trouble.subject)
-            for trouble in view.troubles
-            if trouble.severity is Severity.CRITICAL and not trouble.over
-        }
+        problems = controller.engine.assessment.problems if controller.engine is not None else {}
+        ongoing = (problems.get((trouble.kind, trouble.subject)) for trouble in view.troubles if not trouble.over)
+        critical = {problem.key for problem in ongoing if problem and problem.severity is Severity.CRITICAL}
         self._unnotified[key] += bool(critical - self._critical.get(key, critical))
         self._critical[key] = critical
         if view.state == "open" and self._notified.get(key, (None, False))[1]:

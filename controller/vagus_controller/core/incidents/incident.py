@@ -583,7 +583,7 @@ class Incident:
             kind=trouble.key[0],
             subject=trouble.key[1],
             state=trouble.state,
-            severity=trouble.rated.severity,
+            severity=trouble.severity,
             reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
             since_s=max(now - trouble.started_at, 0.0),
             over=trouble.ended_at is not None,

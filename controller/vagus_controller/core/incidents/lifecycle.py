@@ -929,7 +929,10 @@ def _saved_key(key: Key) -> Key:
 
 def _from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) -> Trouble:
     kind, _, subject = saved.subject.rpartition(":") if saved.kind == "machine" else ("", "", saved.subject)
-    severity = saved.rated_as or min(saved.severity, max(incident_severity, Severity.WARNING, key=rank), key=rank)
+    severity = saved.rated_as or saved.severity
+    if saved.kind in ("link", "stuck") and saved.rated_as is None and incident_severity is not Severity.CRITICAL:
+        # Releases before 0.6 saved only the detector's severity, which is critical for any dead link.
+        severity = min(severity, Severity.WARNING, key=rank)
     started_at = now - saved.age_s
     verdict = Verdict(cast("VerdictKind", kind or saved.kind), subject, saved.state, severity, "", (), started_at)
     trouble = Trouble(verdict, started_at)

@@ -48,10 +48,15 @@ def assert_alerts(fleet: SimulatedFleet, expected: set[str], directory: Path) ->
     promtool("test", "rules", file)
 
 
-def shut_down(fleet: SimulatedFleet) -> None:
+def stop_agent(fleet: SimulatedFleet) -> None:
     agent = fleet.agents["pi-1"]
     goodbye = encode(stopped_presence(agent.config, agent.session))
     fleet.broker.disconnect(agent._client, topics.node(agent.config.fleet, "pi-1", "presence"), goodbye)
+    agent.crash()
+
+
+def shut_down(fleet: SimulatedFleet) -> None:
+    stop_agent(fleet)
     fleet.power_off("pi-1")
 
 
@@ -78,7 +83,8 @@ def test_promtool_accepts_the_rules_and_the_metrics() -> None:
         pytest.param(lambda fleet: None, set(), id="healthy"),
         pytest.param(lambda fleet: fleet.cut_everywhere("overlay"), set(), id="tailscale-down"),
         pytest.param(lambda fleet: fleet.cut_everywhere("backup"), {"VagusStandbyNotProven"}, id="backup-down"),
-        (shut_down, {"VagusNodeOffline"}),
+        (stop_agent, {"VagusNodeOffline"}),
+        (shut_down, {"VagusNodeDown"}),
         (lose_power_under_load, {"VagusNodeDown"}),
         (lose_a_node_and_the_backup, {"VagusNodeDown", "VagusStandbyNotProven"}),
     ],
