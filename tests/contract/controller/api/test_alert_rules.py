@@ -13,6 +13,7 @@ from prometheus_client.samples import Sample
 
 from browser.reference_fleet import ONE_HOME, THREE, SimulatedFleet
 from sources import REPOSITORY
+from vagus_agent.links.pings import PingRecord
 from vagus_agent.uplink.report import stopped_presence
 from vagus_controller.api.metrics import render_metrics
 from vagus_protocol import topics
@@ -48,16 +49,19 @@ def assert_alerts(fleet: SimulatedFleet, expected: set[str], directory: Path) ->
     promtool("test", "rules", file)
 
 
-def stop_agent(fleet: SimulatedFleet) -> None:
+def shut_down(fleet: SimulatedFleet) -> None:
     agent = fleet.agents["pi-1"]
     goodbye = encode(stopped_presence(agent.config, agent.session))
     fleet.broker.disconnect(agent._client, topics.node(agent.config.fleet, "pi-1", "presence"), goodbye)
-    agent.crash()
-
-
-def shut_down(fleet: SimulatedFleet) -> None:
-    stop_agent(fleet)
     fleet.power_off("pi-1")
+
+
+def stop_agent(fleet: SimulatedFleet) -> None:
+    shut_down(fleet)
+    # The machine still answers pings, which this simulation does not send by itself.
+    for agent in fleet.agents.values():
+        for link in agent._links.get("pi-1", ()):
+            link.pings = PingRecord(replies=3)
 
 
 def lose_power_under_load(fleet: SimulatedFleet) -> None:
