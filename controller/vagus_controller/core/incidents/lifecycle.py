@@ -30,13 +30,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, cast
+from typing import Final
 
 import msgspec
 
 from vagus_controller.core.assessment.problem import (
     ALERTING,
-    NODE_CONDITIONS,
     SELF_REPORTED,
     Key,
     classify_verdict,
@@ -47,13 +46,14 @@ from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.machine.facts import IGNORED
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict, VerdictKind
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import blips, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
-from vagus_controller.core.incidents.incident import Incident, IncidentRecord, IncidentState
+from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
+from vagus_controller.core.incidents.saved import SavedIncident, from_saved, to_saved
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
@@ -62,7 +62,6 @@ from vagus_controller.models.records import (
     LedgerEntry,
     Refused,
     Severity,
-    rank,
 )
 from vagus_protocol.json_text import from_json
 from vagus_protocol.metrics import SENSORS
@@ -121,30 +120,6 @@ _SLOW_TO_DETECT: Final = (
     "out-of-memory",
     *(each.state for each in SENSORS),
 )
-
-
-class _SavedTrouble(msgspec.Struct, array_like=True):
-    kind: str
-    subject: str
-    state: str
-    severity: Severity
-    age_s: float
-    over_s: float | None
-    problems: tuple[str, ...] = ()
-    limits: dict[str, float] | None = None
-    rated_as: Severity | None = None
-
-
-class _SavedIncident(msgspec.Struct):
-    kept: IncidentRecord
-    age_s: float
-    quiet_s: float | None
-    ended_s: float | None
-    troubles: list[_SavedTrouble]
-    moved: list[Pair]
-    lasted_s: float | None = None
-    acted: bool = False
-    severity: Severity = Severity.OK
 
 
 class Incidents:
@@ -801,7 +776,7 @@ class Incidents:
 
     def dump_state(self, now: float) -> bytes:
         incidents = [*self._correlation.live.values(), *self._ended.values()]
-        return msgspec.json.encode([_to_saved(incident, now) for incident in incidents])
+        return msgspec.json.encode([to_saved(incident, now) for incident in incidents])
 
     def restore(self, saved: bytes, now: float) -> str:
         """Restore the incidents that `dump_state` encoded in a previous run.
@@ -809,7 +784,7 @@ class Incidents:
         Return "" on success. If the data is invalid, restore nothing and return the error message.
         """
         try:
-            entries = from_json(saved, list[_SavedIncident])
+            entries = from_json(saved, list[SavedIncident])
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now
@@ -823,7 +798,7 @@ class Incidents:
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
             for saved_trouble in entry.troubles:
-                trouble = _from_saved(saved_trouble, entry.severity, now)
+                trouble = from_saved(saved_trouble, entry.severity, now)
                 trouble.limits = self._limits(trouble) if saved_trouble.limits is None else saved_trouble.limits
                 incident.add_trouble(trouble)
                 if trouble.ended_at is None:
@@ -920,48 +895,3 @@ def _was_only_unknown(incident: Incident) -> bool:
     When such an incident ends, it is dropped at once. Otherwise it could be taken for the cause of a later problem.
     """
     return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
-
-
-def _saved_key(key: Key) -> Key:
-    """Save newer kinds as problems of an unknown machine, which release 0.5 simply ends after a rollback."""
-    return ("machine", ":".join(key)) if key[0] in NODE_CONDITIONS else key
-
-
-def _from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) -> Trouble:
-    kind, _, subject = saved.subject.rpartition(":") if saved.kind == "machine" else ("", "", saved.subject)
-    severity = saved.rated_as or saved.severity
-    if saved.kind in ("link", "stuck") and saved.rated_as is None and incident_severity is not Severity.CRITICAL:
-        # Releases before 0.6 saved only the detector's severity, which is critical for any dead link.
-        severity = min(severity, Severity.WARNING, key=rank)
-    started_at = now - saved.age_s
-    verdict = Verdict(cast("VerdictKind", kind or saved.kind), subject, saved.state, severity, "", (), started_at)
-    trouble = Trouble(verdict, started_at)
-    trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
-    trouble.ended_at = None if saved.over_s is None else now - saved.over_s
-    return trouble
-
-
-def _to_saved(incident: Incident, now: float) -> _SavedIncident:
-    return _SavedIncident(
-        kept=incident.record,
-        age_s=now - incident.opened,
-        quiet_s=None if incident.quiet_since is None else now - incident.quiet_since,
-        ended_s=None if incident.ended is None else now - incident.ended,
-        troubles=[
-            _SavedTrouble(
-                *_saved_key(trouble.key),
-                state=trouble.state,
-                severity=trouble.severity,
-                age_s=now - trouble.started_at,
-                over_s=None if trouble.ended_at is None else now - trouble.ended_at,
-                problems=trouble.problems,
-                limits=dict(trouble.limits),
-                rated_as=trouble.rated.severity,
-            )
-            for trouble in incident.troubles.values()
-        ],
-        moved=sorted(incident.moved),
-        lasted_s=now - incident.since,
-        acted=incident.acted,
-        severity=incident.severity,
-    )

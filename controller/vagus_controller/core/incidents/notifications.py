@@ -46,12 +46,13 @@ from msgspec import Struct
 
 from vagus_controller import config
 from vagus_controller.core.assessment.problem import PairTraffic, nodes_of
-from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
 from vagus_controller.core.incidents import blips
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
+from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
@@ -74,7 +75,6 @@ _REMEMBER_S: Final = 86_400.0
 _SAME_LOSS_S: Final = 30.0
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
-_QUORUM: Final = ""
 # An "update" notification is sent only after a change has lasted long enough:
 # - A new fault must last `_NEW_FAULT_DELAY_S` seconds.
 # - A recovery, or a new fault that is measured over minutes, must last `_RECOVERY_DELAY_S` seconds. This delay doubles
@@ -152,7 +152,7 @@ class NotificationState(Struct, kw_only=True):
 
     - `sent` holds tuples of (channel, incident ID, last notification).
     - `quorum`, despite its name, covers every kind of reported outage, such as a dead node. The keys come from
-      `_loss_key`. Each value is the number of seconds since the outage was last seen.
+      `loss_key`. Each value is the number of seconds since the outage was last seen.
     - `ended` holds the ended incidents whose "over" notification has not been sent yet.
 
     The other fields are copies of attributes of `NotificationPolicy`.
@@ -190,7 +190,7 @@ class NotificationPolicy:
         self._incidents: dict[int, IncidentReport] = {}
         self._sent: dict[tuple[str, int], _SentRecord] = {}
         # When each very serious fault (such as a lost quorum or a dead node) was last seen, for each channel that has
-        # been notified of it. This prevents a second notification of the same fault. `_loss_key` builds the keys.
+        # been notified of it. This prevents a second notification of the same fault. `loss_key` builds the keys.
         self._loss_seen_at: dict[str, float] = {}
         # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
         self._worse_since: dict[tuple[str, int], float] = {}
@@ -210,7 +210,7 @@ class NotificationPolicy:
         self._spikes = Spikes()
         # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
         self._handed_over: set[tuple[str, int]] = set()
-        # When each channel was last warned of a node's repeated blips. `_loss_key` builds the keys.
+        # When each channel was last warned of a node's repeated blips. `loss_key` builds the keys.
         self._blips_warned_at: dict[str, float] = {}
         # When each piece of advice was first and last on offer. It may come and go, or move between incidents.
         self._advice_seen: dict[str, tuple[float, float]] = {}
@@ -304,14 +304,14 @@ class NotificationPolicy:
         return quiet_hours(self._quiet[channel].covering("", "", wall))
 
     def _track_losses(self, now: float) -> None:
-        lost = {loss for view in self._incidents.values() for loss in _losses(view)}
+        lost = {loss for view in self._incidents.values() for loss in losses_of(view)}
         for channel in self._channels:
             self._loss_seen_at |= {
-                _loss_key(channel.name, loss): now for loss in lost if self._was_notified_of(channel.name, loss, now)
+                loss_key(channel.name, loss): now for loss in lost if self._was_notified_of(channel.name, loss, now)
             }
 
     def _was_notified_of(self, channel: str, loss: str, now: float) -> bool:
-        at = self._loss_seen_at.get(_loss_key(channel, loss))
+        at = self._loss_seen_at.get(loss_key(channel, loss))
         return at is not None and now - at <= _SAME_LOSS_S
 
     # --- choosing notifications --------------------------------------------------------------------------------------
@@ -409,12 +409,12 @@ class NotificationPolicy:
             return None
         reported = sent.faults or {} if sent is not None else {}
         repeated = {key: n for key, n in blips.repeated(view, channel.wait_s).items() if key not in reported}
-        if all(_loss_key(channel.name, key) in self._blips_warned_at for key in repeated):
+        if all(loss_key(channel.name, key) in self._blips_warned_at for key in repeated):
             return None
         wanted = Severity.WARNING in channel.severities and self._is_routed_to(channel, view)
         if not wanted or suppression_reason(self._due(channel, view, "update", Severity.WARNING, wall)):
             return None
-        self._blips_warned_at |= {_loss_key(channel.name, key): now for key in view.episodes}
+        self._blips_warned_at |= {loss_key(channel.name, key): now for key in view.episodes}
         title, body = text.repeated_blips(view, max(repeated.values()), self._url)
         return Notification(
             channel=channel.name,
@@ -442,8 +442,8 @@ class NotificationPolicy:
         previous, faults = sent.faults or {}, _reported_faults(view)
         new = [] if sent.over else [view.faults[item] for item in faults if previous.get(item) != faults[item]]
         recovered = [item for item in previous if not self._is_still_active(channel.name, item, closing=kind == "over")]
-        loss = view.quorum_lost and not self._was_notified_of(channel.name, _QUORUM, now)
-        self._loss_seen_at |= {_loss_key(channel.name, item): now for item in _losses(view)}
+        loss = view.quorum_lost and not self._was_notified_of(channel.name, QUORUM, now)
+        self._loss_seen_at |= {loss_key(channel.name, item): now for item in losses_of(view)}
         self._worse_since.pop(key, None)
         self._differs_since.pop(key, None)
         missed, sent.missed, more_severe = sent.missed, False, _is_more_severe(view, sent)
@@ -591,7 +591,7 @@ class NotificationPolicy:
             is_placed = has_cause or fault.traffic is None
             return is_placed and not fault.implied and blips.has_lasted(fault, settings.wait_s, now)
 
-        lasting = _losses(view, counts)
+        lasting = losses_of(view, counts)
         lost = [loss for loss in lasting if not self._was_notified_of(channel, loss, now)]
         if view.acknowledged_by:
             # An operator has acknowledged the incident, so do not notify again when the same node goes down again. A
@@ -599,7 +599,7 @@ class NotificationPolicy:
             lost = [
                 loss
                 for loss in lost
-                if loss == _QUORUM or "--" in loss or _loss_key(channel, loss) not in self._loss_seen_at
+                if loss == QUORUM or "--" in loss or loss_key(channel, loss) not in self._loss_seen_at
             ]
         critical = {fault.kind for fault in view.faults.values() if fault.severity is Severity.CRITICAL}
         # The two dead paths of a pair can be in two incidents. Only one of them reports that the pair is cut off.
@@ -609,14 +609,14 @@ class NotificationPolicy:
             self._worse_since.pop((channel, view.id), None)
             return None
         since = self._worse_since.setdefault((channel, view.id), now)
-        if _QUORUM not in lost and (now - since < _WORSE_DELAY_S or (not more_severe and now - sent.at < _SAME_LOSS_S)):
+        if QUORUM not in lost and (now - since < _WORSE_DELAY_S or (not more_severe and now - sent.at < _SAME_LOSS_S)):
             return None
-        again = not more_severe and all(_loss_key(channel, loss) in self._loss_seen_at for loss in lost)
+        again = not more_severe and all(loss_key(channel, loss) in self._loss_seen_at for loss in lost)
         return "back" if again else "worse"
 
     def _is_routed_to(self, channel: config.Channel, view: IncidentReport) -> bool:
         if channel.kinds and view.cause.kind not in channel.kinds:
-            if (view.quorum_lost or _etcd_losses(view)) and "quorum" in channel.kinds:
+            if (view.quorum_lost or etcd_losses(view)) and "quorum" in channel.kinds:
                 return True
             if all(
                 own_cause((each.kind, each.subject)).kind not in channel.kinds for each in critical_consequences(view)
@@ -804,54 +804,3 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: _SentRecord, n
     """
     recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
     return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
-
-
-def _losses(view: IncidentReport, counts: Callable[[IncidentFault], bool] = lambda _fault: True) -> list[str]:
-    """Return the incident's current losses. A loss is a fault so serious that it always causes a notification.
-
-    These faults are losses, if `counts` accepts them:
-
-    - A lost quorum, returned as `_QUORUM`.
-    - A dead node.
-    - A pair whose traffic is lost, returned as "a--b".
-    - A controller that has lost contact with the fleet.
-    - The etcd problems that `_etcd_losses` returns.
-    """
-    if view.state != "open":
-        return []
-    lost = [
-        fault.subject.partition("/")[0]
-        for fault in view.faults.values()
-        if fault.kind in ("liveness", "controller", "link", "stuck")
-        and (
-            fault.severity is Severity.CRITICAL
-            or (fault.implied and fault.traffic is PairTraffic.LOST and view.severity is Severity.CRITICAL)
-        )
-        and counts(fault)
-    ]
-    return [*([_QUORUM] if view.quorum_lost else []), *lost, *_etcd_losses(view)]
-
-
-def _etcd_losses(view: IncidentReport) -> list[str]:
-    """Return the etcd alarms that block writes, the members that ran out of memory, and any second cluster.
-
-    These problems are too urgent to wait for a delayed "update" notification.
-    """
-    return [
-        f"etcd:{lost}"
-        for fault in view.faults.values()
-        if isinstance(fault.facts, QuorumFacts)
-        for lost in (
-            *fault.facts.write_alarms,
-            *fault.facts.oom_killed,
-            *{"stranger"}.intersection(fault.facts.problems),
-        )
-    ]
-
-
-def _loss_key(channel: str, loss: str) -> str:
-    """Return the key for remembering that `channel` was notified of an outage, such as a dead node.
-
-    For a lost quorum, `loss` is empty and the key is just the channel's name.
-    """
-    return f"{channel}\n{loss}" if loss else channel

@@ -1,0 +1,64 @@
+"""Finds the faults of an incident that are serious enough for a notification of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from vagus_controller.core.assessment.problem import PairTraffic
+from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
+from vagus_controller.models.records import Severity
+
+QUORUM: Final = ""
+
+
+def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = lambda _fault: True) -> list[str]:
+    """Return the incident's current losses. A loss is a fault so serious that it always causes a notification.
+
+    These faults are losses, if `counts` accepts them:
+
+    - A lost quorum, returned as `QUORUM`.
+    - A dead node.
+    - A pair whose traffic is lost, returned as "a--b".
+    - A controller that has lost contact with the fleet.
+    - The etcd problems that `etcd_losses` returns.
+    """
+    if view.state != "open":
+        return []
+    lost = [
+        fault.subject.partition("/")[0]
+        for fault in view.faults.values()
+        if fault.kind in ("liveness", "controller", "link", "stuck")
+        and (
+            fault.severity is Severity.CRITICAL
+            or (fault.implied and fault.traffic is PairTraffic.LOST and view.severity is Severity.CRITICAL)
+        )
+        and counts(fault)
+    ]
+    return [*([QUORUM] if view.quorum_lost else []), *lost, *etcd_losses(view)]
+
+
+def etcd_losses(view: IncidentReport) -> list[str]:
+    """Return the etcd alarms that block writes, the members that ran out of memory, and any second cluster.
+
+    These problems are too urgent to wait for a delayed "update" notification.
+    """
+    return [
+        f"etcd:{lost}"
+        for fault in view.faults.values()
+        if isinstance(fault.facts, QuorumFacts)
+        for lost in (
+            *fault.facts.write_alarms,
+            *fault.facts.oom_killed,
+            *{"stranger"}.intersection(fault.facts.problems),
+        )
+    ]
+
+
+def loss_key(channel: str, loss: str) -> str:
+    """Return the key for remembering that `channel` was notified of an outage, such as a dead node.
+
+    For a lost quorum, `loss` is empty and the key is just the channel's name.
+    """
+    return f"{channel}\n{loss}" if loss else channel
