@@ -6,6 +6,7 @@ cause. The exception is a link to a node that is unreachable or still restarting
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
@@ -34,6 +35,8 @@ from vagus_controller.models.records import Severity, rank
 NOT_REPORTING: Final = (LivenessState.DOWN, LivenessState.OFFLINE, LivenessState.UNKNOWN, LivenessState.CUT_OFF)
 # The states of a node that explain why its probes fail, best explanation first.
 _FAILS_PROBES: Final = (LivenessState.DOWN, LivenessState.DUPLICATE, LivenessState.OFFLINE, LivenessState.UNKNOWN)
+# All peers notice within this many seconds of each other that a node has become unreachable.
+_NOTICED_WITHIN_S: Final = 30.0
 _LOSING: Final = (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
 
 
@@ -91,10 +94,10 @@ def assess(
         if (key[0], verdict.state) == ("link", Condition.UNKNOWN) and absent.issuperset(nodes_of(key))
     ]
     problems = _dated(_rate([*bad, *unprobed], absent, impacts), previous, now)
+    _link_causes(problems, fleet)
     for key, problem in problems.items():
         if liveness and problem.traffic is not None:
-            problems[key] = _with_node_cause(problem, liveness, fleet, now)
-    _link_causes(problems)
+            problems[key] = _with_node_cause(problem, problems, fleet, now)
     _disk_causes(problems)
     traffic_flows = (
         all(impact.traffic is PairTraffic.FLOWS and not impact.cut_by_move for impact in impacts.values())
@@ -129,18 +132,25 @@ def _rate_link(verdict: Verdict, impact: PairImpact) -> FleetProblem:
     )
 
 
-def _with_node_cause(problem: FleetProblem, liveness: Mapping[str, Verdict], fleet: Fleet, now: float) -> FleetProblem:
+def _with_node_cause(
+    problem: FleetProblem, problems: Mapping[Key, FleetProblem], fleet: Fleet, now: float
+) -> FleetProblem:
     """Blame a link's problem on an end that answers no probes, or else on such a relay."""
     facts, ends = problem.verdict.facts, nodes_of(problem.key)
     nodes = (*ends, *(facts.relays if isinstance(facts, LinkFacts) else ()))
-    candidates = [liveness[node] for node in nodes if node in liveness and liveness[node].state in _FAILS_PROBES]
-    if not candidates:
+    liveness = filter(None, (problems.get(("liveness", node)) for node in nodes))
+    if not (candidates := [each for each in liveness if each.verdict.state in _FAILS_PROBES]):
         return problem
-    cause = min(candidates, key=lambda verdict: (verdict.subject not in ends, _FAILS_PROBES.index(verdict.state)))
-    node = fleet.nodes[cause.subject]
-    # A restart does not excuse traffic that was lost before the agent stopped.
+    best = min(
+        candidates, key=lambda each: (each.key[1] not in ends, _FAILS_PROBES.index(each.verdict.state), each.since)
+    )
+    cause, node = best.verdict, fleet.nodes[best.key[1]]
+    # Neither a restart nor an outage of the node excuses traffic that was lost before it.
     is_rebooting = is_restarting(node, now) and problem.since >= (node.presence_at or 0.0)
-    is_away = is_rebooting or cause.state in (LivenessState.DOWN, LivenessState.DUPLICATE)
+    is_down = cause.state == LivenessState.DOWN and (
+        not problem.is_outage or (best.is_outage and problem.since >= best.since)
+    )
+    is_away = is_rebooting or is_down or cause.state == LivenessState.DUPLICATE
     # A relay keeps forwarding without its agent, and its absence does not imply that other pairs lose traffic.
     implied = is_away or not problem.is_outage if cause.subject in ends else is_away and not problem.is_outage
     severity = min(problem.severity, cause.severity, Severity.WARNING, key=rank) if implied else problem.severity
@@ -156,18 +166,21 @@ def _dated(problems: Iterable[FleetProblem], previous: Assessment, now: float) -
     return dated
 
 
-def _link_causes(problems: dict[Key, FleetProblem]) -> None:
-    """Relate the problems of each node to the last of its links that lost traffic.
-
-    The node became unreachable when that link failed, and the link explains why Kubernetes misses the node.
-    """
-    lost = (each for each in problems.values() if each.traffic is PairTraffic.LOST and each.in_use and each.is_outage)
-    last_lost = {node: each for each in sorted(lost, key=lambda each: each.since) for node in nodes_of(each.key)}
-    for node, link in last_lost.items():
-        if (outage := problems.get(("liveness", node))) is not None and outage.verdict.state == LivenessState.DOWN:
-            problems[outage.key] = replace(outage, since=min(outage.since, link.since))
+def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
+    """Date each unreachable node by the links that failed with it, and blame a NotReady Node on lost traffic."""
+    lost = defaultdict(list)
+    for problem in problems.values():
+        for node in nodes_of(problem.key) if problem.traffic is PairTraffic.LOST and problem.is_outage else ():
+            lost[node].append(problem)
+    for node, links in lost.items():
+        last = max(links, key=lambda link: (link.in_use, link.since))
+        outage = problems.get(("liveness", node))
+        if outage is not None and outage.is_outage and outage.verdict.state == LivenessState.DOWN:
+            earliest = max(last.since, fleet.nodes[node].report_at or 0.0) - _NOTICED_WITHIN_S
+            starts = [outage.since, *(link.since for link in links if link.since >= earliest)]
+            problems[outage.key] = replace(outage, since=min(starts))
         if (kubelet := problems.get(("kubelet", node))) is not None:
-            problems[kubelet.key] = replace(kubelet, cause=link.key)
+            problems[kubelet.key] = replace(kubelet, cause=last.key)
 
 
 def _disk_causes(problems: dict[Key, FleetProblem]) -> None:

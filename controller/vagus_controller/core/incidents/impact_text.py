@@ -102,7 +102,11 @@ def _of_nodes(faults: list[IncidentFault]) -> Iterator[str]:
 
 def _of_traffic(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
     down = {*subjects(faults, "liveness", "node down"), *subjects(faults, "liveness", "duplicate")}
-    links = [fault for fault in faults if fault.traffic is not None and down.isdisjoint(parse_link(fault.subject)[0])]
+    links = [
+        fault
+        for fault in faults
+        if fault.traffic is not None and (not fault.implied or down.isdisjoint(parse_link(fault.subject)[0]))
+    ]
     partial = [each for each in links if each.traffic is PairTraffic.PARTLY_LOST]
     named = [each for each in partial if each.state == "diverted" or (each.in_use and each.state in _BROKEN)]
     for state, template in _BROKEN.items():

@@ -56,6 +56,17 @@ def test_machine_that_answers_pings_again_is_not_notified_as_unreachable():
     assert [each.title for each in fleet.notifications] == ["[test] warning: a has a stopped agent"]
 
 
+def test_wait_for_a_lost_pair_does_not_start_again_when_its_node_becomes_unreachable():
+    fleet = OwnerHarness()
+    fleet.stop("a")
+    fleet.run(130)
+    fleet.cut("overlay", "a--b")
+    fleet.run(56)
+    fleet.off.add("a")
+    [alert] = fleet.collect_notifications(30)
+    assert "critical: a is unreachable" in alert
+
+
 def test_pair_that_works_only_for_moments_is_critical():
     fleet = OwnerHarness()
     for _ in range(3):
