@@ -93,7 +93,9 @@ def assess(
         for key, verdict in verdicts.items()
         if (key[0], verdict.state) == ("link", Condition.UNKNOWN) and absent.issuperset(nodes_of(key))
     ]
-    problems = _dated(_rate([*bad, *unprobed], absent, impacts), previous, now)
+    # A new link opens no incident while it comes up, but all is not well before it does.
+    starting = [each for each in verdicts.values() if isinstance(each.facts, LinkFacts) and each.facts.starting]
+    problems = _dated(_rate([*bad, *unprobed, *starting], absent, impacts), previous, now)
     _link_causes(problems, fleet)
     for key, problem in problems.items():
         if liveness and problem.traffic is not None:

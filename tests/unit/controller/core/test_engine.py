@@ -14,7 +14,7 @@ from vagus_controller.core.engine import TICK_S, Engine, next_tick
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.moves import plans_text
 from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S
-from vagus_controller.models.records import CauseView, IncidentBrief, Refused, Severity
+from vagus_controller.models.records import IncidentBrief, Refused, Severity
 from vagus_controller.views.snapshot import EngineSnapshot, summary
 from vagus_lab.offline import messages as build
 from vagus_protocol import topics
@@ -583,13 +583,9 @@ def test_fleet_summary_does_not_claim_all_is_well_during_an_incident() -> None:
     # The summary already describes the dead overlay. An incident about the same fault must neither be added to the
     # summary nor raise its severity.
     harness.cut("overlay", "a--b")
-    harness.run(5)
-    dead = msgspec.structs.replace(
-        ongoing,
-        title="the overlay between a and b is down",
-        severity=Severity.CRITICAL,
-        cause=CauseView(kind="link", scope="pair", target="a--b", path="overlay", state="down"),
-    )
+    harness.run(10)
+    [incident] = harness.engine.incidents.tracker.briefs(harness.now)
+    dead = msgspec.structs.replace(incident, severity=Severity.CRITICAL)
     assert head(dead) == ("The overlay between a and b is down; traffic moved to the backup", Severity.WARNING)
 
 
