@@ -124,7 +124,8 @@ def test_nodes_use_the_controllers_report_settings_unless_they_have_their_own(
         systems = [vps.api(f"nodes/{name}")["report"]["system"] for name in NODES]
         return [
             (
-                [disk["mount"] for disk in entry.get("disks", ())],
+                # The configured mount comes first. The agent also finds the disks of this machine.
+                [disk["mount"] for disk in entry.get("disks", ())][:1],
                 [process["name"] for process in entry.get("processes", ())],
             )
             for entry in systems
