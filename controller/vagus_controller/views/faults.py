@@ -446,13 +446,22 @@ class _LinkFaults:
         engine = self._engine
         intents = {pair: engine.failover.intent(engine.fleet, pair) for pair in pairs}
         problems = {pair: problem for pair in pairs if (problem := self._problems[pair].get(path)) is not None}
-        unmoved = {pair for pair, problem in problems.items() if problem.in_use} | self._lost.intersection(pairs)
+        # The assessment is from the last tick, and a move may have begun since then.
+        unmoved = self._lost.intersection(pairs) | {
+            pair
+            for pair, problem in problems.items()
+            if problem.in_use and (intents[pair].path == path or (pair in self._explained and problem.is_outage))
+        }
         waiting = {pair: engine.failover.waiting(pair) for pair in sorted(unmoved - self._lost)}
         holds = list(filter(None, waiting.values()))
         stuck = sum(
             pair in self._lost or bool(waiting[pair]) or problems[pair].traffic is PairTraffic.LOST for pair in unmoved
         )
-        moved = {pair: intent for pair, intent in intents.items() if pair not in unmoved and intent.origin != "default"}
+        moved = {
+            pair: intent
+            for pair, intent in intents.items()
+            if pair not in unmoved and intent.origin != "default" and intent.path != path
+        }
         failback: Literal["auto", "operator", "resume"] = "auto"
         if all(intent.origin == "operator" for intent in moved.values()):
             failback = "operator"

@@ -87,7 +87,7 @@ class GracePeriods:
             case "link" | "stuck" if verdict.state != "unfit":
                 starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
                 return starting or any(self._is_excused(node, now) for node in parse_link(verdict.subject)[0])
-            case "liveness" if verdict.state in (LivenessState.DOWN, LivenessState.CUT_OFF):
+            case "liveness" if verdict.state in (LivenessState.DOWN, LivenessState.CUT_OFF, LivenessState.OFFLINE):
                 state = self._fleet.nodes.get(verdict.subject)
                 return (state is None or state.report_at is None) and self._is_excused(verdict.subject, now)
         return verdict.kind in NODE_CONDITIONS and now - verdict.since < SETTLING_S

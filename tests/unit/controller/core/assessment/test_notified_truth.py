@@ -254,3 +254,23 @@ def test_request_for_approval_is_sent_while_the_link_keeps_changing_state():
         states.add(fleet.engine.links.verdicts[("a", "b"), "overlay"].state)
     assert states == {"degraded", "overloaded"}
     assert sum("vagusctl approve a--b" in each.text for each in fleet.notifications) == 1
+
+
+def test_page_shows_a_move_that_began_after_the_last_assessment():
+    fleet = OwnerHarness()
+    fleet.link_fields["a--b", "overlay"] = {"state": LinkState.DEGRADED}
+    fleet.run(2)
+    fleet.plan("operator", path="backup", pairs=("a--b",))
+    assert "is on the backup" in fleet.page.summary
+
+
+def test_node_that_answers_pings_before_its_agent_is_installed_opens_no_incident():
+    fleet = OwnerHarness()
+    fleet.config = replace(fleet.config, nodes=tuple("abcd"))
+    fleet.restart()
+    pinged = tuple(build.link("d", path, "down", since_s=9.0, pinged_s=6.0) for path in build.PATHS)
+    fleet.receive("a", "presence", build.presence("a", "b", "c", "d"))
+    fleet.extra["a"] = {"links": (*fleet.links("a"), *pinged)}
+    fleet.run(60)
+    assert fleet.engine.liveness.verdicts["d"].state == "offline"
+    assert fleet.outbox.incident_views == {}
