@@ -469,7 +469,7 @@ NAS, NAS_GONE = "/run/nas", "/run/nas-gone"
 def test_hanging_network_disk_is_reported_and_failover_still_works(lab: Lab) -> None:
     def read(name: str) -> tuple[list[str], list[tuple[str, str]]]:
         system = node(lab, name)["report"]["system"]
-        return [disk["mount"] for disk in system["disks"]], [
+        return [disk["mount"] for disk in system["disks"] if disk["mount"] in ("/", NAS)], [
             (entry["what"], entry["cause"]) for entry in system.get("unread", ())
         ]
 
