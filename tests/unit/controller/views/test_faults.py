@@ -33,7 +33,7 @@ def test_dead_overlay_of_one_node_is_shown_as_a_single_fault_with_advice() -> No
         "On backup",
         incident.id,
     )
-    assert fault.advice.startswith("On tokyo-1, run `tailscale status`")
+    assert fault.advice.startswith("This is not urgent. On tokyo-1, run `tailscale status`")
     assert fault.since_s == pytest.approx(41, abs=1)
     totals = availability_total(fleet)
     assert totals.overlay_down_s == pytest.approx(41, abs=1)
