@@ -174,5 +174,5 @@ def _dns_name(host: str) -> str:
         return ""
 
 
-# A process has one `socket.getaddrinfo`, so it has one resolver.
+# The resolver replaces `socket.getaddrinfo` for the whole process, so all senders must share this instance.
 RESOLVER: Final = DeliveryResolver()

@@ -45,7 +45,7 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     is_outage: bool
     # The problem that directly causes this one, such as the dead node at the end of a link.
     cause: Key | None = None
-    # True if the cause already says everything, as an unreachable node does about its links.
+    # True if the problem follows from its cause and needs no mention, such as a dead link to an unreachable node.
     implied: bool = False
     # For a link or a pair: the state of the pair's traffic, whether the traffic uses this link, and the forwarded
     # traffic that is lost because the pair has left its primary path.

@@ -93,7 +93,7 @@ def assess(
         for key, verdict in verdicts.items()
         if (key[0], verdict.state) == ("link", Condition.UNKNOWN) and absent.issuperset(nodes_of(key))
     ]
-    # A new link opens no incident while it comes up, but all is not well before it does.
+    # A link that is still coming up opens no incident, but it keeps the headline from saying "All is well".
     starting = [each for each in verdicts.values() if isinstance(each.facts, LinkFacts) and each.facts.starting]
     problems = _dated(_rate([*bad, *unprobed, *starting], absent, impacts), previous, now)
     _link_causes(problems, fleet)
@@ -147,7 +147,7 @@ def _with_node_cause(
         candidates, key=lambda each: (each.key[1] not in ends, _FAILS_PROBES.index(each.verdict.state), each.since)
     )
     cause, node = best.verdict, fleet.nodes[best.key[1]]
-    # Neither a restart nor an outage of the node excuses traffic that was lost before it.
+    # If the traffic was lost before the node restarted or failed, the node is not the cause.
     is_rebooting = is_restarting(node, now) and problem.since >= (node.presence_at or 0.0)
     is_down = cause.state == LivenessState.DOWN and (
         not problem.is_outage or (best.is_outage and problem.since >= best.since)

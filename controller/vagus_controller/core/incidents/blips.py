@@ -53,7 +53,7 @@ def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
         and report.critical_at
         and now - report.critical_at < min(wait_s, _RECONNECT_S)
     ):
-        # An outage has only just ended, and what is left of it may end too.
+        # An outage has just ended, so give the remaining problems time to end too.
         return True
     if (
         wait_s

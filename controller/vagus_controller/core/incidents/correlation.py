@@ -609,7 +609,7 @@ class Correlation:
         fresh = self.scopes.fresh(IncidentCause("link", "node", node))
         keys += [key for key in fresh if node not in parse_link(key[1])[0]]  # the links that this node relayed
         sources: dict[int, Incident] = {}
-        # A stopped agent explains nothing that the agent itself still reported.
+        # A fault that began before the agent shut down was not caused by the shutdown, so it keeps its own incident.
         is_stopped = trouble.state == "offline"
         earliest = trouble.started_at - (0.0 if is_stopped else _BEFORE_LAST_REPORT_S)
         for key in keys:

@@ -17,7 +17,7 @@ _BROKEN: Final = {
     "black-hole": "large packets are lost for {}, so connections hang",
     "diverted": "the traffic of {} takes a route that vagus does not control, and may be lost",
 }
-# The effects of lesser problems by (kind, state), most serious first. The state "" matches any state.
+# Maps a problem's (kind, state) to the text that describes its effect, most serious first. "" matches any state.
 _EFFECTS: Final = {
     ("certificate", ""): "no new connection can be made with an expired certificate",
     ("liveness", "unknown"): "the state of {} is unknown",

@@ -212,7 +212,7 @@ class NotificationPolicy:
         self._handed_over: set[tuple[str, int]] = set()
         # When each channel was last warned of a node's repeated blips. `loss_key` builds the keys.
         self._blips_warned_at: dict[str, float] = {}
-        # When each piece of advice was first and last on offer. It may come and go, or move between incidents.
+        # When each piece of advice first and last appeared. Advice can disappear, return or move to another incident.
         self._advice_seen: dict[str, tuple[float, float]] = {}
         # Why channels have not been notified of each incident, and the incidents for which that has changed.
         self._silences: dict[int, dict[str, str]] = {}

@@ -17,7 +17,7 @@ _MIN_BUSY_S: Final = 3600.0
 _USUAL_FACTOR: Final = 1.5
 # A period that was longer than this many seconds was a fault, and is not remembered as a job.
 _MAX_JOB_S: Final = 4 * 3600.0
-# Monthly jobs must be remembered.
+# Remember past jobs for long enough that a monthly job counts as usual.
 _REMEMBER_S: Final = 35 * 86_400.0
 # A busy period ends once the time below `_IDLE_SHARE` outweighs the busy time by this many seconds.
 _PAUSE_S: Final = 120.0

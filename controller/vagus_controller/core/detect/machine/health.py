@@ -167,7 +167,7 @@ class HealthMonitor:
     def on_report(self, node: str, report: Report, disk_used: float | None, around: Surroundings, now: float) -> None:
         """Update the node's faults. `disk_used` is the owner's threshold for disks."""
         health, rules, system = self._nodes[node], self.rules(node), report.system
-        # The time in which a node was silent is no evidence.
+        # Time without reports does not count towards the duration of a symptom.
         step_s = 0.0 if health.reported_at is None else min(now, health.valid_until) - health.reported_at
         health.reported_at, health.valid_until = now, now + max(CLEAR_S, 2 * report.interval_s)
         symptoms = [
@@ -222,7 +222,7 @@ class HealthMonitor:
             affected.pop(node, None)
             return ()
         if node not in affected and self._nodes[node].tracker.is_fault(code, _SERVER_SUBJECTS[code]):
-            # The node has the incident already, so it keeps the first place.
+            # Keep this node first in the list, because the open incident belongs to it.
             affected = self._cut_off[code] = {node: None, **affected}
         affected[node] = None
         reporting = (name for name in affected if self._is_reporting(name, now))
