@@ -19,7 +19,7 @@ from vagus_protocol.messages import Event, Link, LinkState, Observed, Report
 
 Message = Event | Observed | Report
 LEAF = {Event: "event", Observed: "observed", Report: "report"}
-NOTIFY = NotifyConfig(channel=(Channel(name="pager", url="json://127.0.0.1"),))
+NOTIFY = NotifyConfig(channel=(Channel(name="pager", url="json://127.0.0.1", wait_s=0),))
 PEER = {"a": "b", "b": "a"}
 
 
