@@ -50,7 +50,8 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     def plan(facts: HostFacts) -> InstallPlan:
         result = plans.node_plan(node, shipped, facts)
         result = plans.with_addresses_unit(result, addresses) if run.force else result
-        obsolete = [PlannedFile(f"{UNITS}/{TUNNEL}.service", "")] if change == "remove" else []
+        removed = (TUNNEL, plans.NFTABLES) if change == "remove" else ()
+        obsolete = [PlannedFile(f"{UNITS}/{unit}.service", "") for unit in removed]
         return result._replace(obsolete=[*result.obsolete, *obsolete])
 
     tunnels = settings.tunnels(config)

@@ -42,6 +42,7 @@ DISCOVER: Final = "vagus-discover"
 ADDRESSES: Final = "vagus-addresses"
 NETMAP: Final = "vagus-netmap"
 FALLBACK: Final = "vagus-fallback"
+NFTABLES: Final = "vagus-nftables"
 # The units that only nodes with Tailscale have. Releases before 0.5 do not ship them.
 TAILSCALE_UNITS: Final = (f"{FALLBACK}.service", f"{NETMAP}@.service", f"{NETMAP}.socket", f"{ACCESS}.service")
 
@@ -97,6 +98,9 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         files.append(PlannedFile(TUNNEL_KEY, node.tunnel_key, 0o600, secret=True, restart=AGENT, reload=TUNNEL))
         files.append(_unit_file(f"{TUNNEL}.service", shipped))
         units.append(TUNNEL)
+        # Releases before 0.6 do not ship this unit.
+        if f"{NFTABLES}.service" in shipped:
+            files.append(_unit_file(f"{NFTABLES}.service", shipped))
     access = access_plan(config, shipped)
     files += access.files
     obsolete += access.obsolete

@@ -81,7 +81,10 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
         if result.returncode != 0:
             yield f"reboot to clear the rules and routes: `vagus-agent routes clear` failed: {result.stderr.strip()}"
     # Stopping the tunnel also removes its access rules.
-    _remove_units(run, TUNNEL, AGENT, plans.NETMAP)
+    _remove_units(run, TUNNEL, AGENT, plans.NETMAP, plans.NFTABLES)
+    if text is not None and system.path("/etc/nftables.conf").exists():
+        check = system.call(f"{CURRENT}/bin/python", "-I", "-m", "vagus_agent.diagnostics.saved_firewall")
+        yield from check.stdout.splitlines()
     _delete(run, *(system.path(f"{UNITS}/{plans.NETMAP}@.service{suffix}") for suffix in (".d", "")))
     if not keep_addresses:
         _remove_units(run, plans.ADDRESSES)

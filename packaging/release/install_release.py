@@ -761,6 +761,17 @@ class SavedSettings:
         failure = f"cannot start {' and '.join(_ENABLED_UNITS)}: {result.stderr.strip()}"
         return [failure] if result.returncode != 0 else []
 
+    def switch_nftables_unit(self, version: str) -> None:
+        """Add vagus-nftables.service beside the tunnel's unit, which starts it, or remove it if `version` has none."""
+        unit, tunnel = self.units / "vagus-nftables.service", self.units / "vagus-tunnel.service"
+        if not tunnel.is_file():
+            return
+        content = self.tree.shipped(version).get(unit.name)
+        if content is None:
+            unit.unlink(missing_ok=True)
+        elif not os.path.lexists(unit):
+            _replace(unit, content, tunnel.stat())
+
     def _remove_access_units(self, leaving: str) -> None:
         _run(["systemctl", "stop", "vagus-fallback.service"], self.tree.root)
         _run(["systemctl", "disable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
@@ -1024,7 +1035,7 @@ class Installer:
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
             self.tree.activate(version)
-            self._switch_access_units(version, leaving)
+            self._switch_units(version, leaving)
             if self.settings is not None:
                 self.notes += saved_firewall_problems(self.tree.path(version))
 
@@ -1041,11 +1052,12 @@ class Installer:
             leaving, self.active = self.active, self.previous
             if not self.check:
                 self.tree.roll_back(self.previous)
-                self._switch_access_units(self.previous, leaving)
+                self._switch_units(self.previous, leaving)
         return self.previous
 
-    def _switch_access_units(self, version: str, leaving: str | None) -> None:
+    def _switch_units(self, version: str, leaving: str | None) -> None:
         if self.settings is not None and leaving is not None:
+            self.settings.switch_nftables_unit(version)
             self.notes += self.settings.switch_access_units(version, leaving)
 
     def restart(self, services: ServiceManager, *, undo: bool) -> None:

@@ -3,7 +3,7 @@
 One rule that `nft` rejects keeps the whole file from loading. Whether that happens at the next boot cannot be tested
 now, because it depends on which interfaces exist by then. Every saved table is therefore a problem.
 
-install-release runs this module after an upgrade, and shows each line of its output.
+Upgrading and uninstalling both run this module, and show each line of its output.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def check(main: Path = FILE) -> list[Finding]:
             script = f"/^{indent}table [a-z6]* {table} {{$/,/^{indent}}}/d"
             delete = shlex.join(["sed", "-i", script, str(file)])
             remedy = (
-                f"delete the table with `{delete}`, and test the firewall with `nft -c -f {main}`. The agent creates "
-                "the table itself"
+                f"delete the table with `{delete}`, and test the firewall with `nft -c -f {main}`. vagus never "
+                "needs the saved copy"
             )
             findings.append(Finding("problem", subject, f"{file} contains the table {table}. {effect}", remedy, code))
     return findings
@@ -52,7 +52,8 @@ def _effect(table: str) -> tuple[str, str, str]:
     if table == "vagus-access":
         return "access rules", "access-table-saved", "A firewall reload can bring back outdated access rules"
     if table.startswith("vagus-relay-"):
-        return "firewall", "relay-table-saved", f"It cannot load before its interface exists, {_NO_FIREWALL}"
+        effect = f"It loads only if vagus-nftables.service has created its interface, {_NO_FIREWALL}"
+        return "firewall", "relay-table-saved", effect
     return "firewall", "nat-table-saved", "A firewall reload can bring back outdated NAT rules"
 
 

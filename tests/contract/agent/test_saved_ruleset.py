@@ -75,7 +75,7 @@ def listing(*installers):
     "install", [install_copies, install_access, install_pods, install_containers, install_admission, install_relay]
 )
 def test_saved_rules_load_before_the_tunnels_exist(install, tmp_path):
-    # Before Linux 6.16, the relay's hook needs its interface. None of its rules may.
+    # Older kernels need the interface of the relay's hook. tests/kernel tests the unit that creates it.
     saved = listing(install).replace(f'hook ingress device "{TUNNEL}"', 'hook ingress device "lo"')
     assert "vagus" in saved
     (tmp_path / "saved").write_text(saved)

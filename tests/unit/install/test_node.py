@@ -338,6 +338,14 @@ def test_uninstalling_the_agent_keeps_a_controller_on_the_same_machine(machine):
     assert machine.path("/opt/vagus").exists()
 
 
+def test_uninstalling_passes_on_warnings_about_the_saved_firewall(machine, monkeypatch):
+    join(machine)
+    machine.put("/etc/nftables.conf", "table netdev vagus-relay-wg-vagus {")
+    answer = machine._answer
+    monkeypatch.setattr(machine, "_answer", lambda argv: "delete it" if "saved_firewall" in argv[-1] else answer(argv))
+    assert "delete it" in remove.remove(InstallRun(machine), ["node"], remove_shared=True)
+
+
 def test_installer_asks_before_using_a_network_that_overlaps_an_existing_one(machine):
     machine.programs.add("podman")
     line.PARAMETERS.update(keep=False, networks=["10.88.0.0/24", "fd88::/64"])

@@ -617,6 +617,19 @@ def test_access_units_come_with_an_upgrade_and_go_with_a_rollback(
     assert (units(), systemd.calls[-1]) == (set(), "disable vagus-access.service")
 
 
+@pytest.mark.parametrize("has_tunnel", [True, False])
+def test_nftables_unit_comes_with_an_upgrade_and_goes_with_a_rollback(machine, systemd, capsys, has_tunnel):
+    unit = machine.unit.with_name("vagus-nftables.service")
+    (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / unit.name).write_text("of 2.0")
+    if has_tunnel:
+        unit.with_name("vagus-tunnel.service").touch()
+    run_json(capsys, "--rollback")
+    run_json(capsys, "--activate", "2.0")
+    assert unit.exists() == has_tunnel
+    run_json(capsys, "--rollback")
+    assert not unit.exists()
+
+
 def test_restart_option_updates_systemd_units_unless_the_user_edited_them(
     machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:

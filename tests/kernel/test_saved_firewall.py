@@ -1,0 +1,47 @@
+"""Tests that a relay's saved firewall loads on Debian's kernel, although the backup's interface comes later."""
+
+from __future__ import annotations
+
+from kernel.machine import AGENT, booted
+from sources import REPOSITORY
+
+SETTINGS = """\
+fleet = "home"
+node = "vps"
+addresses = ["10.99.0.1"]
+keys_file = "/nowhere"
+mqtt.brokers = [{ host = "127.0.0.1" }]
+[[paths]]
+name = "overlay"
+interface = "tailscale0"
+networks = ["100.64.0.0/10"]
+[[paths]]
+name = "backup"
+interface = "wg-vagus"
+networks = ["10.88.0.0/24"]
+tunnel = { addresses = ["10.88.0.1"], key_file = "/etc/vagus/key" }
+"""
+INSTALL_RELAY = """\
+from ipaddress import ip_address
+from vagus_agent.wireguard import endpoints, relay
+own, *members = (ip_address(f"10.88.0.{n}") for n in (1, 2, 3))
+relay.install("wg-vagus", endpoints.aliases(own), members)
+"""
+
+
+def test_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path):
+    with booted(tmp_path) as machine:
+        for unit in ("vagus-tunnel.service", "vagus-nftables.service"):
+            machine.write(f"/etc/systemd/system/{unit}", (REPOSITORY / "agent/vagus_agent/examples" / unit).read_text())
+        machine.write("/etc/vagus/agent.toml", SETTINGS)
+        machine.write("/opt/vagus/current/bin/install_relay.py", INSTALL_RELAY)
+        machine.run(f"umask 077; wg genkey >/etc/vagus/key; systemctl daemon-reload; {AGENT} tunnel up")
+        machine.run("python3 /opt/vagus/current/bin/install_relay.py; nft add table inet host")
+        machine.run("nft list ruleset >/etc/nftables.conf; nft flush ruleset; ip link delete wg-vagus")
+        assert "Error" in machine.run("nft -c -f /etc/nftables.conf", check=False)
+
+        # As at boot, systemd starts both units in one transaction.
+        machine.write("/etc/systemd/system/both.target", "[Unit]\nRequires=nftables.service vagus-tunnel.service")
+        machine.run("systemctl start both.target")
+        assert "table inet host" in machine.run("nft list tables")
+        assert "10.88.0.1/24" in machine.run("ip address show wg-vagus up")
