@@ -15,6 +15,7 @@ class WebhookReceiver:
     """A webhook server whose behaviour is set by `mode`.
 
     "takes" accepts and records the request, "hangs" reads it and never responds, and "fails" responds with 500.
+    In every mode, a request that contains `rejects` is answered with 400.
     """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
@@ -22,7 +23,7 @@ class WebhookReceiver:
         self.received: list[dict[str, Any]] = []
         self.headers: list[dict[str, str]] = []
         self.request_count = 0
-        self.reply = b""
+        self.reply = self.rejects = b""
         self.unblock = threading.Event()
         receiver = self
 
@@ -30,6 +31,9 @@ class WebhookReceiver:
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
                 receiver.request_count += 1
+                if receiver.rejects and receiver.rejects in body:
+                    self.send_error(400)
+                    return
                 if receiver.mode == "hangs":
                     receiver.unblock.wait(30)
                     return

@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -36,6 +37,9 @@ _MAX_RETRY_S: Final = 300.0
 _MAX_WAITING: Final = 100
 # A notification that is delayed by this many seconds or more mentions the delay.
 _LATE_S: Final = 60.0
+# A service may reject one notification forever. Once a notification has failed for this many seconds, later ones may
+# overtake it.
+_IN_ORDER_S: Final = 30.0
 _STOP_WAIT_S: Final = 2.0
 
 
@@ -135,6 +139,8 @@ class _ChannelWorker:
         self._wake = threading.Condition(self._lock)
         # The newest undelivered notification of each incident, by incident ID.
         self._waiting: dict[int, Notification] = {}
+        # When each of these notifications first and last failed.
+        self._failed_between: dict[int, tuple[float, float]] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
         self._needs_set_up = True
@@ -152,6 +158,8 @@ class _ChannelWorker:
             self._waiting[notification.incident] = notification
             dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MAX_WAITING]]
             self._dropped += len(dropped)
+            for each in (notification, *dropped):
+                self._failed_between.pop(each.incident, None)
             # The channel may work again, so a new notification does not wait for the next retry.
             self._retry_at = 0.0
             self._wake.notify()
@@ -218,7 +226,7 @@ class _ChannelWorker:
                 if self._stopping:
                     return
                 tests, self._tests = self._tests, []
-                due = next(iter(self._waiting.values())) if not tests and self._is_due() else None
+                due = self._next_notification() if not tests and self._is_due() else None
                 needs_set_up, self._needs_set_up = self._needs_set_up, False
             if needs_set_up:
                 self._set_up()
@@ -238,6 +246,12 @@ class _ChannelWorker:
         # A failure of the previous URL says nothing about a new one.
         if failure or self._sender.url != url:
             self.failure = failure
+
+    def _next_notification(self) -> Notification:
+        """Return the oldest notification. Those that keep failing come last, and take turns."""
+        now = monotonic()
+        stuck = {each: last for each, (first, last) in self._failed_between.items() if now - first >= _IN_ORDER_S}
+        return self._waiting[min(self._waiting, key=lambda incident: stuck.get(incident, -inf))]
 
     def _is_due(self) -> bool:
         return bool(self._waiting) and monotonic() >= self._retry_at
@@ -274,8 +288,12 @@ class _ChannelWorker:
             if failure:
                 self._retry_at = monotonic() + min(_RETRY_S * 2**self._failures, _MAX_RETRY_S)
                 self._failures = min(self._failures + 1, 10)
-            elif self._waiting.get(notification.incident) is notification:
-                del self._waiting[notification.incident]
+            if self._waiting.get(notification.incident) is notification:
+                first, _ = self._failed_between.pop(notification.incident, (monotonic(), 0.0))
+                if failure:
+                    self._failed_between[notification.incident] = first, monotonic()
+                else:
+                    del self._waiting[notification.incident]
         self._record_result(failure)
         if not failure:
             self._on_sent(notification)

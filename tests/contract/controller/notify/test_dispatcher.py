@@ -85,6 +85,17 @@ def test_notification_with_empty_text_does_not_block_the_queue(
     assert [payload["message"] for payload in webhook.received] == ["Incident 1", "Cause: a cable"]
 
 
+def test_rejected_notifications_do_not_block_later_ones_and_are_kept(webhook, make_harness, monkeypatch):
+    monkeypatch.setattr(dispatcher, "_IN_ORDER_S", 0.1)
+    webhook.rejects = b"spam"
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    harness.dispatcher.send([*(make_notification(n, text="spam") for n in (1, 2)), make_notification(3)])
+    until(lambda: harness.sent and harness.view.state == "fails", "one arrives, and the rejection stays visible")
+    assert [each.incident for each in harness.dispatcher.unsent()] == [1, 2]
+    webhook.rejects = b""
+    until(lambda: len(harness.sent) == 3, "the others arrive")
+
+
 def test_failing_channel_is_retried_and_shown_as_failing(
     webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], caplog: pytest.LogCaptureFixture
 ) -> None:
