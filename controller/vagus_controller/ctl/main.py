@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from functools import partial
+from collections.abc import Callable
+from functools import cache, partial
 from pathlib import Path
 from typing import Annotated, Any, Final, NoReturn, TypeVar
 from urllib.parse import quote
@@ -183,6 +184,12 @@ PairArgument = Annotated[
 ]
 
 
+@cache
+def _parser() -> Callable[..., int | None]:
+    """Build the parser of all commands, which takes longer than most commands do."""
+    return typer.main.get_command(app)
+
+
 def main() -> None:
     for name in ("stdout", "stderr"):
         # The program that started vagusctl may have closed this stream. The command should still run.
@@ -191,7 +198,7 @@ def main() -> None:
         # Print "?" for characters that the terminal cannot encode, instead of crashing.
         getattr(sys, name).reconfigure(errors="replace")
     try:
-        code = app(standalone_mode=False)
+        code = _parser()(standalone_mode=False)
         sys.stdout.flush()
         sys.exit(code)
     except CtlError as error:
