@@ -317,6 +317,14 @@ def fleet_view(
     )
 
 
+def rated_pair(pair: PairView) -> PairView:
+    """Fill in the pair's severities. A sample has no assessment, so its traffic counts as lost on any dead path."""
+    dead = {path.path for path in pair.paths if path.unusable}
+    is_stranded = not dead.isdisjoint(pair.observed) or 0 < len(dead) == len(pair.paths)
+    lacks_agent = pair.summary is not None and pair.summary.state == "unprotected"
+    return rate_pair(replace(pair, cut_off=is_stranded and not lacks_agent))
+
+
 def rated(fleet: FleetView) -> FleetView:
     """Return the fleet as the API sends it, with the severities and labels that the samples leave out.
 
@@ -330,9 +338,9 @@ def rated(fleet: FleetView) -> FleetView:
         problems = [problem for problem, is_set in flags.items() if is_set]
         return rate_node(node, faults.get(node.name, ()), problems, silent=node.stale, blind=blind)
 
-    nodes = tuple(map(rate, fleet.nodes))
+    nodes, pairs = tuple(map(rate, fleet.nodes)), tuple(map(rated_pair, fleet.pairs))
     quorum_view = rate_quorum(fleet.quorum, {node.name: node for node in nodes})
-    return rate_failover(replace(fleet, nodes=nodes, pairs=tuple(map(rate_pair, fleet.pairs)), quorum=quorum_view))
+    return rate_failover(replace(fleet, nodes=nodes, pairs=pairs, quorum=quorum_view))
 
 
 def aged(fleet: FleetView, by_s: float) -> FleetView:

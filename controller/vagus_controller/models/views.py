@@ -307,7 +307,7 @@ class PairView(View, frozen=True, kw_only=True):
     drill: LastDrill | None = None
     # The traffic that a drill, switchover or failback of this pair would interrupt.
     move_warnings: tuple[MoveWarning, ...] = ()
-    # Whether the pair's traffic uses a dead path, or all of its paths are dead.
+    # Whether the pair's traffic uses a dead path, and is not just moving to another one.
     cut_off: bool = False
     # `status_severity` rates only two things: which path the traffic uses, and whether the traffic can move. `severity`
     # also includes the health of each path. Controllers before release 0.4 leave both None.

@@ -519,6 +519,7 @@ def _with_etcd(engine: Engine, drafts: list[_FaultDraft], now: float) -> list[_F
         len(voters),
         working,
         missing,
+        sum(each.condition == "reads" for each in voters),
         unreported=tuple(each.node or each.name for each in voters if each.status in _UNREPORTED),
         replaced=tuple(each.node or each.name for each in voters if each.status is VoterStatus.OTHER_MEMBER),
     )

@@ -73,6 +73,8 @@ class EtcdSummary(NamedTuple):
     voters: int
     working: tuple[str, ...]
     missing: tuple[str, ...]
+    # The number of members that serve reads. A member without a leader answers, but serves none.
+    readers: int
     leader: Literal["", "kept", "elected"] = ""
     unreported: tuple[str, ...] = ()
     replaced: tuple[str, ...] = ()
@@ -374,8 +376,8 @@ def etcd_outcome(etcd: EtcdSummary) -> str:
     match etcd.state, etcd.leader:
         case "lost", _:
             return STATES["lost"] + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)
-        case "healthy" | "at-risk", _ if etcd.missing:
-            return f"etcd has quorum with {len(etcd.working)} of {etcd.voters} members"
+        case "healthy" | "at-risk", _ if etcd.missing and etcd.readers > etcd.voters // 2:
+            return f"etcd has quorum with {etcd.readers} of {etcd.voters} members"
         case "healthy", "kept":
             return "etcd kept its leader"
         case "healthy", "elected":

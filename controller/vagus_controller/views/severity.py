@@ -3,8 +3,7 @@
 The API includes these severities, so that the web page and vagusctl always show the same ones.
 
 The link detector looks at one link at a time, and rates every dead link as critical. For an operator, however, critical
-means that traffic is lost. This module therefore lowers a dead path to a warning if the pair's traffic uses another
-path.
+means that traffic is lost. A dead path is therefore only a warning, unless the assessment has found its pair cut off.
 """
 
 from __future__ import annotations
@@ -59,12 +58,9 @@ _OUTAGE_S: Final = 5.0
 
 
 def rate_pair(pair: PairView) -> PairView:
-    """Return a copy of the pair's view with all severities filled in, and `cut_off` set if its traffic is lost."""
+    """Return a copy of the pair's view with all severities filled in."""
     dead = [path.path for path in pair.paths if path.unusable]
-    cut_off = any(path in pair.observed for path in dead) or 0 < len(dead) == len(pair.paths)
-    if len(dead) == len(pair.paths) and pair.summary is not None and pair.summary.state == "unprotected":
-        # The probes fail only because one agent is gone.
-        cut_off = False
+    cut_off = pair.cut_off
     primary = pair.paths[0].path if pair.paths else ""
     if cut_off:
         status = Severity.CRITICAL
@@ -72,7 +68,7 @@ def rate_pair(pair: PairView) -> PairView:
         status = _STATUS_SEVERITY.get(pair.status, Severity.UNKNOWN)
     elif pair.paths and all(path.verdict.state == Condition.UNKNOWN for path in pair.paths):
         status = Severity.UNKNOWN
-    elif pair.assigned == primary:
+    elif pair.assigned == primary and primary not in dead:
         status = Severity.OK
     else:
         status = Severity.WARNING if dead else Severity.INFO
@@ -88,7 +84,6 @@ def rate_pair(pair: PairView) -> PairView:
         severity=overall,
         status_severity=status,
         network_severity=Severity.CRITICAL if cut_off else _network_severity(pair, overall),
-        cut_off=cut_off,
     )
 
 

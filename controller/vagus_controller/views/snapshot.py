@@ -319,6 +319,7 @@ def _pair_view(engine: Engine, situation: Situation, pair: Pair, now: float, at:
             MoveWarning(code=each.finding.code, text=describe(each))
             for each in unprotected.findings_for_pair(fleet, pair)
         ),
+        cut_off=pair in engine.assessment.cut_off,
         copies=copies_view(engine, pair, now, at),
         summary=summarize(engine, situation, pair, paths, now),
     )

@@ -73,10 +73,12 @@ class Assessment(Struct, frozen=True):
     """The problems that are measured now. A problem that cannot be measured now is left out, but may continue.
 
     `traffic_flows` is true only if every node is accounted for, and the traffic of every pair is known to arrive.
+    `cut_off` holds the pairs whose traffic is on a path that does not carry it.
     """
 
     problems: Mapping[Key, FleetProblem] = {}
     traffic_flows: bool = False
+    cut_off: frozenset[Pair] = frozenset()
 
     def of_kind(self, *kinds: str) -> Iterator[FleetProblem]:
         return (problem for key, problem in self.problems.items() if key[0] in kinds)

@@ -106,7 +106,15 @@ def assess(
         and not any(problem.is_outage for key, problem in problems.items() if key[0] in ("liveness", "pods"))
         and not any(key[0] == "liveness" and key not in problems for key in verdicts)
     )
-    return Assessment(problems, traffic_flows)
+    return Assessment(problems, traffic_flows, frozenset(_cut_off_pairs(problems)))
+
+
+def _cut_off_pairs(problems: Mapping[Key, FleetProblem]) -> Iterator[Pair]:
+    for (_, subject), problem in problems.items():
+        if problem.in_use and problem.verdict.state in UNUSABLE:
+            is_node_down = problem.cause is not None and problems[problem.cause].is_outage
+            if problem.traffic in _LOSING or (problem.traffic is PairTraffic.UNKNOWN and is_node_down):
+                yield parse_link(subject)[0]
 
 
 def _rate(verdicts: list[Verdict], absent: set[str], impacts: Mapping[Pair, PairImpact]) -> Iterator[FleetProblem]:

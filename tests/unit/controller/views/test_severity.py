@@ -16,7 +16,7 @@ from vagus_controller.config import Threshold
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView, NodeView, WindowView
 from vagus_controller.views.delta import Deltas
-from vagus_controller.views.severity import rate_availability, rate_failover, rate_node, rate_pair, rate_quorum
+from vagus_controller.views.severity import rate_availability, rate_failover, rate_node, rate_quorum
 from vagus_protocol.messages import Etcd, Throttling
 
 OK, INFO, WARNING, CRITICAL = Severity.OK, Severity.INFO, Severity.WARNING, Severity.CRITICAL
@@ -54,7 +54,7 @@ def report_everywhere(monkeypatch: pytest.MonkeyPatch, **figures: Any) -> None:
     ],
 )
 def test_pair_is_critical_only_if_its_traffic_is_lost(pair, severity, status, paths) -> None:
-    rated = rate_pair(pair)
+    rated = samples.rated_pair(pair)
     assert (rated.severity, rated.status_severity, rated.cut_off) == (severity, status, severity is CRITICAL)
     assert [path.severity for path in rated.paths] == paths
     assert [[end.severity for end in path.ends] for path in rated.paths] == [[each, each] for each in paths]
@@ -175,7 +175,7 @@ def test_node_is_sent_to_the_page_as_soon_as_it_has_a_fault_even_in_a_large_flee
     ],
 )
 def test_network_severity_of_a_pair_includes_the_state_of_its_standby_path(pair, severity) -> None:
-    assert rate_pair(pair).network_severity is severity
+    assert samples.rated_pair(pair).network_severity is severity
 
 
 @pytest.mark.parametrize(

@@ -277,6 +277,8 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
             state = [f"{quorum}, and can lose {tally.margin}{' more' * (len(readers) < total)}", *leader]
         case QuorumOutcome.SINGLE:
             state = ["etcd works, but its single member tolerates no failure"]
+        case QuorumOutcome.NO_MARGIN if len(readers) <= total // 2:
+            state = [f"etcd may have lost its quorum, because reads work on only {len(readers)} of {total} members"]
         case QuorumOutcome.NO_MARGIN:
             state = [f"{quorum}, and would lose it with one more failure"]
         case QuorumOutcome.LEADERLESS:

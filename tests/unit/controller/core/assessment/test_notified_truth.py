@@ -12,6 +12,7 @@ from vagus_controller.config import Threshold, Window
 from vagus_controller.core.assessment.problem import ALERTING
 from vagus_controller.core.detect.verdict import VerdictKind
 from vagus_controller.models.records import Severity
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import (
     Access,
@@ -274,3 +275,26 @@ def test_node_that_answers_pings_before_its_agent_is_installed_opens_no_incident
     fleet.run(60)
     assert fleet.engine.liveness.verdicts["d"].state == "offline"
     assert fleet.outbox.incident_views == {}
+
+
+@pytest.mark.parametrize(("cut", "is_lost"), [("overlay", True), ("backup", False)])
+def test_pair_of_a_stopped_agent_is_rated_like_the_headline(cut, is_lost):
+    fleet = OwnerHarness()
+    fleet.stop("a")
+    fleet.run(130)
+    fleet.cut(cut, "a--b")
+    fleet.run(20)
+    pair = EngineSnapshot(fleet.engine, fleet.now).pair(("a", "b"))
+    assert pair.cut_off == is_lost
+    assert pair.severity is fleet.page.severity is (Severity.CRITICAL if is_lost else Severity.WARNING)
+
+
+def test_quorum_is_not_claimed_while_only_a_minority_serves_reads():
+    fleet = OwnerHarness()
+    fleet.run_etcd()
+    fleet.run(10)
+    fleet.off.add("c")
+    fleet.extra["b"]["etcd"] = replace(fleet.extra["b"]["etcd"], read_s=None, read_error="timed out")
+    texts = [*fleet.collect_notifications(100), fleet.page.summary, fleet.engine.quorum_verdict.reason]
+    assert "reads work on only 1 of 3 members" in texts[-1]
+    assert "has quorum" not in " ".join(texts)
