@@ -26,6 +26,8 @@ CASES = {
     "two agents stop and one returns": (0, "agent-stop:c:0:180 agent-stop:d:5:60"),
     "both paths of a pair fail": (0, "overlay-pair:c,d:0:130 backup-pair:c,d:0:130"),
     "agent stops while its pair is cut off": (0, "overlay-pair:c,d:0:140 backup-pair:c,d:0:140 agent-stop:d:60:80"),
+    "agent dies while the controller is down": (0, "controller-kill::0:40 agent-kill:e:20:130"),
+    "Tailscale recovers while the agent is stopped": (0, "overlay-cut:c:0:30 agent-stop:c:15:150"),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 
@@ -54,6 +56,7 @@ MUTANTS: list[tuple[str, str, Mutation]] = [
     ("false-critical", "failover", lambda sent: sent._replace(critical=True)),
     ("false-critical", "two agents stop and one returns", lambda sent: sent._replace(critical=True)),
     ("false-interruption", "failover", saying("Impact: Traffic that uses this path is interrupted.")),
+    ("false-failure", "failover", lambda sent: sent._replace(title=sent.title.replace("overlay", "backup"))),
     ("missed-outage", "clean shutdown", downgraded),
     ("missed-outage", "both paths of a pair fail", downgraded),
     ("missed-outage", "lost quorum", downgraded),
@@ -100,3 +103,8 @@ def test_mutant_is_caught(check: str, case: str, mutate: Mutation) -> None:
 
 def test_every_check_has_a_mutant() -> None:
     assert {check for check, _, _ in MUTANTS} == set(CHECKS)
+
+
+def test_link_that_failed_before_its_agent_stopped_is_notified_once_it_can_be_probed_again() -> None:
+    titles = [sent.title for sent in play(0, "overlay-cut:c:0:130 agent-stop:c:15:80").notifications]
+    assert "warning: the overlay of c is down" in titles[0]

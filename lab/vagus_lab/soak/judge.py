@@ -200,6 +200,13 @@ def _false_interruption(record: RunRecord, sent: SentNotification, state: TrueSt
                 yield "all of that traffic flows"
 
 
+def _false_failure(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    subject = _subject(sent.title, record.sites)
+    is_down = any(pair in subject.pairs and path in subject.paths for pair, path in state.dead_links)
+    if not sent.resolves and subject.paths and " is down" in sent.title and not is_down:
+        yield "all of those links work"
+
+
 def _false_recovery(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
     claims = [sent.title] if sent.resolves else re.findall(r"\w+ between \S+ and \S+|\S+", sent.lines("Recovered"))
     for claim in claims:
@@ -240,6 +247,7 @@ _STATEMENT_CHECKS: Final = {
     "false-recovery": _false_recovery,
     "false-critical": _false_critical,
     "false-interruption": _false_interruption,
+    "false-failure": _false_failure,
 }
 CHECKS: Final = (*_STATEMENT_CHECKS, "missed-outage", "noisy-blip")
 

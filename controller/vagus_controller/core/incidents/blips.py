@@ -41,7 +41,11 @@ def full_wait_s(wait_s: float) -> float:
 
 
 def has_lasted(fault: IncidentFault, wait_s: float, now: float) -> bool:
-    return not (wait_s and fault.can_be_blip) or (fault.measured and now - fault.rated_at >= full_wait_s(wait_s))
+    if not (wait_s and fault.can_be_blip):
+        return True
+    # The links of an agent that has just returned still look dead.
+    is_reconnecting = fault.severity is not Severity.CRITICAL and now - fault.implied_at < min(wait_s, _RECONNECT_S)
+    return fault.measured and not is_reconnecting and now - fault.rated_at >= full_wait_s(wait_s)
 
 
 def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
@@ -61,6 +65,9 @@ def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
         and any(each.state == "node down" for each in report.faults.values())
     ):
         # The node answers pings again. Within a minute, it is either back or has a stopped agent.
+        return True
+    if wait_s and report.cause.kind == "link" and all(each.implied for each in report.faults.values()):
+        # These links may have recovered, but cannot be probed until the agent at one end is back.
         return True
     worst = [fault for fault in report.faults.values() if rank(fault.severity) >= rank(report.severity)]
     return not any(has_lasted(fault, wait_s, now) for fault in [each for each in worst if not each.implied] or worst)

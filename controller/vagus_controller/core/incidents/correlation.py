@@ -610,8 +610,10 @@ class Correlation:
         keys += [key for key in fresh if node not in parse_link(key[1])[0]]  # the links that this node relayed
         sources: dict[int, Incident] = {}
         # A fault that began before the agent shut down was not caused by the shutdown, so it keeps its own incident.
-        is_stopped = trouble.state == "offline"
-        earliest = trouble.started_at - (0.0 if is_stopped else _BEFORE_LAST_REPORT_S)
+        # The time of the shutdown is unknown if the agent stopped before this controller started.
+        is_stopped, state = trouble.state == "offline", self._fleet.nodes.get(node)
+        has_reported = state is not None and state.report_at is not None
+        earliest = trouble.started_at - (0.0 if is_stopped and has_reported else _BEFORE_LAST_REPORT_S)
         for key in keys:
             consequence, source = self.active_trouble(key), self._incident_by_key.get(key)
             if consequence is None or source is None or source is target or source.cause.kind == "liveness":

@@ -537,6 +537,7 @@ class Incident:
                 traffic=trouble.rated.traffic,
                 measured=trouble.measured,
                 rated_at=trouble.rated_at,
+                implied_at=trouble.implied_at,
                 can_be_blip=blips.can_be_blip(trouble.rated),
                 began=trouble.started_at,
                 facts=trouble.facts,

@@ -407,6 +407,8 @@ class NotificationPolicy:
         if view.faults if sent is None or sent.over else sent.severity is Severity.CRITICAL:
             # Either the incident may yet be reported as usual, or the channel knows of something worse.
             return None
+        if sent is not None and not sent.over and now - sent.at < _RECOVERY_DELAY_S:
+            return None
         reported = sent.faults or {} if sent is not None else {}
         repeated = {key: n for key, n in blips.repeated(view, channel.wait_s).items() if key not in reported}
         if all(loss_key(channel.name, key) in self._blips_warned_at for key in repeated):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
@@ -25,7 +26,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     - `implied` is true if the problem is too obvious to list, like a dead link of a dead node.
     - `began` is the monotonic time at which the problem started.
     - `severity` and `traffic` come from the assessment, and are out of date unless `measured` is true.
-    - `rated_at` and `can_be_blip` decide when the problem has lasted long enough to report (see `blips.py`).
+    - `rated_at`, `can_be_blip` and `implied_at` decide when the problem is old enough to report (see `blips.py`).
     """
 
     kind: str
@@ -43,6 +44,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     measured: bool
     rated_at: float
     can_be_blip: bool
+    implied_at: float = -math.inf
 
 
 class IncidentReport(IncidentView, frozen=True, kw_only=True):

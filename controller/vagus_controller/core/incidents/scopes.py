@@ -139,6 +139,8 @@ class Trouble:
         self.rated = FleetProblem.of(verdict)
         self.measured = False
         self.rated_at = now
+        # When the problem last followed from another one, such as a stopped agent that answers no probes.
+        self.implied_at = -math.inf
         # The start and the latest sighting of the last outage.
         self._outage = (-math.inf, -math.inf)
         self.previous_detected_at = -math.inf
@@ -153,6 +155,8 @@ class Trouble:
             return was_measured
         before, self.rated = self.rated, problem
         self.rated_at = min(self.rated_at, problem.since) if before.is_outage == problem.is_outage else problem.since
+        if before.implied:
+            self.implied_at = now
         if problem.is_outage:
             if now - self._outage[1] < _RESPITE_S:
                 self.rated_at = min(self.rated_at, self._outage[0])
