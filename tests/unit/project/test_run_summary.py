@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from run_summary import summarize
 from sources import REPOSITORY
@@ -49,3 +52,13 @@ def test_summary_adds_up_all_runs_and_names_every_failure(tmp_path: Path) -> Non
     assert summary[3::2] == ["FAILED tests/unit/test_it.py::test_fails", "FAILED tests/lab/test_it.py"]
     assert "no_such_module" in summary[6]
     assert "the-reason" in outputs["unit"], "the output of a failed subprocess is shown"
+
+
+@pytest.mark.slow
+def test_shuffling_works_with_parallel_workers(tmp_path):
+    (tmp_path / "test_it.py").write_text("".join(f"def test_{number}(): pass\n" for number in range(10)))
+    shutil.copy(REPOSITORY / "pyproject.toml", tmp_path)
+    options = ["-p", "random_order.plugin", "--random-order-seed=1", "--numprocesses=1", "-v", "test_it.py"]
+    output = subprocess.check_output([sys.executable, "-m", "pytest", *options], cwd=tmp_path, text=True, timeout=300)
+    order = re.findall(r"PASSED test_it.py::test_(\d)", output)
+    assert order != sorted(order) == list("0123456789")
