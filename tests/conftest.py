@@ -14,7 +14,7 @@ from types import FrameType
 import pytest
 
 import seed_share
-from groups import group_of
+from groups import LONGEST_FILE, group_of
 from run_summary import Recorder
 from vagus_protocol.path_names import name_overlay
 from vagus_runtime import names
@@ -66,6 +66,7 @@ def _group(item: pytest.Item) -> str:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if group := config.getoption("group"):
         items[:] = [item for item in items if _group(item) == group]
+    items.sort(key=lambda item: not item.nodeid.startswith(LONGEST_FILE))
 
 
 @pytest.hookimpl(wrapper=True)
