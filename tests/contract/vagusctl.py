@@ -76,8 +76,12 @@ def _run_child(command: list[str], env: dict[str, str], files: list[str]) -> NoR
 
 def _serve() -> None:
     """Run the fork server: read one command per line, and reply with its exit code."""
+    import typer
+
     from vagus_controller.ctl import main
 
+    # Typer would build the parser again for each command, which takes longer than most commands do.
+    typer.main.get_command = cache(typer.main.get_command)
     # Run a warm-up command to load the modules that commands import lazily.
     sys.argv, before = [PROGRAM, "status"], (sys.stdout, sys.stderr)
     os.environ |= {"VAGUS_URL": "http://127.0.0.1:1", "VAGUS_TOKEN": "nobodys-token"}

@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from collections.abc import Callable
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, NoReturn, TypeVar
 from urllib.parse import quote
@@ -184,12 +183,6 @@ PairArgument = Annotated[
 ]
 
 
-@cache
-def _parser() -> Callable[..., int | None]:
-    """Build the parser of all commands, which takes longer than most commands do."""
-    return typer.main.get_command(app)
-
-
 def main() -> None:
     for name in ("stdout", "stderr"):
         # The program that started vagusctl may have closed this stream. The command should still run.
@@ -198,7 +191,7 @@ def main() -> None:
         # Print "?" for characters that the terminal cannot encode, instead of crashing.
         getattr(sys, name).reconfigure(errors="replace")
     try:
-        code = _parser()(standalone_mode=False)
+        code = app(standalone_mode=False)
         sys.stdout.flush()
         sys.exit(code)
     except CtlError as error:

@@ -15,6 +15,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
+from typer.main import get_command
+
 from accounts_under_test import make_access
 from browser.fake_charts import FakeCharts
 from browser.gallery.fleet import GalleryFleet
@@ -33,6 +35,8 @@ COLUMNS = 80
 _POLL_S = 0.5
 
 
+# Typer would build the parser again for each command, which takes longer than most commands do.
+@mock.patch("typer.main.get_command", cache(get_command))
 def run_vagusctl(command: str, url: str = "") -> str:
     """Run a vagusctl command in this process, in a terminal of 80 columns, and return its output."""
     output = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")
