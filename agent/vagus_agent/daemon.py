@@ -373,6 +373,7 @@ class Agent:
             self._prober.links,
             lambda link, now: self._link_reporter.describe(link, now),
             lambda: self._wireguard.faults,
+            lambda: self._wireguard.is_applying,
             self._prober.routes,
             self._sockets.probe_soon,
         )

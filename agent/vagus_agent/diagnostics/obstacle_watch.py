@@ -34,6 +34,9 @@ _SETTLED_S, _MAX_SETTLE_WAIT_S = 1.0, 10.0
 # A network change triggers a check of all links, but at most once in this number of seconds. The limit is needed
 # because every pod that starts or stops changes the network. The limit does not apply to links with a known obstacle.
 _FULL_CHECK_INTERVAL_S: Final = 15.0
+# New WireGuard peers are saved before they are added, which takes seconds on a busy SD card. Until then they would look
+# missing, so the checks wait for up to this many seconds.
+_MAX_APPLY_WAIT_S: Final = 30.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 
 
@@ -51,6 +54,7 @@ class ObstacleWatch:
         links: Sequence[LinkMonitor],
         describe: Callable[[LinkMonitor, float], messages.Link],
         faults: Callable[[], Mapping[str, Mapping[str, str]]],
+        is_applying: Callable[[], bool],
         routes: RouteChecks,
         probe: Callable[[str, str], None],
     ) -> None:
@@ -63,6 +67,8 @@ class ObstacleWatch:
         self._links = links
         self._describe = describe
         self._faults = faults
+        self._is_applying = is_applying
+        self._configured_at = monotonic()
         self._silent: frozenset[str] = frozenset()
         self._schedule = CheckSchedule()
         self._peer_paths = _peer_paths(config)
@@ -71,7 +77,7 @@ class ObstacleWatch:
         self.timer = JobTimer()
 
     def reconfigure(self, config: Config) -> None:
-        self._config = config
+        self._config, self._configured_at = config, monotonic()
         self._peer_paths = _peer_paths(config)
         self._diagnoses = {key: diagnosis for key, diagnosis in self._diagnoses.items() if key in self._peer_paths}
         self.schedule_check()
@@ -127,6 +133,8 @@ class ObstacleWatch:
             await self.timer.wait(periods.OBSTACLES, active=troubled)
 
     def _due_links(self, now: float) -> list[tuple[str, str]]:
+        if self._is_applying() and now - self._configured_at < _MAX_APPLY_WAIT_S:
+            return []
         if self._changed is not None:
             first, last = self._changed
             if now - last < _SETTLED_S and now - first < _MAX_SETTLE_WAIT_S:
@@ -154,6 +162,10 @@ class ObstacleWatch:
             host_facts = await facts.read(config, kernel, links)
         finally:
             await kernel.close()
+        if config is not self._config:
+            # The facts may be older than the new peers.
+            self._schedule.reset(keys)
+            return
         status = replace(self.status(), silent=frozenset())
         host_facts = replace(host_facts, answering=status.answering, agent=status)
         dead = [self._peer_paths.get((link.peer, link.path)) for link in self._links if link.state is LinkState.DOWN]

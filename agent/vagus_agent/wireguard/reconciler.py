@@ -96,7 +96,13 @@ class TunnelReconciler:
         # The last message logged for each (peer, subject).
         self._logged: dict[tuple[str, str], str] = {}
         self._read_at = self._surveyed_at = -inf
+        # The configuration that the last complete round has worked with.
+        self._applied: Config | None = None
         self.timer = JobTimer()
+
+    @property
+    def is_applying(self) -> bool:
+        return self._applied is not self._config
 
     def reconfigure(self, config: Config, path: PathConfig, in_file: Collection[str]) -> None:
         self._config, self._path, self._in_file = config, path, in_file
@@ -134,10 +140,12 @@ class TunnelReconciler:
         try:
             while True:
                 due = ticks.is_due(self._period.active_s, self._read_at, monotonic())
+                config = self._config
                 # Never read the device while a write is pending. The read could return an endpoint that `Mesh` has
                 # already replaced. `Mesh` would then assume that the peer had returned to the old endpoint.
                 with self._recording_fault("device"):
                     await self._write(await self._read(tasks) if due else [])
+                self._applied = config
                 await self.timer.wait(self._period, active=bool(self.faults or self._busy) or self._device is None)
         finally:
             self._discovery.close()

@@ -51,6 +51,11 @@ class WireGuardService:
         """Return whether an endpoint may have changed recently."""
         return any(timer.is_hurried for timer in self.timers)
 
+    @property
+    def is_applying(self) -> bool:
+        """Return whether the latest configuration has yet to reach an interface."""
+        return any(reconciler.is_applying for reconciler in self._paths.values())
+
     def survey_now(self) -> None:
         for reconciler in self._paths.values():
             reconciler.survey_now()
