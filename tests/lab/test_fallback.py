@@ -80,7 +80,9 @@ def test_node_without_an_agent_keeps_the_backup_until_tailscale_works_and_then_s
     host.processes["agent"].stop()
     # The lab has no systemd, so start the command that vagus-fallback.service would run.
     unit = host.spawn(
-        [*command("vagus-agent"), "fall-back", "--config", str(host.directory / "agent.toml")], name="unit"
+        [*command("vagus-agent"), "fall-back", "--config", str(host.directory / "agent.toml")],
+        name="unit",
+        env={"PYTHONUNBUFFERED": "1"},
     )
     lab.restore("overlay", LOST, "vps")
     until(lambda: lab["vps"].service6 in unit.tail() and lab["vps"].service in unit.tail(), unit.tail)

@@ -52,7 +52,10 @@ def test_backup_counts_as_usable_only_if_it_carries_full_size_packets() -> None:
         until_settled(lab, "backup")
         until(lambda: endpoint(lab, "vps", "pi-pppoe") == lab["pi-pppoe"].underlay6, "PPPoE carries the backup's IPv6")
         for name in lab.hosts:
-            until(lambda name=name: not failing_addresses(lab, name), lambda: describe_state(lab))
+            until(
+                lambda name=name: not failing_addresses(lab, name),
+                lambda name=name: f"{name} reaches {failing_addresses(lab, name)}: {describe_state(lab)}",
+            )
         assert lab.transports()["pi-lte", "pi-pppoe"] == "relayed"
 
         # With WireGuard's headers, a full-size packet is 1340 bytes long here. Make the limit one byte too small: vagus

@@ -90,8 +90,9 @@ def test_answers_that_keep_pausing_cause_copies_only_once(nodes):
     b.copy(enabled=False)
 
     def copies_after_a_pause():
-        stream(sender, receiver, 0.12, answered=False)
-        stream(sender, receiver, 0.4, answered=True)
+        # Reading the counters can take long enough to end the stream, so each round begins a new one.
+        for seconds, answered in ((0.4, True), (0.12, False), (0.4, True)):
+            stream(sender, receiver, seconds, answered=answered)
         return a.counts().sent
 
     copies = until(copies_after_a_pause, every_s=0.001)
