@@ -24,7 +24,7 @@ LOOPBACK: Final = 1
 # Constants from linux/rtnetlink.h, if_link.h and if_addr.h.
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
 _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
-_NAME, _MTU, _LINK_INFO, _KIND, _UP = 3, 4, 18, 1, 1
+_NAME, _MTU, _LINK_INFO, _GSO_MAX_SEGS, _KIND, _UP = 3, 4, 18, 40, 1, 1
 _ADDRESS, _LOCAL, _NO_DAD = 1, 2, 2
 _LINK_HEAD: Final = struct.Struct("=4xiII")
 _ADDRESS_HEAD: Final = struct.Struct("=BBBxI")
@@ -70,6 +70,11 @@ def bring_up(index: int) -> None:
 
 def set_mtu(index: int, mtu: int) -> None:
     _request(_NEW_LINK, ACK, _LINK_HEAD.pack(index, 0, 0), attribute(_MTU, _U32.pack(mtu)))
+
+
+def disable_batches(index: int) -> None:
+    """Make the kernel pass packets to the interface one by one, without segmentation offload."""
+    _request(_NEW_LINK, ACK, _LINK_HEAD.pack(index, 0, 0), attribute(_GSO_MAX_SEGS, _U32.pack(1)))
 
 
 def addresses(index: int) -> list[InterfaceAddress]:
