@@ -1,6 +1,6 @@
 """Follows each entry of "What vagus detects" from the agents' reports to its notification and its recovery.
 
-`tests/ansible/test_health.py` does the same with real faults on a booted host.
+`tests/ansible/test_health.py` and `tests/tailscale/test_health.py` do the same with real faults.
 """
 
 from __future__ import annotations
