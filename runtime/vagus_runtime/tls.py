@@ -26,6 +26,14 @@ _EXPIRED: Final = 10
 _SET_CLOCK: Final = "set the clock (timedatectl set-ntp true)"
 
 
+def memory_file() -> int:
+    """Return the descriptor of a new file that never reaches a disk, and so may hold a private key."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("pem")
+    # A Python that was built against an old C library, such as conda's, lacks the function.
+    return os.open("/dev/shm", os.O_TMPFILE | os.O_RDWR, 0o600)
+
+
 @contextmanager
 def pem(file: str) -> Iterator[str]:
     """Yield the path of a cleaned copy of `file` for OpenSSL, or `file` itself if it is clean. Raises UnusableFile."""
@@ -38,7 +46,7 @@ def pem(file: str) -> Iterator[str]:
     if clean == data:
         yield file
         return
-    descriptor = os.memfd_create("pem", os.MFD_CLOEXEC)
+    descriptor = memory_file()
     try:
         with open(descriptor, "wb", closefd=False) as copy:
             copy.write(clean)

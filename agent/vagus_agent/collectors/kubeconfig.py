@@ -91,7 +91,7 @@ def _build_access(file: Path, entries: dict[str, str]) -> ApiAccess:
 
 def _pem_file(file: Path, entries: dict[str, str], key: str, stack: ExitStack) -> str:
     if data := entries.get(f"{key}-data"):
-        memory = stack.enter_context(os.fdopen(os.memfd_create(key), "wb", buffering=0))
+        memory = stack.enter_context(os.fdopen(tls.memory_file(), "wb", buffering=0))
         try:
             memory.write(base64.b64decode(data, validate=True))
         except ValueError:

@@ -61,3 +61,10 @@ def test_error_about_an_unusable_tls_file_names_the_file_and_the_cause(files: Pa
         with pytest.raises(UnusableFile) as error:
             tls.context(*arguments)
         assert str(error.value).startswith(expected)
+
+
+def test_pem_file_is_cleaned_on_a_python_without_memfd(tmp_path, monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    (tmp_path / "ca").write_text("\ufeff-----BEGIN CERTIFICATE-----\n")
+    with tls.pem(str(tmp_path / "ca")) as clean:
+        assert Path(clean).read_text().startswith("-----BEGIN")
