@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Final, TypeVar
+from urllib.error import HTTPError
 
 T = TypeVar("T")
 Description = str | Callable[[], object]
@@ -43,9 +43,12 @@ def until(
     """Poll `ready` until it returns a true value, and return that. Exceptions in `ignoring` count as "not yet"."""
     pauses = _pauses(description, timeout_s, every_s)
     while True:
-        with suppress(*ignoring):
+        try:
             if result := ready():
                 return result
+        except ignoring as error:
+            if isinstance(error, HTTPError):
+                error.close()
         time.sleep(next(pauses))
 
 

@@ -787,7 +787,12 @@ def test_changes_made_while_the_full_state_is_being_compressed_are_delivered_aft
 
 
 def test_delivered_messages_are_freed_while_client_stays_connected() -> None:
+    def messages():
+        gc.collect()
+        return {id(obj): obj for obj in gc.get_objects() if isinstance(obj, stream.StreamMessage)}
+
     async def run(loop: asyncio.AbstractEventLoop) -> None:
+        of_other_tests = messages()
         feed, client = ChangeFeed(), StreamSubscriber()
         feed.subscribe(client)
         await feed.initial_snapshot(client, lambda: StaticSnapshot(samples.healthy()))
@@ -795,9 +800,7 @@ def test_delivered_messages_are_freed_while_client_stays_connected() -> None:
             feed.schedule_poll(lambda number=number: StaticSnapshot(numbered_fleet(number)))  # type: ignore[misc]
             await asyncio.sleep(0.5)
             client.drain()
-        gc.collect()
-        alive = [obj for obj in gc.get_objects() if isinstance(obj, stream.StreamMessage)]
-        assert len(alive) <= 2
+        assert len(messages().keys() - of_other_tests.keys()) <= 2
 
     run_with_fake_clock(run)
 

@@ -43,7 +43,11 @@ def canned_server(response: bytes, *, hold: bool = False) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:
-            with server.accept()[0] as client:
+            try:
+                client, _ = server.accept()
+            except OSError:
+                return  # The test has ended without connecting.
+            with client:
                 client.recv(65536)
                 client.sendall(response)
                 if hold:
@@ -52,6 +56,7 @@ def canned_server(response: bytes, *, hold: bool = False) -> Iterator[str]:
         thread = threading.Thread(target=serve, daemon=True)
         thread.start()
         yield f"http://127.0.0.1:{server.getsockname()[1]}"
+        server.shutdown(socket.SHUT_RDWR)
         thread.join(20)
 
 
@@ -194,7 +199,8 @@ def test_invalid_values_print_an_error_and_change_nothing(
 @pytest.mark.parametrize("program", ["vagus-agent", "vagus-controller"])
 def test_agent_and_controller_commands_cope_with_unwritable_output(program: str) -> None:
     def shell(line: str) -> tuple[int, str]:
-        command = str(Path(PROGRAM).with_name(program))
+        # Without a buffer, newer versions of argparse would see the failed write themselves, and ignore it.
+        command = f"PYTHONUNBUFFERED= {Path(PROGRAM).with_name(program)}"
         result = subprocess.run(
             ["bash", "-c", f"{command} {line}"], capture_output=True, text=True, timeout=60, check=False
         )
