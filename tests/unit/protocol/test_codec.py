@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import msgspec
@@ -124,8 +125,13 @@ def test_non_finite_or_malformed_numbers_are_rejected(value: bytes) -> None:
         pytest.param(b'{"a":' * 10_000 + b"1" + b"}" * 10_000, id="objects"),
     ],
 )
-def test_deep_nesting_is_rejected_even_in_unknown_fields(value: bytes) -> None:
-    rejection_reason(report()[:-1] + b',"new":' + value + b"}")
+def test_deep_nesting_is_harmless_even_in_unknown_fields(value: bytes) -> None:
+    payload = report()[:-1] + b',"new":' + value + b"}"
+    # Python 3.14 has enough stack to skip any valid field that fits into a message.
+    if sys.version_info >= (3, 14) and not value.endswith(b"["):
+        assert decode(payload, Report) == decode(report(), Report)
+    else:
+        rejection_reason(payload)
 
 
 @pytest.mark.parametrize(

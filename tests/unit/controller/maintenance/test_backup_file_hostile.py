@@ -24,7 +24,8 @@ from vagus_runtime import versioned_file
 from vagus_runtime.json_file import JsonFile
 from vagus_runtime.settings import ConfigError
 
-DEEP = b'{"unknown":' + b"[" * 100_000
+# Python 3.14 recurses until the stack is nearly full.
+DEEP = b'{"unknown":' + b"[" * 500_000
 NAME = Path("backup.tar.gz")
 
 
