@@ -113,7 +113,8 @@ def test_probe_reads_plausible_metrics_from_the_real_host() -> None:
     assert second.cores == os.cpu_count()
     assert second.uptime_s > 0
     shares = (second.cpu_user, second.cpu_system, second.cpu_iowait, second.cpu_steal, second.cpu_idle)
-    assert sum(share or 0.0 for share in shares) == pytest.approx(1.0)
+    # Each share is rounded to four digits.
+    assert sum(share or 0.0 for share in shares) == pytest.approx(1.0, abs=len(shares) * 0.00005)
     assert second.memory_bytes == psutil.virtual_memory().total
     assert second.disks[0].mount == "/"
     assert second.processes[0].rss_bytes > 1 << 20

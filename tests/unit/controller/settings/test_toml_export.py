@@ -9,12 +9,13 @@ from hypothesis import strategies as st
 
 import vagus_controller
 from vagus_controller.config import Channel, Threshold, Window
+from vagus_controller.models.names import name_key
 from vagus_controller.settings.additions import Additions, merge
 from vagus_controller.settings.loader import load
 from vagus_controller.settings.toml_export import as_toml
 
 SHIPPED = (Path(vagus_controller.__file__).parent / "examples/controller.toml").read_text()
-TEXTS = st.text(st.characters(exclude_categories=("Cs",)), min_size=1, max_size=20).filter(str.strip)
+TEXTS = st.text(st.characters(exclude_categories=("Cs",)), min_size=1, max_size=20).filter(name_key)
 WINDOWS = st.builds(
     Window,
     at=st.sampled_from(["sun 02:00-04:00", "2026-12-24 22:00-02:00"]),
