@@ -1,4 +1,4 @@
-"""Follows real faults of a node's network and clock to their notifications and recoveries, in about 50 minutes.
+"""Follows real faults of a node's network and clock to their notifications and recoveries, in about an hour.
 
 The waiting times are the defaults. The two slow faults therefore begin together, on different nodes.
 """
@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from contract.controller.clock.test_wrong_clock import faketime_environment
+from faketime import faketime_environment
 from vagus_lab.harness.services import command
 from vagus_lab.polling import until
 from vagus_lab.soak.fleet import TAILSCALE_SERVERS, SoakLab
@@ -54,6 +54,7 @@ def lab():
         lab.start()
         add_input_rule(lab["vps"], f"ip saddr {TAILSCALE_SERVERS} ip protocol tcp drop")
         pi = lab["pi-a"]
+        # This agent connects only after ten minutes, when the lab's new certificate has become valid on its clock.
         (lab.dir / "clock").write_text("-10m\n")
         pi.processes["agent"].stop()
         agent = [*command("vagus-agent"), "run", "--config", str(pi.directory / "agent.toml")]
@@ -78,6 +79,6 @@ def test_lost_coordination_server(lab):
 
 
 def test_wrong_clock(lab):
-    assert "pi-a" in lab.wait_for("10 min behind", minutes=50)
+    assert "pi-a" in lab.wait_for("10 min behind", minutes=60)
     (lab.dir / "clock").write_text("+0\n")
     lab.wait_for(": pi-a has recovered", minutes=10)

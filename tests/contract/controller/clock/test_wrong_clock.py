@@ -10,27 +10,11 @@ import httpx
 import pytest
 
 from contract.controller_process import TOKEN, ControllerProcess
+from faketime import faketime_environment
 from vagus_controller.api.auth import SESSION_COOKIE
 from vagus_lab import polling
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
-
-
-def faketime_environment(clock: Path) -> dict[str, str]:
-    """Return environment variables that offset the wall clock by the amount in the file `clock`.
-
-    Monotonic clocks stay correct, as on a Raspberry Pi that booted with the wrong time.
-    """
-    [library] = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
-    return {
-        "LD_PRELOAD": str(library),
-        "FAKETIME_TIMESTAMP_FILE": str(clock),
-        "FAKETIME_NO_CACHE": "1",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        # Disable this libfaketime workaround, because it makes threads spin while they wait for the GIL.
-        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
-    }
-
 
 until = partial(polling.until, every_s=0.2, ignoring=(httpx.TransportError,))
 
