@@ -123,4 +123,5 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
     "a move off a blocked path that an operator had chosen was counted as a permitted move": draw(
         5784, only=(1, 7, 14, 15)
     ),
+    "an incident whose outage had continued in another one was announced as new again": draw(646),
 }

@@ -442,7 +442,8 @@ class NotificationPolicy:
         key = (channel.name, view.id)
         sent = self._sent.setdefault(key, _unsent(view, now))
         previous, faults = sent.faults or {}, _reported_faults(view)
-        new = [] if sent.over else [view.faults[item] for item in faults if previous.get(item) != faults[item]]
+        is_first = sent.over and kind != "update"
+        new = [] if is_first else [view.faults[item] for item in faults if previous.get(item) != faults[item]]
         recovered = [item for item in previous if not self._is_still_active(channel.name, item, closing=kind == "over")]
         loss = view.quorum_lost and not self._was_notified_of(channel.name, QUORUM, now)
         self._loss_seen_at |= {loss_key(channel.name, item): now for item in losses_of(view)}
@@ -521,6 +522,9 @@ class NotificationPolicy:
         if view.state != "open":
             return "over" if sent is not None and sent.awaits_end else None
         wanted = view.severity in channel.severities and self._is_routed_to(channel, view)
+        if sent is None and (channel.name, view.id) in self._handed_over:
+            # The channel knows this incident, although its record has gone to another one.
+            return "update" if wanted else None
         if sent is None or (sent.missed and not sent.title):
             return "began" if wanted else None
         if sent.over:
