@@ -280,6 +280,8 @@ class LivenessDetector:
             was_down = previous is not None and previous.state == LivenessState.DOWN
             if is_gone_after_shutdown(fleet, state, now) or (was_down and not check_peers(fleet, name, now)[0]):
                 status = LivenessState.DOWN
+                if contact.state in _NO_CONTACT:
+                    status, detail = _classify_overdue(fleet, state, previous, contact, now)
         else:
             status, detail = _classify_overdue(fleet, state, previous, contact, now)
         reason, evidence = text.describe(status, detail)

@@ -6,7 +6,7 @@ Also tests when the controller must suspect its own connection instead of the no
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 import wording
@@ -321,6 +321,7 @@ def test_nodes_are_unknown_after_reconnect_until_they_report() -> None:
         max_size=40,
     )
 )
+@example([("report", "a", 11.0), ("down", "a", 0.3), ("bye", "b", 0.0), ("lost", "a", 0.3)])
 def test_no_node_is_declared_down_while_the_controller_has_no_contact_with_the_fleet(
     steps: list[tuple[str, str, float]],
 ) -> None:
