@@ -11,7 +11,7 @@ from typing import Final
 
 # A real failover and failback over WireGuard. This fleet needs nothing to be built first.
 FAILOVER: Final = "tests/lab/test_failover.py::test_total_overlay_outage_moves_every_pair_and_keeps_connections"
-# This file starts first, because it takes about as long as all other contract tests on the remaining workers.
+# The slowest file of contract tests. It runs first, so that the parallel workers finish at about the same time.
 LONGEST_FILE: Final = "tests/contract/packaging/test_release.py"
 # The files in tests/unit that consist mostly of long simulations.
 SLOW_UNITS: Final = (

@@ -1,6 +1,7 @@
 """Follows real faults of a node's network and clock to their notifications and recoveries, in about an hour.
 
-The waiting times are the defaults. The two slow faults therefore begin together, on different nodes.
+By default, vagus reports a lost coordination server after 30 minutes and a wrong clock after 40. To save time, the
+fixture starts both faults at once, on different nodes.
 """
 
 from __future__ import annotations

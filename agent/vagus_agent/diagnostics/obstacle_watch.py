@@ -34,8 +34,8 @@ _SETTLED_S, _MAX_SETTLE_WAIT_S = 1.0, 10.0
 # A network change triggers a check of all links, but at most once in this number of seconds. The limit is needed
 # because every pod that starts or stops changes the network. The limit does not apply to links with a known obstacle.
 _FULL_CHECK_INTERVAL_S: Final = 15.0
-# New WireGuard peers are saved before they are added, which takes seconds on a busy SD card. Until then they would look
-# missing, so the checks wait for up to this many seconds.
+# After a configuration change, the checks wait up to this many seconds for the agent to add new peers to WireGuard.
+# That can take seconds on a busy machine, and an earlier check would report those peers as missing.
 _MAX_APPLY_WAIT_S: Final = 30.0
 _DEAD: Final = (LinkState.UNKNOWN, LinkState.DOWN)
 
@@ -163,7 +163,7 @@ class ObstacleWatch:
         finally:
             await kernel.close()
         if config is not self._config:
-            # The facts may be older than the new peers.
+            # The configuration changed while the host was being read. Discard the result, and check again.
             self._schedule.reset(keys)
             return
         status = replace(self.status(), silent=frozenset())

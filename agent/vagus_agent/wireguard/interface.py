@@ -173,6 +173,6 @@ def _create(interface: str) -> None:
         if monotonic() > deadline:
             raise OSError(errno.EIO, f"wireguard-go is not responding: run {program} -f {interface} to see why")
         sleep(0.05)
-    # Debian 13's wireguard-go sends a batch of packets in one call, which fails if they need to be fragmented. TCP
-    # would then stall on a narrow line, while single probes pass.
+    # Debian 13's wireguard-go sends packets in batches, which the kernel refuses to fragment. On a line with a small
+    # MTU, TCP would then stall although the agent's probes get through.
     interfaces.disable_batches(socket.if_nametoindex(interface))

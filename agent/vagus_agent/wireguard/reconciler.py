@@ -96,7 +96,7 @@ class TunnelReconciler:
         # The last message logged for each (peer, subject).
         self._logged: dict[tuple[str, str], str] = {}
         self._read_at = self._surveyed_at = -inf
-        # The configuration that the last complete round has worked with.
+        # The last configuration that `run` has finished applying to the interface, successfully or not.
         self._applied: Config | None = None
         self.timer = JobTimer()
 

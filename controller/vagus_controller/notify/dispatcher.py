@@ -37,8 +37,8 @@ _MAX_RETRY_S: Final = 300.0
 _MAX_WAITING: Final = 100
 # A notification that is delayed by this many seconds or more mentions the delay.
 _LATE_S: Final = 60.0
-# A service may reject one notification forever. Once a notification has failed for this many seconds, later ones may
-# overtake it.
+# Notifications are sent in order, until one has been failing for this many seconds. Newer ones are then sent first, so
+# that a message that is always rejected (as spam, for example) cannot block the queue.
 _IN_ORDER_S: Final = 30.0
 _STOP_WAIT_S: Final = 2.0
 
@@ -139,7 +139,7 @@ class _ChannelWorker:
         self._wake = threading.Condition(self._lock)
         # The newest undelivered notification of each incident, by incident ID.
         self._waiting: dict[int, Notification] = {}
-        # When each of these notifications first and last failed.
+        # The monotonic times of the first and the latest failed delivery of each queued notification, by incident ID.
         self._failed_between: dict[int, tuple[float, float]] = {}
         self._tests: list[Future[NotificationTest]] = []
         self._stopping = False
@@ -248,7 +248,10 @@ class _ChannelWorker:
             self.failure = failure
 
     def _next_notification(self) -> Notification:
-        """Return the oldest notification. Those that keep failing come last, and take turns."""
+        """Return the oldest notification, skipping those that have been failing for `_IN_ORDER_S`.
+
+        If only such notifications are left, return the one whose last attempt was longest ago.
+        """
         now = monotonic()
         stuck = {each: last for each, (first, last) in self._failed_between.items() if now - first >= _IN_ORDER_S}
         return self._waiting[min(self._waiting, key=lambda incident: stuck.get(incident, -inf))]

@@ -73,7 +73,8 @@ class EtcdSummary(NamedTuple):
     voters: int
     working: tuple[str, ...]
     missing: tuple[str, ...]
-    # The number of members that serve reads. A member without a leader answers, but serves none.
+    # The number of members on which a test read succeeds. It can be less than `len(working)`, because a member without
+    # a leader still answers status requests.
     readers: int
     leader: Literal["", "kept", "elected"] = ""
     unreported: tuple[str, ...] = ()

@@ -75,7 +75,8 @@ def listing(*installers):
     "install", [install_copies, install_access, install_pods, install_containers, install_admission, install_relay]
 )
 def test_saved_rules_load_before_the_tunnels_exist(install, tmp_path):
-    # Older kernels need the interface of the relay's hook. tests/kernel tests the unit that creates it.
+    # Older kernels reject a hook on a missing interface, so attach the relay's hook to lo here. On a real host,
+    # vagus-nftables.service creates the interface (see tests/kernel/test_saved_firewall.py).
     saved = listing(install).replace(f'hook ingress device "{TUNNEL}"', 'hook ingress device "lo"')
     assert "vagus" in saved
     (tmp_path / "saved").write_text(saved)

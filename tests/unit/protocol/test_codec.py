@@ -127,7 +127,8 @@ def test_non_finite_or_malformed_numbers_are_rejected(value: bytes) -> None:
 )
 def test_deep_nesting_is_harmless_even_in_unknown_fields(value: bytes) -> None:
     payload = report()[:-1] + b',"new":' + value + b"}"
-    # Python 3.14 has enough stack to skip any valid field that fits into a message.
+    # On Python 3.14, this depth causes no RecursionError. If the JSON is valid, the decoder therefore ignores the
+    # unknown field and accepts the report.
     if sys.version_info >= (3, 14) and not value.endswith(b"["):
         assert decode(payload, Report) == decode(report(), Report)
     else:

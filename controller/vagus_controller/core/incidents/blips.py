@@ -43,7 +43,8 @@ def full_wait_s(wait_s: float) -> float:
 def has_lasted(fault: IncidentFault, wait_s: float, now: float) -> bool:
     if not (wait_s and fault.can_be_blip):
         return True
-    # The links of an agent that has just returned still look dead.
+    # After a stopped agent starts again, its links count as down until probes succeed. Wait for those probes before
+    # sending a warning.
     is_reconnecting = fault.severity is not Severity.CRITICAL and now - fault.implied_at < min(wait_s, _RECONNECT_S)
     return fault.measured and not is_reconnecting and now - fault.rated_at >= full_wait_s(wait_s)
 

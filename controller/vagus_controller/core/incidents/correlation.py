@@ -610,7 +610,8 @@ class Correlation:
         keys += [key for key in fresh if node not in parse_link(key[1])[0]]  # the links that this node relayed
         sources: dict[int, Incident] = {}
         # A fault that began before the agent shut down was not caused by the shutdown, so it keeps its own incident.
-        # The time of the shutdown is unknown if the agent stopped before this controller started.
+        # If the node has not reported since this controller started, the time of the shutdown is unknown. Faults that
+        # were detected shortly before the stopped agent was noticed then count as its consequences too.
         is_stopped, state = trouble.state == "offline", self._fleet.nodes.get(node)
         has_reported = state is not None and state.report_at is not None
         earliest = trouble.started_at - (0.0 if is_stopped and has_reported else _BEFORE_LAST_REPORT_S)

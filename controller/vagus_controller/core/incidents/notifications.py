@@ -408,6 +408,7 @@ class NotificationPolicy:
             # Either the incident may yet be reported as usual, or the channel knows of something worse.
             return None
         if sent is not None and not sent.over and now - sent.at < _RECOVERY_DELAY_S:
+            # The channel has just been notified of this incident, so a second warning can wait.
             return None
         reported = sent.faults or {} if sent is not None else {}
         repeated = {key: n for key, n in blips.repeated(view, channel.wait_s).items() if key not in reported}
@@ -523,7 +524,8 @@ class NotificationPolicy:
             return "over" if sent is not None and sent.awaits_end else None
         wanted = view.severity in channel.severities and self._is_routed_to(channel, view)
         if sent is None and (channel.name, view.id) in self._handed_over:
-            # The channel knows this incident, although its record has gone to another one.
+            # The channel was already notified of this incident, so do not announce it as new. `sent` is None only
+            # because `_hand_over` has moved that record to another incident.
             return "update" if wanted else None
         if sent is None or (sent.missed and not sent.title):
             return "began" if wanted else None

@@ -139,7 +139,8 @@ class Trouble:
         self.rated = FleetProblem.of(verdict)
         self.measured = False
         self.rated_at = now
-        # When the problem last followed from another one, such as a stopped agent that answers no probes.
+        # The last time at which this problem was only a side effect of another one. For example, a link looks dead
+        # while the agent at one end is stopped.
         self.implied_at = -math.inf
         # The start and the latest sighting of the last outage.
         self._outage = (-math.inf, -math.inf)

@@ -199,7 +199,8 @@ def test_invalid_values_print_an_error_and_change_nothing(
 @pytest.mark.parametrize("program", ["vagus-agent", "vagus-controller"])
 def test_agent_and_controller_commands_cope_with_unwritable_output(program: str) -> None:
     def shell(line: str) -> tuple[int, str]:
-        # Without a buffer, newer versions of argparse would see the failed write themselves, and ignore it.
+        # Keep stdout buffered, as it is by default. With PYTHONUNBUFFERED, the write fails inside argparse, and newer
+        # versions of Python ignore that error.
         command = f"PYTHONUNBUFFERED= {Path(PROGRAM).with_name(program)}"
         result = subprocess.run(
             ["bash", "-c", f"{command} {line}"], capture_output=True, text=True, timeout=60, check=False

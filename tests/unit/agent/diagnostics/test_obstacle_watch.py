@@ -1,4 +1,4 @@
-"""Tests when the running agent looks for obstacles."""
+"""Tests that the agent postpones diagnosing its links while it is still adding peers to WireGuard."""
 
 from __future__ import annotations
 

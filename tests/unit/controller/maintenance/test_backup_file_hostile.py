@@ -24,7 +24,7 @@ from vagus_runtime import versioned_file
 from vagus_runtime.json_file import JsonFile
 from vagus_runtime.settings import ConfigError
 
-# Python 3.14 recurses until the stack is nearly full.
+# Deep enough to cause a RecursionError even on Python 3.14, which allows more recursion than earlier versions.
 DEEP = b'{"unknown":' + b"[" * 500_000
 NAME = Path("backup.tar.gz")
 

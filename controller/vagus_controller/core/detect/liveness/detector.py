@@ -281,6 +281,7 @@ class LivenessDetector:
             if is_gone_after_shutdown(fleet, state, now) or (was_down and not check_peers(fleet, name, now)[0]):
                 status = LivenessState.DOWN
                 if contact.state in _NO_CONTACT:
+                    # The controller has lost contact with the fleet, so the peers' reports may be out of date.
                     status, detail = _classify_overdue(fleet, state, previous, contact, now)
         else:
             status, detail = _classify_overdue(fleet, state, previous, contact, now)
