@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network, IPv6Network, ip_address
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -61,11 +61,25 @@ class PublicStatusConfig(Section, frozen=True, kw_only=True):
     incidents: bool = False
 
 
+PRIVATE_NETWORKS = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
+
+
+def is_private_address(host: str) -> bool:
+    try:
+        return any(ip_address(host) in network for network in PRIVATE_NETWORKS)
+    except ValueError:
+        return False
+
+
 class SshTunnel(NamedTuple):
-    """A way to the web page that needs no Tailscale: run `command` on another computer, and open `url` there."""
+    """A way to the web page that needs no Tailscale: run `command` on another computer, and open `url` there.
+
+    `lan_url` works without the tunnel on the controller's LAN. It is "" if the page is not served there.
+    """
 
     command: str
     url: str
+    lan_url: str = ""
 
 
 class HttpConfig(Section, frozen=True, kw_only=True):
@@ -73,6 +87,8 @@ class HttpConfig(Section, frozen=True, kw_only=True):
     port: int = 8118
     # External URL of the web page, used in links, such as "https://vagus.example.org". See also `tailnet_address`.
     url: str = ""
+    # A private IPv4 address of this machine. The page is served there too, to clients with private addresses.
+    lan_address: str = ""
     # Addresses of the reverse proxies whose X-Forwarded-For and X-Forwarded-Proto headers are trusted.
     proxies: tuple[str, ...] = ()
     # File with the operator's bearer token. If it is missing, it is created with a random token and mode 0600.
@@ -109,7 +125,11 @@ class HttpConfig(Section, frozen=True, kw_only=True):
         if needs_tailscale or not host:
             host = "CONTROLLER_LAN_OR_PUBLIC_IP"
         forward = f"{self.port}:{self.local_url.removeprefix('http://')}"
-        return SshTunnel(f"ssh -L {forward} {host}", f"http://127.0.0.1:{self.port}")
+        return SshTunnel(f"ssh -L {forward} {host}", f"http://127.0.0.1:{self.port}", self.lan_url)
+
+    @property
+    def lan_url(self) -> str:
+        return f"http://{self.lan_address}:{self.port}" if self.lan_address else ""
 
     @property
     def is_local_only(self) -> bool:

@@ -112,6 +112,14 @@ def open_to_tailnet(firewall: Firewall, port: int, service: str) -> ExternalStep
     return _firewalld_step(purpose, risk, "rich-rule", rule)
 
 
+def open_to_lan(firewall: Firewall, address: str, port: int, service: str) -> ExternalStep:
+    purpose, risk = f"let devices on your LAN reach {service}", f"This opens {port}/tcp on {address} only."
+    if firewall == "ufw":
+        return _ufw_step(purpose, risk, "to", address, "port", str(port), "proto", "tcp")
+    rule = f"rule family=ipv4 destination address={address} port port={port} protocol=tcp accept"
+    return _firewalld_step(purpose, risk, "rich-rule", rule)
+
+
 def _ufw_step(purpose: str, risk: str, *rule: str) -> ExternalStep:
     return ExternalStep(purpose, [("ufw", "allow", *rule)], [("ufw", "delete", "allow", *rule)], risk)
 

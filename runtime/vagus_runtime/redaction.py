@@ -24,7 +24,7 @@ HARMLESS_TEXT: Final = frozenset(
         *("fleet", "name", "node", "nodes", "peer", "site", "sites", "target", "path", "paths", "interface"),
         *("host", "address", "endpoint", "tcp", "brokers", "former_brokers", "proxies", "username", "prefix"),
         *("state_dir", "accounts_dir", "flannel_dir", "socket", "release", "mounts", "processes"),
-        *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers"),
+        *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers", "lan_address"),
     }
 )
 # In URLs with these schemes, the part after the slashes is a host name, which is safe to print. Other schemes, such as

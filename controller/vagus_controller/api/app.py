@@ -29,7 +29,7 @@ from vagus_controller.api.openapi import OpenApiRenderer
 from vagus_controller.api.page import page_routes
 from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, with_error_responses
 from vagus_controller.api.routes import ProblemSource, api_routes, monitoring_routes
-from vagus_controller.api.serving import listen, listen_on_tailnet, serve_until_cancelled
+from vagus_controller.api.serving import listen, listen_on_lan, listen_on_tailnet, serve_until_cancelled
 from vagus_controller.api.settings_routes import settings_routes
 from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
@@ -172,6 +172,7 @@ async def serve(app: Litestar, http: HttpConfig) -> None:
         with_head_support(app),
         listen("the API", "http", http.host, http.port),
         *(listen_on_tailnet(http.tailnet_address, http.port) if http.tailnet_address else ()),
+        *(listen_on_lan(http.lan_address, http.port) if http.lan_address else ()),
         max_connections=_MAX_CONNECTIONS,
         before_shutdown=app.state.changes.close,
         lifespan="on",

@@ -132,6 +132,7 @@ def _page_route(name: str, page: WebPage, tunnel: SshTunnel) -> HTTPRouteHandler
         metrics=_metrics_json(),
         tunnel_command=html.escape(tunnel.command),
         tunnel_url=html.escape(tunnel.url),
+        lan_url=html.escape(tunnel.lan_url),
     )
 
     @get(list(page.paths), include_in_schema=False, sync_to_thread=False, name=f"page {name}")

@@ -8,11 +8,13 @@ import errno
 import logging
 import socket
 from collections.abc import Callable, Iterator, Sequence
+from ipaddress import IPv4Network, IPv6Network
 from typing import Any, Final
 
 import uvicorn
 
 from vagus_controller.api.connections import ConnectionAcceptor, Listener, track_requests
+from vagus_controller.config import PRIVATE_NETWORKS
 from vagus_protocol.tailscale import TAILSCALE_RANGES
 
 log = logging.getLogger("vagus.api")
@@ -63,9 +65,19 @@ def listen(purpose: str, section: str, host: str, port: int) -> Listener:
 
 
 def listen_on_tailnet(address: str, port: int) -> list[Listener]:
-    """Listen on this machine's Tailscale address, for clients in the tailnet. Log a warning if that is not possible.
+    return _listen_for(TAILSCALE_RANGES, address, port, "the tailnet", "http.url")
 
-    The address need not exist yet, so the controller also starts while Tailscale is down. Clients are checked because
+
+def listen_on_lan(address: str, port: int) -> list[Listener]:
+    return _listen_for(PRIVATE_NETWORKS, address, port, "the LAN", "http.lan_address")
+
+
+def _listen_for(
+    clients: Sequence[IPv4Network | IPv6Network], address: str, port: int, network_name: str, setting: str
+) -> list[Listener]:
+    """Listen on a further address, only for `clients`. Log a warning if that is not possible.
+
+    The address need not exist yet, so the controller also starts while its network is down. Clients are checked because
     Linux accepts packets for the address on every interface, for example from a neighbour in the data centre.
     """
     server = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
@@ -76,10 +88,10 @@ def listen_on_tailnet(address: str, port: int) -> list[Listener]:
         server.listen(_BACKLOG)
     except OSError as error:
         server.close()
-        problem = f"cannot serve the page on the tailnet at {address}:{port}: {error.strerror}; check http.url"
+        problem = f"cannot serve the page on {network_name} at {address}:{port}: {error.strerror}; check {setting}"
         log.warning("%s", problem)
         return []
-    return [Listener(server, TAILSCALE_RANGES)]
+    return [Listener(server, clients)]
 
 
 async def serve_until_cancelled(

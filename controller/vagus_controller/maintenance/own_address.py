@@ -8,15 +8,15 @@ from contextlib import suppress
 from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Final
 
+from vagus_controller.config import PRIVATE_NETWORKS, is_private_address
 from vagus_install import consent, names, survey
 from vagus_install.machine import InstallError
 from vagus_install.system import LocalSystem
 from vagus_protocol.tailscale import TAILSCALE_RANGES
 
 _HOME_NETWORK: Final = ip_network("192.168.0.0/16")
-_PRIVATE: Final = (ip_network("10.0.0.0/8"), ip_network("172.16.0.0/12"), _HOME_NETWORK)
 # The last network is the shared range of Tailscale and carrier-grade NAT.
-_NOT_PUBLIC: Final = (*_PRIVATE, *map(ip_network, ("127.0.0.0/8", "169.254.0.0/16", "100.64.0.0/10")))
+_NOT_PUBLIC: Final = (*PRIVATE_NETWORKS, *map(ip_network, ("127.0.0.0/8", "169.254.0.0/16", "100.64.0.0/10")))
 
 
 def choose(system: LocalSystem, ask: consent.Ask) -> str:
@@ -51,8 +51,10 @@ def needs_tailscale(host: str) -> bool:
     return host.rstrip(".").endswith(".ts.net")
 
 
-def is_private(host: str) -> bool:
-    return names.is_address(host) and any(ip_address(host) in network for network in _PRIVATE)
+def home_address(system: LocalSystem) -> str:
+    """Return this machine's address on a private LAN, or "" if it seems to be a server on the internet."""
+    lan = _lan_address(system)
+    return "" if not lan or _first_public(_own_addresses(system)) or _is_cloud_machine(system, lan) else lan
 
 
 def is_behind_nat(system: LocalSystem, host: str) -> bool:
@@ -74,7 +76,9 @@ def _lan_address(system: LocalSystem) -> str:
     """Return the private address of the default route's interface, or "". Docker's bridges have such addresses too."""
     routes, addresses = system.json("ip", "-4", "-json", "route") or (), survey.addresses(system)
     devices = [route.get("dev", "") for route in routes if route.get("dst") == "default"]
-    return next((address for device in devices for address in addresses.get(device, ()) if is_private(address)), "")
+    return next(
+        (address for device in devices for address in addresses.get(device, ()) if is_private_address(address)), ""
+    )
 
 
 def _own_addresses(system: LocalSystem) -> list[str]:

@@ -1,4 +1,4 @@
-"""Makes the web page reachable from the tailnet, and explains how to open it and sign in."""
+"""Makes the web page reachable from the tailnet and the LAN, and explains how to open it and sign in."""
 
 from __future__ import annotations
 
@@ -48,6 +48,32 @@ def update_url(run: InstallRun, config: Config, settings: Path, confirm: consent
     return load(settings)
 
 
+def update_lan_address(run: InstallRun, config: Config, settings: Path, confirm: consent.Confirm) -> Config:
+    """Offer to serve the page on a private LAN, and return the resulting settings.
+
+    An address that this machine no longer has is replaced or removed. The user is asked again in that case, because the
+    machine may be in another LAN now.
+    """
+    http = config.http
+    if not http.is_local_only or any(http.lan_address in own for own in survey.addresses(run.system).values()):
+        return config
+    address = own_address.home_address(run.system)
+    if address and not confirm(
+        f"While Tailscale is down, a phone could open http://{address}:{http.port}.\n"
+        "Every device on this LAN could then reach the sign-in page, and your password\n"
+        "would cross the LAN unencrypted.\n"
+        "Serve the page on your LAN too?"
+    ):
+        address = ""
+    if address == http.lan_address:
+        return config
+    run.record_change(InstallChange("update", f"{settings}: http.lan_address = {address or 'none'}"))
+    machine.write_settings(
+        settings, toml_text.set_values(settings.read_text(), "http", {"lan_address": address or None})
+    )
+    return load(settings)
+
+
 def instructions(system: LocalSystem, config: Config) -> str:
     """Return the text with which setup ends: the page's link, how to sign in, and the SSH tunnel."""
     http = config.http
@@ -61,7 +87,7 @@ def instructions(system: LocalSystem, config: Config) -> str:
             f"Open the web page {where}:\n  {http.url}",
             _sign_in_text(http),
         ]
-        if not own_address.needs_tailscale(host):
+        if not (own_address.needs_tailscale(host) or http.lan_url):
             blocks.append(f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}")
     else:
         blocks = [
@@ -70,6 +96,8 @@ def instructions(system: LocalSystem, config: Config) -> str:
         ]
         if http.is_local_only and tailscale_address(system):
             blocks.append("To open it from your phone, run this and answer yes:\n  sudo vagus-controller setup")
+    if http.lan_url:
+        blocks.append(f"On this LAN, the page also opens while Tailscale is down:\n  {http.lan_url}")
     if config.join is not None:
         blocks.append('To add a node, choose "Add node" on the page, or run:\n  sudo vagusctl nodes add NAME')
     return "\n\n".join(blocks)

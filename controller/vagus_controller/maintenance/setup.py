@@ -42,17 +42,20 @@ def set_up(
     echo: Printer,
     confirm: consent.Confirm,
     confirm_tailnet: consent.Confirm = lambda _: False,
+    confirm_lan: consent.Confirm = lambda _: False,
 ) -> None:
     """Install and start the controller and the broker. Reuse whatever an earlier run has created.
 
     `brokers` lists the addresses at which nodes reach the broker, and may be empty if nodes use `join.address`.
     `release` is the directory with the software for new nodes. `confirm` approves changes to the firewall, and
-    `confirm_tailnet` approves serving the web page on the tailnet. Raises `InstallError`, `ConfigError` and `OSError`.
+    `confirm_tailnet` and `confirm_lan` approve serving the web page there. Raises `InstallError`, `ConfigError` and
+    `OSError`.
     """
     system = LocalSystem()
     check_machine(system, settings)
     run, shipped = InstallRun(system, echo=echo, brief=True), system.shipped()
     config = page_access.update_url(run, load(settings), settings, confirm_tailnet)
+    config = page_access.update_lan_address(run, config, settings, confirm_lan)
     join = config.join
     if join is not None and (release / "SHA256SUMS").exists():
         _offer_release(release, Path(join.release))
@@ -87,6 +90,8 @@ def _open_firewall(run: InstallRun, config: Config, broker_port: int, confirm: c
         steps = [outside.open_port(firewall, f"{number}/tcp", service) for service, number in ports.items()]
     if config.http.tailnet_address:
         steps.append(outside.open_to_tailnet(firewall, config.http.port, "the web page"))
+    if config.http.lan_address:
+        steps.append(outside.open_to_lan(firewall, config.http.lan_address, config.http.port, "the web page"))
     # A fleet that only monitors changes no firewall rule, even with --yes.
     return consent.run_steps(run, steps, (lambda _: False) if join is not None and join.monitor_only else confirm)
 

@@ -68,7 +68,15 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
         return (answers.yes and answers.auto) or ask(question, is_default)
 
     brokers = brokers or _certificate_hosts(plan)
-    setup.set_up(brokers, release, settings, echo, consent.make_confirm(yes=answers.yes), confirm_tailnet)
+    setup.set_up(
+        brokers,
+        release,
+        settings,
+        echo,
+        consent.make_confirm(yes=answers.yes),
+        confirm_tailnet,
+        lambda question: ask(question, False),
+    )
     config = load(settings)
     live.wait_until_started(config)
     former_address = plan.before.join.address if plan.before and plan.before.join else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from typing import Final
 
-from vagus_controller.config import Config, JoinConfig
+from vagus_controller.config import Config, JoinConfig, is_private_address
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import TUNNEL_PORT
 from vagus_controller.maintenance import own_address
@@ -59,7 +59,7 @@ def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_node:
         lines.append("They connect over Tailscale, so no public port is needed.")
     elif is_behind_nat:
         lines.append(f"To do: {join.address} is not one of this machine's addresses. Forward {listed} to it.")
-    elif own_address.is_private(join.address):
+    elif is_private_address(join.address):
         lines.append("Only nodes on this network can join. Reserve the address in your router.")
     if join.monitor_only:
         lines += ["vagus only monitors. To turn failover on later:", f"  {ENABLE_COMMAND}"]

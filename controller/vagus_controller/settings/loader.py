@@ -37,6 +37,7 @@ from vagus_controller.config import (
     StoreConfig,
     Threshold,
     Window,
+    is_private_address,
 )
 from vagus_controller.core.failover.damping import max_penalty
 from vagus_controller.models.hours import parse as parse_hours
@@ -75,7 +76,8 @@ _MAX_PREFIX_LENGTH = 200
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
 _HEALTH_SUBJECT = re.compile(
-    r"/.*|check:.+|cpu|clock|conntrack|tailscale|kubernetes|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
+    r"/.*|check:.+|cpu|clock|conntrack|dns|tailscale|kubernetes"
+    r"|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
 )
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.
@@ -206,6 +208,9 @@ def _check_http(http: HttpConfig, report_error: ErrorSink) -> None:
         report_error(
             "url", f"must be a URL without a path, such as https://vagus.example.org, not {format_value(http.url)}"
         )
+    if http.lan_address and not is_private_address(http.lan_address):
+        problem = f"must be a private IPv4 address such as 192.168.1.10, not {format_value(http.lan_address)}"
+        report_error("lan_address", problem)
     for index, proxy in enumerate(http.proxies):
         try:
             ipaddress.ip_network(proxy)
@@ -349,7 +354,7 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
         report_error(
             "name",
             "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, cpu, clock, conntrack, "
-            f"tailscale or kubernetes, not {format_value(rule.name)}",
+            f"dns, tailscale or kubernetes, not {format_value(rule.name)}",
         )
 
 

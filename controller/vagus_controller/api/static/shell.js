@@ -132,9 +132,10 @@ function drawBanners() {
 
 // The tunnel comes with the page's HTML, because nothing can be fetched when it is needed.
 function tunnelAdvice() {
-  const { tunnelCommand, tunnelUrl } = place('banners').dataset;
-  const link = h('a', { href: tunnelUrl + location.pathname + location.search }, tunnelUrl);
-  return ['If Tailscale is down, run ', h('code', {}, tunnelCommand), ' and open ', link, '.'];
+  const { tunnelCommand, tunnelUrl, lanUrl } = place('banners').dataset;
+  const link = (/** @type {string | undefined} */ url) => h('a', { href: url + location.pathname + location.search }, url);
+  if (lanUrl) return ['If Tailscale is down, open ', link(lanUrl), ' on the controller’s network.'];
+  return ['If Tailscale is down, run ', h('code', {}, tunnelCommand), ' and open ', link(tunnelUrl), '.'];
 }
 
 // Not read aloud again every second: it is hidden from screen readers, the words around it are not.

@@ -113,7 +113,10 @@ def describe(
         lines.append(f"Incident {view.id}, open for {duration}")
     if url:
         lines.append(f"{url}/incidents/{view.id}")
-        if tunnel is not None and kind != "over" and _is_tailscale_down(view):
+    if tunnel is not None and kind != "over" and _is_tailscale_down(view):
+        if tunnel.lan_url:
+            lines.append(f"Without Tailscale, on the controller's network: {tunnel.lan_url}/incidents/{view.id}")
+        elif url:
             lines.append(f"Without Tailscale: run `{tunnel.command}`, then open {tunnel.url}/incidents/{view.id}")
     return title, "\n".join(lines)
 

@@ -19,7 +19,7 @@ from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.maintenance import first_node, page_access, setup_text
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
 from vagus_controller.maintenance.setup_command import SetupAnswers, SetupPlan, make_plan
-from vagus_controller.settings.loader import load
+from vagus_controller.settings.loader import ConfigError, load
 from vagus_install.apply import InstallRun
 from vagus_install.machine import InstallError
 from vagus_install.system import LocalSystem
@@ -249,6 +249,32 @@ def test_page_moves_to_the_tailnet_only_with_consent(
 )
 def test_only_a_direct_tailscale_url_adds_a_listener(http: HttpConfig, address: str) -> None:
     assert http.tailnet_address == address
+
+
+@pytest.mark.parametrize(
+    ("own", "before", "agrees", "after"),
+    [
+        ([LAN], "", True, LAN),
+        ([LAN], "", False, ""),
+        ([LAN], LAN, False, LAN),
+        ([LAN], "192.168.7.7", False, ""),
+        ([LAN, PUBLIC], "", True, ""),
+        (["10.0.0.4"], "", True, ""),
+    ],
+    ids=["agreed", "declined", "agreed earlier", "moved", "VPS", "cloud machine behind NAT"],
+)
+def test_page_is_served_on_the_lan_only_at_home_and_with_consent(vps, settings, own, before, agrees, after):
+    vps.interfaces["eth0"] = own
+    settings.write_text(f'{settings.read_text()}lan_address = "{before}"\n')
+    config = page_access.update_lan_address(InstallRun(vps), load(settings), settings, lambda _: agrees)
+    assert config.http.lan_address == load(settings).http.lan_address == after
+
+
+@pytest.mark.parametrize("address", [PUBLIC, "0.0.0.0", "pi.local"])
+def test_lan_address_must_be_private(settings, address):
+    settings.write_text(f'{settings.read_text()}lan_address = "{address}"\n')
+    with pytest.raises(ConfigError, match="private IPv4 address"):
+        load(settings)
 
 
 def test_instructions_have_link_password_and_tunnel(vps: Vps, started: Config, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,3 +29,6 @@ def test_tunnel_is_offered_only_while_tailscale_is_down(path: str, offered: bool
     line = f"run `ssh -L 8118:127.0.0.1:8118 203.0.113.7`, then open http://127.0.0.1:8118/incidents/{incident.id}"
     assert (line in describe(incident, "lasts", [], [], HTTP.url, tunnel=tunnel("203.0.113.7"))[1]) is offered
     assert line not in describe(incident, "over", [], [], HTTP.url, tunnel=tunnel("203.0.113.7"))[1]
+    on_lan = HttpConfig(lan_address="192.168.1.10").ssh_tunnel(None)
+    text = describe(incident, "lasts", [], [], HTTP.url, tunnel=on_lan)[1]
+    assert (f"http://192.168.1.10:8118/incidents/{incident.id}" in text, "ssh" in text) == (offered, False)
