@@ -134,6 +134,9 @@ class InstallRun:
         if not self.check:
             self.system.call("systemctl", "reset-failed", unit)
 
+    def is_enabled(self, unit: str) -> bool:
+        return self._unit_state(unit)[1]
+
     def validate(self, program: str, path: str, settings: str) -> None:
         """Check new settings with the program's `check-config` command before they are written. Raises InstallError."""
         if self.check or settings == self.system.read(path):

@@ -21,6 +21,7 @@ def node_changes(node: str, *, monitor_only: bool, keep: bool) -> list[str]:
         "copy the Tailscale addresses to lo, and adapt Tailscale's firewall and flannel"
         if keep
         else "add service addresses to lo, and advertise them in Tailscale",
+        *["keep the fleet's MagicDNS names in /etc/hosts"] * keep,
         "ask before it changes ufw or firewalld",
     ]
 

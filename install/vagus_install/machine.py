@@ -126,7 +126,7 @@ class HostFacts(NamedTuple):
 
     `supports_backoff` is true if systemd can wait longer before each restart of a failing service. `unmanaged` lists
     the service addresses that must not be added to `lo`. `kubeadm_drop_in` is the action to take on kubeadm.conf, a
-    systemd drop-in that the user installed.
+    systemd drop-in that the user installed. `has_failover` is true if an earlier run has finished setting up failover.
     """
 
     supports_backoff: bool = False
@@ -135,6 +135,7 @@ class HostFacts(NamedTuple):
     k3s: K3s | None = None
     unmanaged: Sequence[str] = ()
     kubeadm_drop_in: Literal["keep", "remove", "restore"] = "keep"
+    has_failover: bool = False
 
 
 # --- plans -----------------------------------------------------------------------------------------------------------

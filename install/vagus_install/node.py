@@ -41,6 +41,8 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     if change in ("recreate", "remove"):
         # Stop the tunnel before replacing agent.toml, because `tunnel down` needs the old settings.
         run.stop(TUNNEL)
+    if not plans.has_movable_names(config) and system.path(f"{UNITS}/{plans.NAMES}.service").exists():
+        run.stop(plans.NAMES)
     addresses = plans.managed_addresses(node, facts)
     _withdraw_addresses(run, node, old, addresses)
     if run.force and not run.check:
@@ -195,7 +197,17 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
         k3s=k3s.find(system),
         unmanaged=unmanaged,
         kubeadm_drop_in=cluster.kubeadm_drop_in_action(system, record.read(system.path(ETC))),
+        has_failover=_has_failover(run),
     )
+
+
+def _has_failover(run: InstallRun) -> bool:
+    try:
+        was_monitor = monitoring.is_monitor_only(tomllib.loads(run.system.read(AGENT_TOML) or ""))
+    except (ValueError, TypeError, AttributeError, RecursionError):
+        was_monitor = False
+    # A run ends by enabling the agent and deleting the stored failover settings, so an interrupted one does not count.
+    return run.is_enabled(AGENT) and not (was_monitor or run.system.path(monitoring.FAILOVER_TOML).exists())
 
 
 def _is_overlay_address(address: str, config: settings.Table, interfaces: Mapping[str, list[str]]) -> bool:

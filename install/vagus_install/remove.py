@@ -72,6 +72,9 @@ def remove(
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
     _remove_units(run, monitoring.UNIT, "vagus-upgrade", plans.DISCOVER, ACCESS)
+    # Stopping this unit removes its lines from /etc/hosts.
+    _remove_units(run, plans.NAMES)
+    _delete(run, system.path(f"/var/lib/{plans.NAMES}"))
     # Stop the agent before clearing its routes, because a running agent would add the routes again.
     run.stop(AGENT)
     _remove_units(run, plans.FALLBACK)

@@ -772,6 +772,16 @@ class SavedSettings:
         elif not os.path.lexists(unit):
             _replace(unit, content, tunnel.stat())
 
+    def switch_names_unit(self, version: str) -> None:
+        """Add vagus-names.service on a node with Tailscale, without enabling it, or remove it if `version` has none."""
+        unit, fallback = self.units / "vagus-names.service", self.units / "vagus-fallback.service"
+        content = self.tree.shipped(version).get(unit.name)
+        if content is None and unit.is_file():
+            _run(["systemctl", "disable", "--quiet", "--now", unit.name], self.tree.root)
+            unit.unlink()
+        elif content is not None and fallback.is_file() and not os.path.lexists(unit):
+            _replace(unit, content, fallback.stat())
+
     def _remove_access_units(self, leaving: str) -> None:
         _run(["systemctl", "stop", "vagus-fallback.service"], self.tree.root)
         _run(["systemctl", "disable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
@@ -831,6 +841,8 @@ class ServiceManager:
             self._restart("vagus-tunnel", "restart" if tunnel == "failed" else "reload")
         if agent:
             self._restart("vagus-agent")
+        if (self.units / "vagus-names.service").is_file() and self._is_outdated("vagus-names", version):
+            self._restart("vagus-names")
         # Restart vagus-upgrade (the remote upgrade service) only if it has failed. If the service is running, it may
         # have started this installer. In that case the service restarts itself afterwards.
         if self._state("vagus-upgrade")[0] == "failed":
@@ -1059,6 +1071,7 @@ class Installer:
         if self.settings is not None and leaving is not None:
             self.settings.switch_nftables_unit(version)
             self.notes += self.settings.switch_access_units(version, leaving)
+            self.settings.switch_names_unit(version)
 
     def restart(self, services: ServiceManager, *, undo: bool) -> None:
         """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from vagus_install.machine import BrokerSpec, ControllerSpec, NodeSpec
-from vagus_install.plans import TAILSCALE_UNITS
+from vagus_install.plans import NAMES, TAILSCALE_UNITS
 
 
 def build_task(
@@ -20,7 +20,8 @@ def build_task(
         # Release 0.1 lacks some of the example files that the installer needs. Start with the files of the local
         # vagus_agent package, and let the release's own files override them.
         # The units for Tailscale need a release that ships them.
-        local = (file for file in (files("vagus_agent") / "examples").iterdir() if file.name not in TAILSCALE_UNITS)
+        newer = (*TAILSCALE_UNITS, f"{NAMES}.service")
+        local = (file for file in (files("vagus_agent") / "examples").iterdir() if file.name not in newer)
         examples = (*local, *Path(plan["release_dir"], "systemd").iterdir())
         payload["shipped"] = {file.name: file.read_text() for file in examples}
         payload["description"] = build_spec(plan, role, reloads=reloads)._asdict()

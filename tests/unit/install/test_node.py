@@ -111,6 +111,16 @@ def test_joining_again_leaves_the_enforcement_of_access_rules_as_it_is(machine, 
     assert (written["addresses"], settings.enforces_access(written)) == (["10.99.0.7"], enforced)
 
 
+@pytest.mark.parametrize(("address", "enabled"), [("100.64.0.2", True), ("10.99.0.2", False)])
+def test_new_node_with_a_tailscale_address_keeps_names_until_the_user_turns_that_off(machine, address, enabled):
+    run, offered = InstallRun(machine), offered_node(addresses=(address,))
+    join(machine, offered)
+    assert run.is_enabled("vagus-names") == enabled
+    run.stop("vagus-names")
+    join(machine, offered)
+    assert not run.is_enabled("vagus-names")
+
+
 def upgraded_node(machine, edit=""):
     """Install a node that does not enforce the access rules, and return its settings."""
     offered = offered_node()

@@ -630,6 +630,18 @@ def test_nftables_unit_comes_with_an_upgrade_and_goes_with_a_rollback(machine, s
     assert not unit.exists()
 
 
+def test_names_unit_comes_disabled_with_an_upgrade_and_is_stopped_by_a_rollback(machine, systemd, capsys):
+    unit = machine.unit.with_name("vagus-names.service")
+    (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / unit.name).write_text("of 2.0")
+    unit.with_name("vagus-fallback.service").touch()
+    run_json(capsys, "--rollback")
+    run_json(capsys, "--activate", "2.0")
+    assert unit.exists()
+    run_json(capsys, "--rollback")
+    assert not unit.exists()
+    assert [call for call in systemd.calls if unit.name in call] == [f"disable {unit.name}"]
+
+
 def test_restart_option_updates_systemd_units_unless_the_user_edited_them(
     machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -84,9 +84,10 @@ def test_unit_passes_systemd_verify_without_warnings(unit: str, tmp_path: Path) 
     assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
 
 
-@pytest.mark.parametrize("name", ["vagus-access", "vagus-netmap@", "vagus-fallback", "vagus-nftables"])
+@pytest.mark.parametrize("name", ["vagus-access", "vagus-netmap@", "vagus-fallback", "vagus-nftables", "vagus-names"])
 def test_helper_units_are_valid_and_their_security_scores_match_the_docs(name: str, tmp_path: Path) -> None:
-    (tmp_path / "vagus-agent").symlink_to("/bin/true")
+    for program in ("vagus-agent", "python"):
+        (tmp_path / program).symlink_to("/bin/true")
     for file in (*AGENT.glob("vagus-netmap*"), AGENT / f"{name}.service"):
         (tmp_path / file.name).write_text(file.read_text().replace("/opt/vagus/current/bin", str(tmp_path)))
     copy = tmp_path / f"{name}.service"

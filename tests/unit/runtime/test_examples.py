@@ -15,7 +15,7 @@ EXAMPLES = {
     agent: {
         *("agent.toml", "vagus-agent.service", "vagus-address@.service", "backoff.conf", "k3s.conf", "kubeadm.conf"),
         *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service", "vagus-upgrade.service"),
-        *("vagus-discover.service", "vagus-discover.timer", "vagus-nftables.service"),
+        *("vagus-discover.service", "vagus-discover.timer", "vagus-nftables.service", "vagus-names.service"),
         *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
     },
     controller: {
