@@ -89,8 +89,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from vagus_agent.cluster.service import with_pods
         from vagus_agent.uplink.claim_guard import saved_refusals
         from vagus_agent.uplink.claims import without_refused
+        from vagus_agent.uplink.subnet_service import with_subnets
 
-        config = without_refused(with_pods(config), saved_refusals(config))
+        config = without_refused(with_subnets(with_pods(config)), saved_refusals(config))
         if options.command == "restore-access":
             return _restore_access(config)
         if options.command == "doctor":

@@ -161,6 +161,7 @@ class ClusterConfig(Section, frozen=True, kw_only=True):
     # the host's own firewall instead.
     admit_backup: bool = False
     # Bind flannel's vxlan device to lo. A device that is bound to tailscale0 is deleted whenever tailscaled stops.
+    # Also lend this node's addresses to tailscale0 while it has none, so that flannel can start.
     rebind_vxlan: bool = False
     # Keep pods' connections to peers alive when the path changes. An nftables table sets their source to this node's
     # service address.

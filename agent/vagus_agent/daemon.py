@@ -34,7 +34,9 @@ from msgspec.structs import replace
 
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.changes import clear_after_rollback
+from vagus_agent.cluster.lent_address import AddressLender
 from vagus_agent.cluster.service import ClusterService
+from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
@@ -58,6 +60,7 @@ from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.ports.service import PortService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
@@ -76,6 +79,7 @@ from vagus_agent.uplink.inbox import UplinkInbox
 from vagus_agent.uplink.link_reporter import LinkReporter
 from vagus_agent.uplink.membership import Membership
 from vagus_agent.uplink.reporter import Reporter, ReportSources
+from vagus_agent.uplink.subnet_service import SubnetService
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Etcd, EventKind
@@ -139,8 +143,12 @@ class Agent:
             self._settings.update_peers_soon,
             partial(self._events.warn_rate_limited, "cluster", EventKind.STEERING),
         )
+        self._subnets = SubnetService(config, self._membership, self._settings.update_peers_soon)
         self._claims = ClaimGuard(
-            config, self._membership, self._cluster.add_pod_prefixes, self._settings.update_peers_soon
+            config,
+            self._membership,
+            lambda base: self._subnets.add_prefixes(self._cluster.add_pod_prefixes(base)),
+            self._settings.update_peers_soon,
         )
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -154,6 +162,7 @@ class Agent:
         if not await self._wait_for_addresses():
             return 0
         await self._claims.start()
+        await self._subnets.start()
         await self._membership.start()
         await self._cluster.start()
         config = self._settings.start()
@@ -271,7 +280,7 @@ class Agent:
             loops.append(self._membership.run(self._reporter.publish_presence))
         if config.tailscale is not None:
             fixed = self._settings.is_set("tailscale", "interval_s")
-            loops += [self._tailscale.run(fixed_period=fixed), self._access.run()]
+            loops += [self._tailscale.run(fixed_period=fixed), self._access.run(), self._dns.run(), self._lender.run()]
             warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
             loops.append(self._claims.run(self._reporter.publish_presence, warn))
         return loops
@@ -296,6 +305,7 @@ class Agent:
         self._pacer.reconfigure(config)
         self._pings.reconfigure(config)
         self._tailscale.reconfigure(config)
+        self._lender.reconfigure(config)
         self._ports.reconfigure(config)
         self._configure_tunnels(config)
         self._conntrack_flush.reconfigure(config)
@@ -315,6 +325,7 @@ class Agent:
         self._system = SystemProbe(config.report, interfaces=[path.interface for path in config.paths])
         self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)
         self._units = UnitProbe(SystemdBus())
+        self._dns = DnsProbe(config.state_dir)
         self._kubernetes = KubernetesProbe(config.kubernetes)
         brokers = [(broker.host, broker.port) for broker in config.mqtt.brokers if broker.tls]
         self._certificates = CertificateMonitor(brokers, config.mqtt, recheck_s=300.0)
@@ -355,7 +366,9 @@ class Agent:
             config,
             on_failure_change=lambda: self._configure_tunnels(self._settings.config),
             warn=partial(self._events.warn_rate_limited, "access", EventKind.STEERING),
+            logins=self._membership.logins,
         )
+        self._lender = AddressLender(config)
         self._configure_tunnels(config)
         self._tailscale = TailscaleWatch(
             config,
@@ -385,6 +398,9 @@ class Agent:
             reachable=self._links.reachable_peers,
             send=lambda peer, message: self._sockets.enclose(peer, self._links.carriers().get(peer, ""), message),
             on_error=partial(self._events.warn_rate_limited, "unprotected", EventKind.STEERING),
+            devices=lambda: self._claims.devices,
+            refused_peers=lambda: self._access.refused_peers,
+            on_services=self._on_tailscale_services,
         )
         self._ports.on_traffic_message = self._unprotected.on_message
 
@@ -488,6 +504,7 @@ class Agent:
             etcd=self._etcd,
             kubernetes=self._kubernetes,
             units=self._units,
+            dns=self._dns,
             checks=self._checks,
             certificates=self._certificates,
             prober=self._prober,
@@ -553,17 +570,27 @@ class Agent:
         self._failover.on_links(now)
         self._hurry_jobs()
         self._pings.wake()
+        self._dns.timer.hurry(0.0)
 
     def _on_tailscale_change(self) -> None:
         self._obstacles.schedule_check()
         self._access.read_soon()
+        self._dns.timer.wake()
+        self._lender.timer.wake()
+
+    async def _on_tailscale_services(self, services: TailscaleServices) -> None:
+        # A logout resets Tailscale's preferences, which must not end the failover of a subnet.
+        if (state := self._tailscale.status) is not None and state.backend_state == "Running":
+            await self._subnets.update(
+                self._settings.config, services, self._claims.devices, self._cluster.pod_networks()
+            )
 
     def _on_network_event(self) -> None:
         self._sockets.read_mtus()
         self._restorer.wake()
         self._cluster.wake()
         self._copies.on_network_event()
-        for timer in (self._unprotected.timer, *self._wireguard.timers):
+        for timer in (self._unprotected.timer, self._lender.timer, *self._wireguard.timers):
             timer.hurry()
         self._membership.on_network_event()
         self._obstacles.schedule_check()

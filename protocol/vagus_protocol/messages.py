@@ -632,6 +632,18 @@ class UnprotectedCode(StrEnum):
     BOUND_DNSMASQ = "bound-dnsmasq"
     # Containers in `networks` see their bridge's address as the client over Tailscale, and the peer's on the backup.
     CLIENT_ADDRESS = "client-address"
+    # The backup refuses new connections from `peer`, which has left the tailnet and with it the access rules.
+    PEER_REFUSED = "peer-refused"
+    # This node reaches `networks` through subnet routers, and only over Tailscale.
+    SUBNET_ROUTE = "subnet-route"
+    # This node reaches the internet through an exit node.
+    EXIT_NODE = "exit-node"
+    # Only tailscaled resolves the peers' MagicDNS names.
+    NAMES_UNPROTECTED = "names-unprotected"
+    # The peers' MagicDNS names lead to Tailscale addresses that are not their service addresses.
+    NAMES_ELSEWHERE = "names-elsewhere"
+    # Tailscale manages this node's DNS, so lookups that /etc/hosts does not answer can fail with it.
+    TAILSCALE_DNS = "tailscale-dns"
 
 
 class FirewallRule(Message, frozen=True, kw_only=True):
@@ -810,6 +822,8 @@ class Report(Payload, frozen=True, kw_only=True):
     units: Units | None = None
     # The node's wall clock as a Unix timestamp. Its only use is to find a clock that is wrong.
     clock: Count | None = None
+    # Whether the node can look up public names. None if that is unknown, or if it never could.
+    dns: bool | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):
@@ -1010,6 +1024,10 @@ class TailscaleLogin(Message, frozen=True, kw_only=True):
     name: Text = ""
 
 
+# The maximum number of subnet routes that a node offers.
+MAX_SUBNETS: Final = 24
+
+
 class Member(Message, frozen=True, kw_only=True):
     """The data that other nodes need to add this node as a peer.
 
@@ -1023,6 +1041,8 @@ class Member(Message, frozen=True, kw_only=True):
     tunnels: dict[Name, Tunnel] = {}
     # The Tailscale device that the node says it is. None without Tailscale, and in releases before 0.5.
     tailscale: TailscaleLogin | None = None
+    # The node's approved subnet routes that may fail over with it.
+    subnets: Annotated[tuple[Text, ...], Meta(max_length=MAX_SUBNETS)] = ()
 
 
 class Card(Payload, frozen=True, kw_only=True):

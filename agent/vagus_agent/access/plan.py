@@ -111,19 +111,20 @@ def _allows_everything(config: Config, policy: TailnetPolicy) -> bool:
 
 
 def _reach_everything(config: Config, policy: TailnetPolicy, networks: list[Network]) -> bool:
-    """Return whether every peer may reach every TCP and UDP port in `networks`."""
+    """Return whether every peer, and every network behind one, may reach every TCP and UDP port in `networks`."""
 
-    def is_open(source: Address, destination: Network, protocol: int) -> bool:
+    def is_open(source: Network, destination: Network, protocol: int) -> bool:
         return any(
             protocol in rule.protocols and _is_every_port(ports) and destination in overlaps(destination, [target])
-            for _, rule in policy.rules_for(ip_network(source))
+            for part, rule in policy.rules_for(source)
+            if part == source
             for target, ports in rule.target_networks
         )
 
     return not policy.shields_up and all(
         is_open(source, destination, protocol)
         for peer in config.peers
-        for source in peer.addresses
+        for source in (*map(ip_network, peer.addresses), *peer.prefixes)
         for destination in networks
         if destination.version == source.version
         for protocol in (TCP, UDP)
@@ -141,6 +142,8 @@ def _sources(
     names = [
         address for address in (*config.addresses, *map(ip_address, policy.addresses)) if _is_local(policy, address)
     ]
+    # A service address that Tailscale has stopped delivering is another name for this node too.
+    aliases = [*aliases, *(address for address in config.addresses if address not in names)]
     grants_of = {rule: [*_grants(rule, policy, names, aliases)] for rule in policy.rules}
     by_source: defaultdict[Network, list[Grant]] = defaultdict(list)
     for peer in config.peers:

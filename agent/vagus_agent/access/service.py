@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_agent.access import table
+from vagus_agent.access.former_addresses import refused_peers, with_former_addresses
 from vagus_agent.access.plan import AccessPlan, access_state, plan_access, unmanaged_paths
 from vagus_agent.access.probes import refused_links
 from vagus_agent.access.saved import PolicyFile
@@ -39,10 +40,19 @@ _REPAIR_PAUSE_S: Final = 0.1
 class AccessService:
     """Reads, saves and enforces the tailnet's access rules. The table stays in the kernel when the agent stops.
 
-    `on_failure_change` is called when `has_failed` may have changed.
+    `on_failure_change` is called when `has_failed` may have changed. `logins()` maps each peer to the ID of the
+    Tailscale device that it says it is.
     """
 
-    def __init__(self, config: Config, *, on_failure_change: Callable[[], None], warn: Callable[[str], object]) -> None:
+    def __init__(
+        self,
+        config: Config,
+        *,
+        on_failure_change: Callable[[], None],
+        warn: Callable[[str], object],
+        logins: Callable[[], Mapping[str, str]] = dict,
+    ) -> None:
+        self._logins = logins
         self._config = config
         self._on_failure_change = on_failure_change
         self._warn = warn
@@ -57,6 +67,8 @@ class AccessService:
         self._state = access_state(config, None)
         # The (peer, path) of each link on which the rules refuse the peer's probes.
         self.refused_links: frozenset[tuple[str, str]] = frozenset()
+        # The peers whose new connections the backup refuses, because they have left the tailnet.
+        self.refused_peers: tuple[str, ...] = ()
         # The plan that is in the kernel, and the table's fingerprint after it was installed.
         self._installed: tuple[AccessPlan | None, tuple[bytes, ...]] = None, ()
         self._read_lock, self._table_lock = asyncio.Lock(), asyncio.Lock()
@@ -117,7 +129,9 @@ class AccessService:
                 self._warn(
                     f"cannot read the tailnet's access rules: {reading.error}. Run vagus-agent doctor on this node"
                 )
-            policy = reading.policy or self.policy
+            policy = self.policy
+            if reading.policy is not None:
+                policy = with_former_addresses(self._config, reading.policy, reading.identities, self._logins())
             # Without a new policy, shields can only go up. A logout resets the preference, and must not lower them.
             if policy is not None and reading.shields_up:
                 policy = replace(policy, shields_up=True)
@@ -170,6 +184,7 @@ class AccessService:
                 "access", lambda: (plan_access(config, policy), access_state(config, policy))
             )
             self.refused_links = await threads.run("access", partial(refused_links, config, policy))
+            self.refused_peers = tuple(refused_peers(config, policy)) if policy and self._plan else ()
         if self._plan is not None:
             self._has_plan.set()
         await self._check_table()

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Config, PathConfig, Peer
-from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, RESTART_TAILSCALED, TAILSCALE_LOGIN
+from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, CHECK_COORDINATION, RESTART_TAILSCALED, TAILSCALE_LOGIN
 from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.model import ANSWERING_STATES, HostFacts
@@ -155,15 +155,12 @@ def _describe_peer(peer: TailscalePeer | None) -> str:
 
 
 def _tailscale_remedy(config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None) -> str:
-    if tailscale is None or tailscale.state != "Running":
+    if tailscale is None or tailscale.state not in ("Running", "NoState"):
         return RESTART_TAILSCALED
     if tailscale.shields_up:
         return "run `tailscale set --shields-up=false`"
     if not tailscale.online:
-        return (
-            "test this node's connection to Tailscale's servers with `tailscale netcheck`. If that works, "
-            f"{RESTART_TAILSCALED}"
-        )
+        return CHECK_COORDINATION
     known = [(peer, tailscale.peers[peer.name]) for peer in peers if peer.name in tailscale.peers]
     if missing := [peer for peer in peers if peer.name not in tailscale.peers]:
         return (

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from vagus_agent.cluster import changes
+from vagus_agent.cluster import changes, lent_address
 from vagus_agent.config import Config
 from vagus_agent.diagnostics import access_rules
 from vagus_agent.diagnostics.wrapping import terminal_width, wrap
@@ -219,7 +219,7 @@ def _route_row(line: RouteLine) -> tuple[str, tuple[str, ...]]:
 async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: bool) -> None:
     removed = await clear_kernel(kernel, config, overrides_only)
     try:
-        removed += [] if overrides_only else changes.clear(config)
+        removed += [] if overrides_only else changes.clear(config) + await lent_address.withdraw(config)
     except OSError as error:
         raise SteeringError(f"cannot undo the changes of [cluster] and [copies]: {error.strerror}") from error
     try:

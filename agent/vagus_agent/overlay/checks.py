@@ -30,7 +30,7 @@ class TailscaleSelf:
 
 @dataclass(frozen=True, slots=True)
 class TailscaleServices:
-    """Describes the traffic that tailscaled answers or rewrites itself instead of passing it on to the kernel."""
+    """Describes the traffic that tailscaled answers or rewrites itself instead of passing it on, and its settings."""
 
     ssh: bool = False
     # The TCP ports of `tailscale serve` and of Tailscale's web client.
@@ -39,6 +39,9 @@ class TailscaleServices:
     translates_subnets: bool = False
     # The names of the Tailscale Services that this node hosts, such as "svc:web".
     hosted: frozenset[str] = frozenset()
+    accepts_dns: bool = False
+    accepts_routes: bool = False
+    uses_exit_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)

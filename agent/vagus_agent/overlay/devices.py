@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 from msgspec import Struct
 
 from vagus_agent.config import Address, Network
+from vagus_agent.overlay.ranges import in_tailscale_range
 
 
 class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -29,6 +30,21 @@ class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     is_self: bool = False
     # This node's own approved routes. Empty for the other devices.
     own_routes: tuple[str, ...] = ()
+    # The device's full MagicDNS name. Empty for this node, and if the tailnet has MagicDNS turned off.
+    dns_name: str = ""
+
+
+def subnets(routes: Iterable[str]) -> Iterator[Network]:
+    """Yield the valid `routes` that lead to a subnet, and not to an exit node or to Tailscale's own addresses."""
+    return (network for network in networks(routes) if not in_tailscale_range(network))
+
+
+def networks(texts: Iterable[str]) -> Iterator[Network]:
+    """Yield the networks that can be parsed, without an exit node's default routes."""
+    for text in texts:
+        with suppress(ValueError):
+            if (network := ip_network(text, strict=False)).prefixlen:
+                yield network
 
 
 class DeviceIndex:
@@ -47,6 +63,13 @@ class DeviceIndex:
     def routers(self, network: Network) -> list[ListedDevice]:
         """Return the devices that have a route for exactly `network`."""
         return self._routers.get(str(network), [])
+
+    def holder(self, addresses: Iterable[Address]) -> ListedDevice | None:
+        """Return the device that has one of `addresses`, as its own or as a route to that single address."""
+        for address in addresses:
+            if device := self.owner(address) or next(iter(self.routers(ip_network(address))), None):
+                return device
+        return None
 
     def owners_inside(self, network: Network) -> Iterator[ListedDevice]:
         """Yield the devices whose own Tailscale address lies inside `network`."""

@@ -51,6 +51,7 @@ class _PeerStatus(Struct, rename="pascal"):
 
     id: str = msgspec.field(name="ID", default="")
     host_name: str = ""
+    dns_name: str = msgspec.field(name="DNSName", default="")
     os: str = msgspec.field(name="OS", default="")
     tailscale_ips: list[str] | None = msgspec.field(name="TailscaleIPs", default=None)
     allowed_ips: list[str] | None = msgspec.field(name="AllowedIPs", default=None)
@@ -70,12 +71,17 @@ class _PeerStatus(Struct, rename="pascal"):
     key_expiry: str | None = None
 
 
+class _TailnetStatus(Struct):
+    has_magic_dns: bool = msgspec.field(name="MagicDNSEnabled", default=False)
+
+
 class _LocalApiStatus(Struct, rename="pascal"):
     backend_state: str
     health: list[str] | None = None
     self: _PeerStatus | None = None
     peer: dict[str, _PeerStatus] | None = None
     exit_node_status: dict[str, object] | None = None
+    current_tailnet: _TailnetStatus | None = None
 
 
 class _Prefs(Struct, rename="pascal"):
@@ -87,6 +93,9 @@ class _Prefs(Struct, rename="pascal"):
     run_web_client: bool = False
     shields_up: bool = False
     no_snat: bool = msgspec.field(name="NoSNAT", default=True)
+    accepts_dns: bool = msgspec.field(name="CorpDNS", default=False)
+    exit_node_id: str = msgspec.field(name="ExitNodeID", default="")
+    exit_node_ip: str = msgspec.field(name="ExitNodeIP", default="")
 
 
 class _ServeConfig(Struct, rename="pascal"):
@@ -198,7 +207,15 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     if prefs.run_web_client:
         ports.add(_WEB_CLIENT_PORT)
     hosted = frozenset(name[:_MAX_TEXT] for serve_config in configs for name in serve_config.services or ())
-    return TailscaleServices(prefs.run_ssh, frozenset(ports), translates_subnets=not prefs.no_snat, hosted=hosted)
+    return TailscaleServices(
+        prefs.run_ssh,
+        frozenset(ports),
+        translates_subnets=not prefs.no_snat,
+        hosted=hosted,
+        accepts_dns=prefs.accepts_dns,
+        accepts_routes=prefs.route_all,
+        uses_exit_node=bool(prefs.exit_node_id or prefs.exit_node_ip),
+    )
 
 
 async def answers_ping(tailscale: config.TailscaleConfig, address: Address) -> bool:
@@ -256,7 +273,8 @@ def parse_status(
         offline=status.backend_state == "Running" and status.self is not None and not status.self.online,
     )
     if on_devices is not None and status.backend_state == "Running" and status.self and status.self.tailscale_ips:
-        others = (_device(peer) for peer in (status.peer or {}).values() if peer.id)
+        named = status.current_tailnet is not None and status.current_tailnet.has_magic_dns
+        others = (_device(peer, named=named) for peer in (status.peer or {}).values() if peer.id)
         on_devices((_device(status.self, is_self=True), *others))
     connections: dict[str, TailscaleConnection] = {}
     carried: dict[str, int] = {}
@@ -277,7 +295,7 @@ def parse_status(
     return state, connections, carried
 
 
-def _device(peer: _PeerStatus, *, is_self: bool = False) -> ListedDevice:
+def _device(peer: _PeerStatus, *, is_self: bool = False, named: bool = False) -> ListedDevice:
     addresses = tuple(peer.tailscale_ips or ())
     # This node's own routes are left out, because it may be the subnet router for a peer that has no Tailscale.
     allowed = () if is_self else dict.fromkeys((*(peer.allowed_ips or ()), *(peer.primary_routes or ())))
@@ -291,6 +309,7 @@ def _device(peer: _PeerStatus, *, is_self: bool = False) -> ListedDevice:
         online=peer.online,
         is_self=is_self,
         own_routes=tuple(peer.allowed_ips or ()) if is_self else (),
+        dns_name=peer.dns_name[:_MAX_TEXT].rstrip(".").lower() if named else "",
     )
 
 

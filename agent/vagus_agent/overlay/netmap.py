@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
@@ -22,7 +22,7 @@ from msgspec import Struct
 from vagus_agent.collectors import http
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.overlay import localapi
-from vagus_agent.overlay.policy import EVERYWHERE, TailnetDevice, TailnetPolicy, parse_rule
+from vagus_agent.overlay.policy import EVERYWHERE, AccessRule, DeviceIdentity, TailnetDevice, TailnetPolicy, parse_rule
 from vagus_protocol.json_text import from_json
 from vagus_runtime import threads
 
@@ -42,6 +42,12 @@ class PolicyReading(NamedTuple):
     shields_up: bool = False
     # Why a running, logged-in tailscaled gave no policy.
     error: str = ""
+    # The devices that are not quarantined.
+    identities: tuple[DeviceIdentity, ...] = ()
+
+
+class _Hostinfo(Struct, rename="pascal"):
+    hostname: str = ""
 
 
 class _Node(Struct, rename="pascal"):
@@ -49,6 +55,9 @@ class _Node(Struct, rename="pascal"):
     allowed_ips: list[str] | None = msgspec.field(name="AllowedIPs", default=None)
     cap_map: dict[str, msgspec.Raw] | None = None
     is_jailed: bool = False
+    stable_id: str = msgspec.field(name="StableID", default="")
+    hostinfo: _Hostinfo | None = None
+    endpoints: list[str] | None = None
 
 
 class _NetworkMap(Struct, rename="pascal"):
@@ -59,7 +68,7 @@ class _NetworkMap(Struct, rename="pascal"):
 
     self_node: _Node
     peers: list[_Node] | None
-    packet_filter_rules: list[object] | None
+    packet_filter_rules: list[msgspec.Raw] | None
     # True if tailscaled has loaded the map from its own disk cache. The agent's saved rules may then be newer.
     cached: bool = False
 
@@ -101,7 +110,7 @@ async def _read_while_running(tailscale: TailscaleConfig, root_socket: str) -> P
         if (network_map := await _read_map(tailscale, root_socket)).cached:
             return reading
         # A large tailnet has thousands of addresses, and parsing them must not delay the probes.
-        return reading._replace(policy=await threads.run("access", partial(_to_policy, network_map, prefs)))
+        return await threads.run("access", partial(_to_reading, network_map, prefs))
     except _NoSource as error:
         return reading._replace(error=str(error))
     except http.HttpError as error:
@@ -146,12 +155,34 @@ async def _read_map(tailscale: TailscaleConfig, root_socket: str) -> _NetworkMap
     raise _NoSource(f"tailscaled does not give its rules to the agent's user, and {root_socket} {cause}")
 
 
+def _to_reading(network_map: _NetworkMap, prefs: _AccessPrefs) -> PolicyReading:
+    identities = tuple(
+        DeviceIdentity(
+            peer.stable_id,
+            peer.hostinfo.hostname.lower() if peer.hostinfo is not None else "",
+            tuple(peer.addresses or ()),
+            tuple(endpoint.rpartition(":")[0].strip("[]") for endpoint in peer.endpoints or ()),
+        )
+        for peer in network_map.peers or ()
+        if peer.stable_id and not peer.is_jailed
+    )
+    return PolicyReading(_to_policy(network_map, prefs), prefs.shields_up, identities=identities)
+
+
+@lru_cache(maxsize=1)
+def _parse_rules(
+    rules: tuple[bytes, ...], holders: tuple[tuple[str, tuple[str, ...]], ...]
+) -> tuple[AccessRule | None, ...]:
+    """Parse the rules' JSON. They rarely change, so the last result is cached."""
+    return tuple(parse_rule(from_json(rule, object), dict(holders)) for rule in rules)
+
+
 def _to_policy(network_map: _NetworkMap, prefs: _AccessPrefs) -> TailnetPolicy:
-    holders: defaultdict[str, list[str]] = defaultdict(list)
+    holders: defaultdict[str, tuple[str, ...]] = defaultdict(tuple)
     for peer in network_map.peers or ():
         for capability in peer.cap_map or ():
-            holders[capability] += peer.addresses or ()
-    rules = [parse_rule(rule, holders) for rule in network_map.packet_filter_rules or ()]
+            holders[capability] += tuple(peer.addresses or ())
+    rules = _parse_rules(tuple(map(bytes, network_map.packet_filter_rules or ())), tuple(holders.items()))
     return TailnetPolicy(
         rules=tuple(rule for rule in rules if rule is not None and rule.sources and rule.targets),
         addresses=tuple(str(ip_network(text).network_address) for text in network_map.self_node.addresses or ()),

@@ -12,14 +12,12 @@ missing, and the link counts as down.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
-from ipaddress import ip_network
 from typing import Final
 
-from vagus_agent.config import Address, Config, Network
-from vagus_agent.overlay.devices import DeviceIndex, ListedDevice
+from vagus_agent.config import Address, Config
+from vagus_agent.overlay.devices import DeviceIndex, ListedDevice, networks
 from vagus_protocol.messages import Tailscale
 
 # Seconds that a missing peer gets to learn of the same change of rules. It includes one poll of the peer's Tailscale.
@@ -75,20 +73,9 @@ class PeerList:
         }
 
     def _device_id(self, addresses: Iterable[Address]) -> str:
-        for address in addresses:
-            if device := self._index.owner(address) or next(iter(self._index.routers(ip_network(address))), None):
-                return device.id
-        return ""
+        return device.id if (device := self._index.holder(addresses)) else ""
 
     def _is_carried(self, addresses: Collection[Address]) -> bool:
         """Return whether Tailscale delivers one of this node's addresses. If not, the peers cannot find this node."""
         own = (text for device in self._devices if device.is_self for text in (*device.addresses, *device.own_routes))
-        return any(address in network for network in _networks(own) for address in addresses)
-
-
-def _networks(texts: Iterable[str]) -> Iterator[Network]:
-    """Yield the networks that can be parsed, without an exit node's default routes."""
-    for text in texts:
-        with suppress(ValueError):
-            if (network := ip_network(text, strict=False)).prefixlen:
-                yield network
+        return any(address in network for network in networks(own) for address in addresses)

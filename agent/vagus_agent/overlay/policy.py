@@ -58,6 +58,15 @@ class TailnetDevice(Struct, frozen=True):
     quarantined: bool = False
 
 
+class DeviceIdentity(NamedTuple):
+    """What another device has told the control server about itself. `endpoints` are its interfaces' addresses."""
+
+    id: str
+    host_name: str
+    addresses: tuple[str, ...]
+    endpoints: tuple[str, ...] = ()
+
+
 class TailnetPolicy(Struct, frozen=True, dict=True):
     """Everything that decides which packets Tailscale admits on this node."""
 

@@ -35,6 +35,8 @@ DISK_CHECK_S: Final = 14.0
 # Ask systemd about its units, and repeat the list of active services although it has not changed.
 UNITS_S: Final = 30.0
 SERVICE_LIST_S: Final = 600.0
+# Look up a public name.
+DNS_LOOKUP: Final = Period(10.0, 60.0)
 
 # --- traffic and tunnels ---------------------------------------------------------------------------------------------
 
@@ -62,6 +64,8 @@ TUNNEL_SAVE_S: Final = 30.0
 CALM_TAILSCALE_S: Final = 30.0
 # Read the access rules. A changed rule must apply within 30 s, and tailscaled announces no change.
 ACCESS_RULES_S: Final = 15.0
+# See whether Tailscale's interface lacks its addresses.
+LENT_ADDRESS: Final = Period(4.0, 120.0)
 
 # --- routes, firewalls and ports -------------------------------------------------------------------------------------
 

@@ -14,6 +14,40 @@ from vagus_protocol.path_names import path_label
 # These findings count as problems, because they stop traffic that the user has asked vagus to move. All other findings
 # are only notes.
 PROBLEMS: Final = (Code.FORWARDING_BLOCKED, Code.FORWARDING_OFF)
+# The subject, the text and the remedy of the findings about what the node gets from the tailnet.
+_TAILNET: Final[dict[str, tuple[str, str, str]]] = {
+    Code.PEER_REFUSED: (
+        "peer {peer}",
+        "the backup refuses new connections from {peer}, because Tailscale's access rules do not include it",
+        "if {peer} should have access, log it in to the tailnet again, or add a rule for it",
+    ),
+    Code.SUBNET_ROUTE: (
+        "tailscale",
+        "this node reaches {networks} through a subnet router, and only over Tailscale",
+        "to let the subnet fail over, follow docs/recipes/lan.md. If this node is in that LAN or does not need it, run "
+        "`tailscale set --accept-routes=false`, unless its pods or service addresses need other routes",
+    ),
+    Code.EXIT_NODE: (
+        "tailscale",
+        "this node uses an exit node, so it loses the internet when Tailscale fails",
+        "if it can do without, run `tailscale set --exit-node=`",
+    ),
+    Code.NAMES_UNPROTECTED: (
+        "names",
+        "the other nodes' MagicDNS names stop resolving when tailscaled hangs, stops or is logged out",
+        "run `systemctl enable --now vagus-names`. If it is running, read `journalctl -u vagus-names`",
+    ),
+    Code.NAMES_ELSEWHERE: (
+        "names",
+        "the other nodes' MagicDNS names lead to Tailscale addresses that do not fail over",
+        "between nodes, connect to the service addresses",
+    ),
+    Code.TAILSCALE_DNS: (
+        "names",
+        "Tailscale manages this node's DNS, so public names and all lookups in containers can fail with it",
+        "in containers, connect to the nodes' addresses. If tailscaled hangs, restart it",
+    ),
+}
 
 
 def describe(config: Config, finding: Unprotected) -> Obstacle:
@@ -86,6 +120,8 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
                 "if a container checks client addresses, let it accept the nodes' addresses too, or run "
                 "`tailscale set --snat-subnet-routes=false` so that both paths agree"
             )
+        case code if code in _TAILNET:
+            subject, text, remedy = (part.format(networks=networks, peer=finding.peer) for part in _TAILNET[code])
         case _:
             text, remedy = f"the running agent reports {finding.code}", "run `systemctl restart vagus-agent`"
     return Obstacle(finding.code, subject, text, remedy)

@@ -5,26 +5,29 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
+from pathlib import Path
 from time import monotonic
 from typing import Final
 
 import msgspec
 
 from vagus_agent.config import Config, Network, Peer
+from vagus_agent.names.hosts import HOSTS_FILE
 from vagus_agent.netfilter import notices
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleServices
+from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.ports.proof import PortTarget
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
-from vagus_agent.unprotected import bound_services, tailscale_ports
+from vagus_agent.unprotected import bound_services, tailnet, tailscale_ports
 from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
 from vagus_agent.unprotected.peers import PeerExchange
-from vagus_protocol.messages import MAX_UNPROTECTED, Unprotected
+from vagus_protocol.messages import MAX_UNPROTECTED, Unprotected, UnprotectedCode
 from vagus_protocol.ports import MAX_PORTS, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
 
@@ -44,8 +47,17 @@ class UnprotectedTraffic:
         reachable: Callable[[], Collection[str]],
         send: Callable[[str, bytes], None],
         on_error: Callable[[str], object],
+        devices: Callable[[], tuple[ListedDevice, ...]] = tuple,
+        refused_peers: Callable[[], Collection[str]] = tuple,
+        on_services: Callable[[TailscaleServices], Awaitable[None]] | None = None,
     ) -> None:
-        """`reachable()` returns the peers whose current path works. `send(peer, message)` sends over that path."""
+        """`reachable()` returns the peers whose current path works. `send(peer, message)` sends over that path.
+
+        `devices()` returns Tailscale's last list of devices. `on_services` is awaited when tailscaled has answered.
+        """
+        self._devices = devices
+        self._refused_peers = refused_peers
+        self._on_services = on_services
         self._config = config
         self._pod_networks = pod_networks
         self._open_connections = open_connections
@@ -88,6 +100,7 @@ class UnprotectedTraffic:
             prefixes = self._prefixes(peer)
             if prefixes or peer.name in ports:
                 findings += self._exchanges[peer.name].findings(peer.name, prefixes, ports.get(peer.name, frozenset()))
+        findings += (Unprotected(code=UnprotectedCode.PEER_REFUSED, peer=name) for name in self._refused_peers())
         return tuple(findings[:MAX_UNPROTECTED])
 
     def on_message(self, peer: str, message: TrafficQuery | TrafficAnswer) -> None:
@@ -134,8 +147,10 @@ class UnprotectedTraffic:
         slow = ticks.is_due(periods.UNPROTECTED_SERVICES_S, self._slow_check_at, now)
         if slow:
             self._slow_check_at = now
-            if config.tailscale is not None:
-                self._services = await localapi.read_services(config.tailscale) or self._services
+            if config.tailscale is not None and (services := await localapi.read_services(config.tailscale)):
+                self._services = services
+                if self._on_services is not None:
+                    await self._on_services(services)
         prefixes = {name: own for name, exchange in self._exchanges.items() if (own := exchange.own_prefixes(now))}
         context = FirewallInputs(config, tuple(self._pod_networks()), prefixes, self._services.translates_subnets)
         findings = await threads.run("unprotected", partial(self._firewall.run, context))
@@ -147,6 +162,13 @@ class UnprotectedTraffic:
 
     def _slow_check(self, context: FirewallInputs) -> list[Unprotected]:
         findings = [*tailscale_ports.findings(self._services), *bound_services.findings(context.config)]
+        if context.config.steering.enabled:
+            hosts_text = ""
+            with suppress(OSError):
+                hosts_text = Path(HOSTS_FILE).read_text("latin-1")
+            findings += tailnet.findings(
+                context.config, self._services, self._devices(), context.pod_networks, hosts_text
+            )
         try:
             findings += self._firewall.unexplained_nat(context) + self._firewall.hidden_clients(context)
         except OSError as error:

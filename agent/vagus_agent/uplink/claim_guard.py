@@ -60,13 +60,13 @@ class ClaimGuard:
         self,
         config: Config,
         membership: Membership,
-        add_pod_prefixes: Callable[[Config], Config],
+        add_prefixes: Callable[[Config], Config],
         on_peers: Callable[[], None],
     ) -> None:
         """`on_peers` is called when a decision changes, so that the caller can call `add_peers` again."""
         self._config = config
         self._membership = membership
-        self._add_pod_prefixes = add_pod_prefixes
+        self._add_prefixes = add_prefixes
         self._on_peers = on_peers
         self._state = _ClaimState()
         self._claims: tuple[claims.Claim, ...] = ()
@@ -75,6 +75,10 @@ class ClaimGuard:
     @property
     def refused(self) -> tuple[RefusedClaim, ...]:
         return self._state.refused[:MAX_REFUSED_CLAIMS]
+
+    @property
+    def devices(self) -> tuple[ListedDevice, ...]:
+        return self._state.devices
 
     async def start(self) -> None:
         """Load the saved list of devices. Without one, ask Tailscale, so that the first peers are checked too."""
@@ -88,8 +92,8 @@ class ClaimGuard:
         self._announce_login()
 
     def add_peers(self, base: Config) -> Config:
-        """Return `base` with the roster's nodes and the pod subnets, and without the refused peers and prefixes."""
-        config = self._add_pod_prefixes(self._membership.add_peers(base))
+        """Return `base` with the roster's nodes and their subnets, and without the refused peers and prefixes."""
+        config = self._add_prefixes(self._membership.add_peers(base))
         roster = self._membership.roster
         current = claims.collect(base.peers, config.peers, roster)
         if current != self._claims and self._state.devices:

@@ -56,6 +56,7 @@ class Membership:
         self.roster: Roster | None = None
         self._member: Member | None = None
         self._login: TailscaleLogin | None = None
+        self._subnets: tuple[str, ...] = ()
         self._unsaved = b""
         self._wakeup = ticks.Wakeup()
 
@@ -114,6 +115,16 @@ class Membership:
             self._login = login
             self._wakeup.set()
 
+    def set_subnets(self, subnets: tuple[str, ...]) -> None:
+        """Set the subnet routes that this node offers in its card."""
+        self._subnets = subnets
+        self._wakeup.set()
+
+    def logins(self) -> dict[str, str]:
+        """Map each node to the ID of the Tailscale device that it names in its card."""
+        members = self.roster.members if self.roster is not None else ()
+        return {member.name: member.tailscale.id for member in members if member.tailscale is not None}
+
     @property
     def card(self) -> str:
         if self._member is None:
@@ -163,7 +174,11 @@ class Membership:
                 continue
             if state is not None and state.key:
                 devices[path.name] = state.key, state.port
-        return replace(roster.own_member(self._config, interface_addresses(()), devices), tailscale=self._login)
+        return replace(
+            roster.own_member(self._config, interface_addresses(()), devices),
+            tailscale=self._login,
+            subnets=self._subnets,
+        )
 
     def _accept_roster(self, payload: bytes) -> str:
         received = open_roster(payload, self._key, self._config.fleet, self._config.node)

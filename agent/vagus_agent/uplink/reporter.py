@@ -15,6 +15,7 @@ from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.certificates import to_report
 from vagus_agent.collectors.clock import read_clocks
 from vagus_agent.collectors.clock_jumps import ClockJumpDetector
+from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
@@ -56,6 +57,7 @@ class ReportSources:
     kubernetes: KubernetesProbe
     checks: ServiceChecks
     units: UnitProbe
+    dns: DnsProbe
     certificates: CertificateMonitor
     prober: Prober
     links: LinkTable
@@ -226,6 +228,7 @@ class Reporter:
             access=sources.access.report,
             units=sources.units.for_report(sources.controllers.changes, now),
             clock=max(round(read_clocks()[0]), 0),
+            dns=sources.dns.works,
         )
 
     def _publish(self, message: Report, now: float) -> int:

@@ -20,7 +20,7 @@ ApiSnapshot = dict[str, Any]
 UNRELATED_WARNINGS = (
     *("read-only-disk", "missing-mount", "disk-errors", "degraded-raid", "low-disk-space", "full-conntrack-table"),
     *("failed-service", "failing-check", "unknown-service-state", "kubernetes-pressure", "busy-cpu", "wrong-clock"),
-    "no-coordination-server",
+    *("no-coordination-server", "dns-failure"),
 )
 # A baseline records the fleet's state before an upgrade. Use this empty baseline if no state was recorded. The health
 # check then looks only at the upgraded nodes.

@@ -120,6 +120,7 @@ class SoakLab(HomesLab, TailscaleLab):
     def _run_agent(self, host: LabHost) -> LabProcess:
         for address in (host.service, host.service6):
             host.run(["ip", "address", "replace", address, "dev", "lo"])
+        self.start_names(host)
         return super()._run_agent(host)
 
     # --- faults ------------------------------------------------------------------------------------------------------

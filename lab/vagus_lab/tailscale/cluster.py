@@ -215,9 +215,10 @@ class ClusterLab(ReferenceLab):
         self._nft(dict.fromkeys(self.hosts.values(), "delete table ip no-loop\n"))
 
     def _run_agent(self, host: LabHost) -> LabProcess:
-        """Put the service addresses on `lo`, as the vagus-address@ units do, and then start the agent."""
+        """Put the service addresses on `lo`, as the vagus-address@ units do, and start vagus-names and the agent."""
         for address in (host.service, host.service6):
             host.run(["ip", "address", "replace", address, "dev", "lo"])
+        self.start_names(host)
         return super()._run_agent(host)
 
     def log_in_anew(self, host: LabHost) -> None:

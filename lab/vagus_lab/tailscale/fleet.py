@@ -1,12 +1,14 @@
 """A lab with real Tailscale as its overlay: tailscaled on every host, and its servers in the simulated internet.
 
-No packet leaves the namespaces: the internet has no uplink, there is no DNS, and log uploads are off.
+No packet leaves the namespaces: the internet has no uplink, and log uploads are off. Each host has its own copy of
+/etc, in which tailscaled manages resolv.conf as it does on Raspberry Pi OS.
 """
 
 from __future__ import annotations
 
 import json
 import subprocess
+import sys
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -21,6 +23,14 @@ HERE: Final = Path(__file__).parent
 # The simulated internet uses addresses that look public (RFC 5737), like those of real homes. This matters because
 # Tailscale prefers private addresses, such as the backup's, to public ones.
 _INTERNET: Final = "198.51.100.254"
+_RESOLVER: Final = "198.51.100.253"
+DOMAIN: Final = "tail0000.ts.net"
+_OWN_ETC: Final = f"""cp -a /etc /run/own-etc
+cd /run/own-etc
+rm -f resolv.conf hosts
+echo nameserver {_RESOLVER} > resolv.conf
+echo 127.0.0.1 localhost > hosts
+mount --bind /run/own-etc /etc"""
 
 
 class TailscaleLab(Lab):
@@ -43,14 +53,14 @@ class TailscaleLab(Lab):
             self._join(host)
 
     def _prepare_tailnet(self, new_hosts: Sequence[LabHost]) -> None:
-        """Disable DNS on the hosts, and start Tailscale's servers unless they are running."""
+        """Give the hosts their own /etc, and start Tailscale's servers and a name server unless they are running."""
         self._programs = programs()
-        empty_resolv_conf = self.dir / "resolv.conf"
-        empty_resolv_conf.touch()
-        for host in (self.internet, *new_hosts):
-            host.run(["mount", "--bind", str(empty_resolv_conf), "/etc/resolv.conf"])
+        for host in new_hosts:
+            host.run(["sh", "-ec", _OWN_ETC])
         if "control" not in self.internet.processes:
-            self.internet.run(["ip", "addr", "add", f"{_INTERNET}/24", "dev", "inet0"])
+            for address in (_INTERNET, _RESOLVER):
+                self.internet.run(["ip", "addr", "add", f"{address}/24", "dev", "inet0"])
+            self.internet.python(hosts.HERE / "dns_server.py", _RESOLVER, name="resolver")
             self.internet.spawn([str(self._programs / "control"), _INTERNET, str(self.dir)], name="control")
 
     def _add_delay(self, host: LabHost) -> None:
@@ -73,13 +83,23 @@ class TailscaleLab(Lab):
         until(lambda: not self.tailscale(host, "status", "--json", check=False).returncode, host.name)
 
     def _log_in(self, host: LabHost, *options: str) -> None:
+        self.log_in_as(host, host.name, *options)
+
+    def log_in_as(self, host: LabHost, host_name: str, *options: str) -> None:
         server = f"--login-server=http://{_INTERNET}:8080"
-        self.tailscale(host, "up", server, "--accept-dns=false", f"--hostname={host.name}", *options)
+        self.tailscale(host, "up", server, f"--hostname={host_name}", *options)
         host.overlay, host.overlay6 = self.tailscale(host, "ip").stdout.split()
 
     def tailscale(self, host: LabHost, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         argv = [str(self._programs / "tailscale"), "--socket=/run/tailscale/tailscaled.sock", *arguments]
         return host.run(argv, check=check, timeout_s=60)
+
+    def start_names(self, host: LabHost) -> None:
+        """Run the program of vagus-names.service, unless it is running or the host shares this machine's /etc."""
+        is_running = "names" in host.processes and host.processes["names"].alive
+        if not is_running and not host.run(["test", "-d", "/run/own-etc"], check=False).returncode:
+            arguments = str(host.directory / "agent.toml"), str(host.directory)
+            host.spawn([sys.executable, "-I", "-m", "vagus_agent.names.keeper", *arguments], name="names")
 
     def refuse_ports(self, host: LabHost, *ports: int) -> None:
         """Give the host an ACL that allows everything except `ports`, and wait until its Tailscale applies it.

@@ -33,12 +33,16 @@ def set_rules(lab: TailscaleLab, rules: Mapping[str, Sequence[object]]) -> None:
     The hosts get no more news about their peers afterwards, so call this only once the tailnet is complete.
     """
     for name, own in rules.items():
-        staging = lab.dir / f"{name}.new"
-        staging.write_text(json.dumps(own))
-        staging.rename(staging.with_suffix(".acl"))
+        send_rules(lab, name, own)
     for name, own in rules.items():
         wanted = tuple(parse_rule(rule, {}) for rule in own)
         until(lambda name=name, wanted=wanted: saved_policy(lab[name]).rules == wanted, f"{name} has its new rules")
+
+
+def send_rules(lab: TailscaleLab, name: str, rules: Sequence[object]) -> None:
+    staging = lab.dir / f"{name}.new"
+    staging.write_text(json.dumps(rules))
+    staging.rename(staging.with_suffix(".acl"))
 
 
 def saved_policy(host: LabHost) -> TailnetPolicy:

@@ -101,8 +101,8 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
-    AGENT: "config schedule settings kernel collectors overlay links wireguard routing netfilter access ports copies "
-    "cluster unprotected failover uplink diagnostics upgrade daemon __main__",
+    AGENT: "config schedule settings kernel collectors overlay names links wireguard routing netfilter access ports "
+    "copies cluster unprotected failover uplink diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock fleet detect outbox failover moves leader assessment incidents engine_text engine "
@@ -330,7 +330,8 @@ PURE_MODULES = (
         AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
     ),
     *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
-    *within(f"{AGENT}.access", "probes plan"),
+    *within(f"{AGENT}.access", "probes plan former_addresses"),
+    *within(AGENT, "names.hosts uplink.subnets unprotected.tailnet"),
     *within(f"{AGENT}.collectors", "mounts restarts"),
     *within(f"{AGENT}.schedule", "periods"),
     *within(

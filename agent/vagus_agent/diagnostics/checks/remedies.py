@@ -14,6 +14,10 @@ from vagus_agent.diagnostics.model import (
 
 # This command reapplies the tunnel's mark, MTU and rules, and keeps its peers.
 RELOAD_TUNNEL: Final = "run `systemctl reload-or-restart vagus-tunnel`"
+CHECK_COORDINATION: Final = (
+    "check the coordination server (status.tailscale.com, or your headscale), and run `tailscale netcheck`. Leave "
+    "tailscaled running, because it cannot start without that server"
+)
 RESTART_TAILSCALED: Final = "run `systemctl restart tailscaled`"
 # If Tailscale has any non-default setting, a bare `tailscale up` only prints the full command.
 TAILSCALE_LOGIN: Final = "run `tailscale up`, then open the link or run the command that it prints"

@@ -8,6 +8,7 @@ from typing import Final
 
 from vagus_agent.config import Address, Config, PathConfig, Peer
 from vagus_agent.diagnostics.checks.remedies import (
+    CHECK_COORDINATION,
     RESTART_TAILSCALED,
     TAILSCALE_LOGIN,
     interface_remedy,
@@ -42,6 +43,11 @@ _STOPPED_STATES: Final = {
         "approve it in Tailscale's admin console",
     ),
     "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "run `tailscale up`"),
+    "NoState": (
+        "tailscale-no-coordination",
+        "Tailscale has not reached its coordination server since it started",
+        CHECK_COORDINATION,
+    ),
 }
 
 

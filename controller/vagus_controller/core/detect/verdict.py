@@ -73,6 +73,8 @@ class Lockout(NamedTuple):
 
     node: str
     kind: LockoutKind
+    # Whether a peer's backup refuses the node's new connections.
+    is_refused: bool = False
 
 
 class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):

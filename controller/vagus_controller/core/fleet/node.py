@@ -249,6 +249,7 @@ class NodeState:
             and report.interval_s == reference.interval_s
             and (report.etcd is None) is (reference.etcd is None)
             and report.unprotected == reference.unprotected
+            and _dns_state(report) == _dns_state(reference)
             and report.access == reference.access
             and _same_link_states(reference.links, report.links)
         )
@@ -257,6 +258,10 @@ class NodeState:
         """Return this node's latest view of each path to `peer`, in order of preference."""
         seen = (self.link(peer, path) for path in self.offers(peer) or ())
         return [link for link in seen if link is not None]
+
+
+def _dns_state(report: Report) -> tuple[bool | None, str]:
+    return report.dns, report.tailscale.backend_state if report.tailscale is not None else ""
 
 
 def _same_link_states(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool:

@@ -9,11 +9,21 @@ from vagus_protocol.messages import Unprotected, UnprotectedCode
 
 # These findings mean that the agent could not determine whether the traffic would survive a move.
 UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARDING_RETURN_ROUTE)
+# These findings are about losing Tailscale itself. A move alone does not affect them.
+TAILSCALE_ONLY: Final = (
+    *(UnprotectedCode.SUBNET_ROUTE, UnprotectedCode.EXIT_NODE, UnprotectedCode.TAILSCALE_DNS),
+    *(UnprotectedCode.NAMES_UNPROTECTED, UnprotectedCode.NAMES_ELSEWHERE),
+)
 # These findings are worth knowing, but cut no traffic by themselves. An open Tailscale SSH session is a separate
 # finding.
-HARMLESS: Final = (UnprotectedCode.TAILSCALE_SSH, UnprotectedCode.CLIENT_ADDRESS)
+HARMLESS: Final = (
+    UnprotectedCode.TAILSCALE_SSH,
+    UnprotectedCode.CLIENT_ADDRESS,
+    UnprotectedCode.TAILSCALE_DNS,
+    UnprotectedCode.NAMES_ELSEWHERE,
+)
 # These findings mean that the traffic is lost for as long as the pair is off its primary path.
-_LOST: Final = (UnprotectedCode.FORWARDING_BLOCKED, UnprotectedCode.FORWARDING_OFF)
+_LOST: Final = (UnprotectedCode.FORWARDING_BLOCKED, UnprotectedCode.FORWARDING_OFF, UnprotectedCode.PEER_REFUSED)
 
 
 class UnprotectedAt(NamedTuple):
@@ -38,7 +48,7 @@ def open_sessions(fleet: Fleet, pair: Pair) -> list[UnprotectedAt]:
 
 
 def lost_in_a_move(fleet: Fleet, pair: Pair) -> tuple[UnprotectedAt, ...]:
-    """Return the pair's forwarded traffic that is known not to get through after a move.
+    """Return the pair's traffic that is known not to get through after a move.
 
     A finding with a `path` applies only while the pair is on that path.
     """
@@ -50,9 +60,23 @@ def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
 
     A node is included if it has reported such a risk, or if it has not reported on this at all.
     """
-    at_risk = {each.node for each in findings_for_pair(fleet, pair)}
+    at_risk = {each.node for each in findings_for_pair(fleet, pair) if not _still_resolves(fleet, each)}
     for name in pair:
         report = fleet.nodes[name].report if name in fleet.nodes else None
         if report is None or report.unprotected is None or any(network.risks for network in report.pods):
             at_risk.add(name)
     return tuple(sorted(at_risk))
+
+
+def is_refused(fleet: Fleet, node: str) -> bool:
+    """Return whether a peer's backup refuses the node's new connections, because the node has left the tailnet."""
+    findings = (each.finding for pair in fleet.pairs_of(node) for each in findings_for_pair(fleet, pair))
+    return any((each.code, each.peer) == (UnprotectedCode.PEER_REFUSED, node) for each in findings)
+
+
+def _still_resolves(fleet: Fleet, located: UnprotectedAt) -> bool:
+    """Return whether the finding is about lookups through tailscaled, and these are known to work."""
+    if located.finding.code not in (UnprotectedCode.TAILSCALE_DNS, UnprotectedCode.NAMES_UNPROTECTED):
+        return False
+    report = fleet.nodes[located.node].report
+    return bool(report and report.dns and report.tailscale and report.tailscale.backend_state == "Running")

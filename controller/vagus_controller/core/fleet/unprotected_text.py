@@ -9,6 +9,34 @@ from vagus_controller.models.phrases import join_limited, path_label, path_name
 from vagus_protocol.messages import UnprotectedCode as Code
 
 _SSH_PORT = 22
+# The text and the remedy of the findings about what a node gets from the tailnet.
+_TAILNET: dict[str, tuple[str, str]] = {
+    Code.PEER_REFUSED: (
+        "The backup of {node} refuses new connections from {peer}, which Tailscale's access rules do not include.",
+        "If {peer} should have access, it must be in the tailnet.",
+    ),
+    Code.SUBNET_ROUTE: (
+        "{node} reaches {networks} through a subnet router, and only over Tailscale.",
+        "Make the subnet router a node, give its LAN a route back through it, and run "
+        "`sudo tailscale set --snat-subnet-routes=false` there. See docs/recipes/lan.md.",
+    ),
+    Code.EXIT_NODE: (
+        "{node} uses an exit node, so it loses the internet, and cannot send notifications if it is the controller.",
+        "If it can do without, run `sudo tailscale set --exit-node=` on {node}.",
+    ),
+    Code.NAMES_UNPROTECTED: (
+        "On {node}, the other nodes' MagicDNS names stop resolving when tailscaled hangs, stops or is logged out.",
+        "Run `sudo systemctl enable --now vagus-names` there.",
+    ),
+    Code.NAMES_ELSEWHERE: (
+        "On {node}, the other nodes' MagicDNS names lead to Tailscale addresses that do not fail over.",
+        "Between nodes, connect to the service addresses.",
+    ),
+    Code.TAILSCALE_DNS: (
+        "Tailscale manages the DNS of {node}, so public names and all lookups in containers can fail with it.",
+        "In containers, connect to the nodes' addresses instead of their names.",
+    ),
+}
 
 
 def describe(located: UnprotectedAt) -> str:
@@ -53,6 +81,8 @@ def describe(located: UnprotectedAt) -> str:
                 f"After a move, containers in {networks} on {node} see the real addresses of new clients, which"
                 " Tailscale hides."
             )
+        case code if code in _TAILNET:
+            return _TAILNET[code][0].format(node=node, peer=finding.peer, networks=networks)
         case _:
             return f"{node} has traffic that would not survive a move ({finding.code})."
 
@@ -68,8 +98,10 @@ def describe_all(findings: Sequence[UnprotectedAt]) -> str:
 
 
 def lost(located: UnprotectedAt) -> str:
-    """Return a clause about forwarded traffic that is lost now, because its pair has moved."""
+    """Return a clause about traffic that is lost now, because its pair has moved."""
     node, finding = located
+    if finding.code == Code.PEER_REFUSED:
+        return f"new connections from {finding.peer} to {node} fail, because the access rules do not include it"
     cause = f"{node} has IP forwarding turned off"
     if finding.code == Code.FORWARDING_BLOCKED:
         cause = f"the firewall of {node} drops it on {path_name(finding.path)}"
@@ -91,6 +123,8 @@ def remedy(located: UnprotectedAt) -> str:
             return f"Between nodes, connect to the address of {node} and the service's own port instead."
         case Code.TAILSCALE_SESSION:
             return "Close it before a drill or switchover, or connect to a port that tailscaled does not serve."
+        case code if code in _TAILNET:
+            return _TAILNET[code][1].format(node=node, peer=finding.peer)
         case _:
             return f"Run `sudo vagus-agent doctor` on {node}: it shows how to fix this."
 

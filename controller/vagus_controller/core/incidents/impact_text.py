@@ -36,6 +36,7 @@ _EFFECTS: Final = {
     ("machine", "failed-service"): "a service on {} is not working",
     ("machine", "failing-check"): "a service does not answer as expected",
     ("machine", "full-conntrack-table"): "new connections of {} may time out",
+    ("machine", "dns-failure"): "programs on {} cannot look up public names",
     ("machine", "kubernetes-api-failure"): "Kubernetes may be unable to start or move pods",
     ("machine", "kubernetes-pressure"): "Kubernetes may start no pods on {}",
     ("machine", "busy-cpu"): "services on {} may be slow",

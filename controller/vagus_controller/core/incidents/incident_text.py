@@ -99,7 +99,7 @@ _PAIR_PHRASES: Final = {
     "stuck": "traffic between {} cannot fail over",
     "unfit": "the backup between {} failed its drill",
     "needs-approval": "a move of the traffic between {} needs approval",
-    "forwarding-cut": "forwarded traffic between {} is cut off on the backup",
+    "forwarding-cut": "some traffic between {} is cut off on the backup",
 }
 _FLEET_RECOVERIES: Final = {
     "": "the controller saves its history again",

@@ -43,6 +43,8 @@ class Forecast:
         self._quorum_lost = engine.quorum_verdict.state == "lost"
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
         self._access = access.find_problems(fleet.nodes.values())
+        reports = (state.report for state in fleet.nodes.values() if state.report and state.report.tailscale)
+        self._pod_backends = {network.backend for report in reports for network in report.pods} - {"unknown"}
         self._details: dict[tuple[Pair, Loss], str] = {}
         self._blockers: dict[Pair, str] = {}
         situation = engine.situation(now)
@@ -137,6 +139,8 @@ class Forecast:
             node = self._node_with_risk(reset[0], prediction.RESETS_PODS)
             yield _risk("pods-reset", Severity.WARNING, text.pods_reset(reset, node), reset)
         yield from _unprotected_risks(outcome)
+        if outcome.failure.kind == "path" and outcome.pod_pairs_left and self._pod_backends:
+            yield _risk("k3s-start", Severity.INFO, text.k3s_start(vpn_auth="tailscale" in self._pod_backends))
         if outcome.exposed:
             yield _risk("backup-lost", Severity.INFO, text.exposed(outcome.exposed), outcome.exposed)
         if not outcome.controlled:

@@ -164,6 +164,14 @@ def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
     return Advice(text, _DOCTOR.format(node=node))
 
 
+def k3s_start(*, vpn_auth: bool) -> Advice:
+    if vpn_auth:
+        text = "With --vpn-auth, k3s keeps running, but cannot start unless Tailscale is logged in and connected."
+        return Advice(text, "During an outage, do not restart k3s or reboot its nodes.")
+    text = "k3s keeps running, but cannot start while tailscaled is stopped, because flannel needs its interface."
+    return Advice(text, "Start tailscaled before k3s. It need not be connected.")
+
+
 def exposed(pairs: Sequence[Pair]) -> Advice:
     text = f"{_names(pairs)} would keep working, but lose the backup, because it goes through the node that would fail."
     return Advice(text, _SECOND_RELAY)

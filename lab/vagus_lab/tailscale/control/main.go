@@ -4,6 +4,8 @@
 // is when the node's key expires. NODE.acl replaces the node's packet filter with a JSON list of tailcfg.FilterRule. From
 // then on, the node gets no other updates, because the test server cannot combine them with a custom filter.
 //
+// The tailnet has MagicDNS, and Tailscale's default policy in the expanded form that real servers send.
+//
 // NODE.hidden lists the names of the peers that are left out of the node's network map. Once this file exists, even if it
 // is empty, the node gets all updates again. While NODE.deleted exists, the node's requests for a map get no answer.
 package main
@@ -64,7 +66,25 @@ func customMap(control *testcontrol.Server, node key.NodePublic, hidden []string
 	return update
 }
 
+// setDefaultPolicy lets Tailscale's address ranges and all approved routes reach everything. The test server builds each
+// filter from FilterAllowAll and sets the first rule's source to "*", so that rule gets no destination.
+func setDefaultPolicy(approved map[key.NodePublic][]netip.Prefix) {
+	sources := []string{"100.64.0.0-100.115.91.255", "100.115.94.0-100.127.255.255", "fd7a:115c:a1e0::/48"}
+	for _, routes := range approved {
+		for _, route := range routes {
+			if route.Bits() > 0 {
+				sources = append(sources, route.String())
+			}
+		}
+	}
+	slices.Sort(sources)
+	everything := []tailcfg.NetPortRange{{IP: "*", Ports: tailcfg.PortRangeAny}}
+	tailcfg.FilterAllowAll = []tailcfg.FilterRule{{}, {SrcIPs: sources, DstPorts: everything}}
+}
+
 func main() {
+	const domain = "tail0000.ts.net"
+	setDefaultPolicy(nil)
 	address, folder := os.Args[1], os.Args[2]
 	quiet := func(string, ...any) {}
 
@@ -77,6 +97,8 @@ func main() {
 		Logf:            quiet,
 		ExplicitBaseURL: "http://" + address + ":8080",
 		AllOnline:       true,
+		MagicDNSDomain:  domain,
+		DNSConfig:       &tailcfg.DNSConfig{Proxied: true, Domains: []string{domain}},
 		DERPMap:         &tailcfg.DERPMap{Regions: map[int]*tailcfg.DERPRegion{1: region}},
 	}
 
@@ -124,6 +146,7 @@ func main() {
 				// Each call sends every node a new map.
 				if !slices.Equal(routes, approved[node.Key]) {
 					approved[node.Key] = routes
+					setDefaultPolicy(approved)
 					control.SetSubnetRoutes(node.Key, routes)
 				}
 				date, _ := os.ReadFile(file + ".expiry")

@@ -99,6 +99,7 @@ CASES = (
     Case("Kubernetes", "Ready", on_all(kubernetes=cluster(ready=False))),
     Case("network", "conntrack table is 95% full", on_a(conntrack_used=0.95)),
     Case("network", "a, b, c cannot reach its coordination server", on_all(tailscale=OFFLINE), 1900),
+    Case("network", "DNS lookups fail on a, b, c", on_all(dns=False), healthy=on_all(dns=True)),
     Case("clock", "90 s behind", on_a(clock_ahead_s=-90), 2500),
 )
 

@@ -17,6 +17,7 @@ from vagus_controller.core.detect.link.status import Ends, LinkStatus
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.core.fleet.unprotected import is_refused
 from vagus_protocol.messages import LinkState, Tailscale
 from vagus_protocol.usability import ALIVE
 
@@ -67,7 +68,7 @@ def lockouts(fleet: Fleet, link: LinkStatus) -> tuple[Lockout, ...]:
     if link.outage is None or fleet.paths_of(link.pair)[:1] != [link.path]:
         return ()
     kinds = ((node, _lockout_kind(fleet, link, end)) for end, node in enumerate(link.pair))
-    return tuple(Lockout(node, kind) for node, kind in kinds if kind is not None)
+    return tuple(Lockout(node, kind, is_refused(fleet, node)) for node, kind in kinds if kind is not None)
 
 
 def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | None:

@@ -32,8 +32,11 @@ def what_happened(lockout: Lockout) -> str:
 def lockout_remedy(lockout: Lockout) -> str:
     """Return what happened to the node and what the operator can do, as sentences without the last full stop."""
     node = lockout.node
+    access = f"but {node} still has access to the other nodes over the backup"
+    if lockout.is_refused:
+        access = "so nodes that apply the access rules refuse its new connections. Its open connections continue"
     return (
-        f"{what_happened(lockout)}, but {node} still has access to the other nodes over the backup. "
+        f"{what_happened(lockout)}, {access}. "
         f"To keep the node, {_LOCKOUTS[lockout.kind][1].format(node=node)}. "
         f"To end its access, run `vagusctl nodes remove {node}`; if Ansible installed the node, remove it from the "
         "inventory and run site.yml instead"

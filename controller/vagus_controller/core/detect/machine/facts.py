@@ -75,6 +75,7 @@ class HealthCode(StrEnum):
     DEGRADED_RAID = "degraded-raid"
     LOW_SPACE = "low-disk-space"
     CONNTRACK = "full-conntrack-table"
+    DNS = "dns-failure"
     FAILED_SERVICE = "failed-service"
     FAILING_CHECK = "failing-check"
     API_SERVER = "kubernetes-api-failure"
@@ -149,6 +150,12 @@ class WrongClock(NamedTuple):
     ahead_s: float
 
 
+class DnsFailure(NamedTuple):
+    nodes: tuple[str, ...]
+    # Whether tailscaled, which usually is the name server, does not answer either.
+    tailscaled_silent: bool
+
+
 class NoCoordination(NamedTuple):
     nodes: tuple[str, ...]
 
@@ -164,7 +171,7 @@ class ApiServerDown(NamedTuple):
 
 DiskProblem = LowSpace | LowInodes | ReadOnlyDisk | DiskErrors | MissingMount | DegradedRaid
 ServiceProblem = FailedUnit | RestartingUnit | StoppedUnit | UnknownUnit | FailingCheck
-SystemProblem = BusyCpu | FullConntrack | WrongClock | NoCoordination | NodePressure | ApiServerDown
+SystemProblem = BusyCpu | FullConntrack | WrongClock | DnsFailure | NoCoordination | NodePressure | ApiServerDown
 HealthProblem = DiskProblem | ServiceProblem | SystemProblem
 MachineProblem = (
     HealthProblem

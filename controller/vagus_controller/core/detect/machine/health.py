@@ -16,6 +16,7 @@ from vagus_controller.core.detect.machine.disks import DiskWatch
 from vagus_controller.core.detect.machine.facts import (
     ApiServerDown,
     BusyCpu,
+    DnsFailure,
     FullConntrack,
     HealthCode,
     NoCoordination,
@@ -47,14 +48,19 @@ _API_SERVER_S: Final = 240.0
 EFFECT_WITHIN_S: Final = 1800.0
 
 _ORDER: Final = tuple(HealthCode)
-_SERVER_SUBJECTS: Final = {HealthCode.COORDINATION: "tailscale", HealthCode.API_SERVER: "kubernetes"}
+_SERVER_SUBJECTS: Final = {
+    HealthCode.COORDINATION: "tailscale",
+    HealthCode.API_SERVER: "kubernetes",
+    HealthCode.DNS: "dns",
+}
 _SERVICE_FAULTS: Final = (HealthCode.FAILED_SERVICE, HealthCode.FAILING_CHECK, HealthCode.API_SERVER)
 _EFFECTS: Final = {
     HealthCode.FULL_DISK: (*_SERVICE_FAULTS, HealthCode.PRESSURE),
     HealthCode.READ_ONLY: (*_SERVICE_FAULTS, HealthCode.DISK_ERRORS),
     HealthCode.MISSING_MOUNT: _SERVICE_FAULTS,
     HealthCode.LOW_SPACE: (HealthCode.PRESSURE,),
-    HealthCode.CONNTRACK: (HealthCode.FAILING_CHECK, HealthCode.API_SERVER),
+    HealthCode.CONNTRACK: (HealthCode.FAILING_CHECK, HealthCode.API_SERVER, HealthCode.DNS),
+    HealthCode.DNS: (HealthCode.FAILING_CHECK, HealthCode.API_SERVER, HealthCode.COORDINATION),
     HealthCode.FAILED_SERVICE: (HealthCode.FAILING_CHECK, HealthCode.API_SERVER),
 }
 
@@ -211,6 +217,8 @@ class HealthMonitor:
         is_offline = _lacks_coordination(report) and not rules.ignores("tailscale")
         if nodes := self._speaks_for(node, HealthCode.COORDINATION, is_offline, now):
             yield Symptom(HealthCode.COORDINATION, "tailscale", NoCoordination(nodes), _COORDINATION_S)
+        if nodes := self._speaks_for(node, HealthCode.DNS, _lacks_dns(report) and not rules.ignores("dns"), now):
+            yield Symptom(HealthCode.DNS, "dns", DnsFailure(nodes, bool(report.tailscale and report.tailscale.error)))
         has_error = bool(around.api_error) and not rules.ignores("kubernetes")
         if nodes := self._speaks_for(node, HealthCode.API_SERVER, has_error, now):
             yield Symptom(HealthCode.API_SERVER, "kubernetes", ApiServerDown(around.api_error, nodes), _API_SERVER_S)
@@ -264,6 +272,11 @@ def _lacks_coordination(report: Report) -> bool:
     return {link.state for link in report.links if link.path == tailscale.path} != {LinkState.DOWN}
 
 
+def _lacks_dns(report: Report) -> bool:
+    """Return whether lookups fail. If all links are down too, their incident covers this."""
+    return report.dns is False and {link.state for link in report.links} != {LinkState.DOWN}
+
+
 def _is_unwanted(symptom: Symptom, rules: NodeRules) -> bool:
     needs_rule = symptom.code is HealthCode.UNKNOWN_SERVICE or isinstance(symptom.problem, StoppedUnit)
     return rules.ignores(symptom.subject) or (needs_rule and symptom.subject not in rules.required)
@@ -275,6 +288,8 @@ def _is_unknown(symptom: Symptom, health: _NodeHealth, report: Report, around: S
         return health.units.active is None
     if symptom.code is HealthCode.FAILED_SERVICE:
         return report.units is not None and bool(report.units.error)
+    if symptom.code is HealthCode.DNS:
+        return not report.dns
     if symptom.code is HealthCode.PRESSURE:
         return around.pressures is None
     unread = report.system.unread if report.system is not None else ()

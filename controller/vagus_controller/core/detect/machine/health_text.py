@@ -86,6 +86,13 @@ def _system(problem: facts.SystemProblem) -> tuple[str, str]:
                 f"the clock is {seconds(abs(ahead_s))} {'ahead of' if ahead_s > 0 else 'behind'} the fleet's",
                 "run `timedatectl` there and on the controller, then `sudo timedatectl set-ntp true` where it is wrong",
             )
+        case facts.DnsFailure(nodes, tailscaled_silent):
+            return (
+                f"DNS lookups fail on {join_limited(nodes)}",
+                "tailscaled does not answer either, so run `sudo systemctl restart tailscaled`"
+                if tailscaled_silent
+                else "run `tailscale dns status` and `cat /etc/resolv.conf`, and check the name servers that they list",
+            )
         case facts.NoCoordination(nodes):
             return (
                 f"Tailscale on {join_limited(nodes)} cannot reach its coordination server, so it learns of no changes",

@@ -1,0 +1,78 @@
+"""Tests which subnet routes fail over, and that the agent names whatever else depends on Tailscale."""
+
+from __future__ import annotations
+
+from dataclasses import replace as replace_fields
+from ipaddress import ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from access_samples import PI, VPS, settings
+from vagus_agent.config import RosterConfig, TailscaleConfig
+from vagus_agent.overlay.checks import TailscaleServices
+from vagus_agent.overlay.devices import ListedDevice
+from vagus_agent.unprotected import tailnet
+from vagus_agent.uplink import subnets
+
+LAN = "192.168.30.0/24"
+CONFIG = settings(roster=RosterConfig(networks=()))
+SELF = ListedDevice(id="pi", addresses=(PI[4],), is_self=True, own_routes=(f"{PI[4]}/32",))
+ROUTER = ListedDevice(id="vps", addresses=(VPS[4],), routes=(LAN, "0.0.0.0/0"), online=True, dns_name="vps.x.ts.net")
+SERVICES = TailscaleServices(accepts_routes=True, translates_subnets=True)
+SAFE = subnets.SubnetEvidence(SERVICES, (SELF, ROUTER), {"vps": [LAN, "0.0.0.0/0", "10.5.0.0/16", "nonsense"]})
+
+
+def outcome(evidence, config=CONFIG):
+    """Return the subnets that fail over, and those that the agent warns of."""
+    config = subnets.add_prefixes(config, subnets.choose(config, evidence, {}))
+    findings = tailnet.findings(config, evidence.services, evidence.devices, (), "")
+    return [*map(str, config.peers[0].prefixes)], [network for each in findings for network in each.networks]
+
+
+def test_offered_route_fails_over_only_if_tailscale_confirms_it():
+    assert outcome(SAFE) == ([LAN], [])
+    assert outcome(SAFE._replace(services=TailscaleServices())) == ([], [])
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"offers": {}},
+        {"local_networks": [ip_network(LAN)]},
+        {"devices": (SELF, ROUTER, ListedDevice(id="second", routes=(LAN,)))},
+        {"devices": (replace(SELF, own_routes=("192.168.1.0/24",)), ROUTER)},
+    ],
+    ids=["router uses NAT", "node is in the LAN", "two routers", "node routes its own LAN with NAT"],
+)
+def test_route_that_cannot_move_safely_is_named(change):
+    assert outcome(SAFE._replace(**change)) == ([], [LAN])
+
+
+def test_no_route_moves_on_a_node_that_ignores_the_access_rules():
+    assert outcome(SAFE, replace(CONFIG, tailscale=TailscaleConfig())) == ([], [LAN])
+
+
+@pytest.mark.parametrize("online", [True, False])
+def test_route_that_tailscale_drops_is_kept_only_while_its_router_is_offline(online):
+    evidence = SAFE._replace(devices=(SELF, replace(ROUTER, routes=(), online=online)))
+    assert subnets.choose(CONFIG, evidence, {LAN: "vps"}) == ({} if online else {LAN: "vps"})
+
+
+@pytest.mark.parametrize("nat", [True, False])
+def test_router_offers_its_lan_only_without_nat(nat):
+    devices = (replace(SELF, own_routes=(*SELF.own_routes, LAN)),)
+    evidence = subnets.SubnetEvidence(replace_fields(SERVICES, translates_subnets=nat), devices, {})
+    assert subnets.choose(CONFIG, evidence, {}) == ({} if nat else {LAN: "pi"})
+
+
+@pytest.mark.parametrize(
+    ("services", "hosts_text", "codes"),
+    [
+        (TailscaleServices(uses_exit_node=True), "", ["exit-node"]),
+        (TailscaleServices(accepts_dns=True), "# 100.64.0.1 vps.x.ts.net", ["names-unprotected", "tailscale-dns"]),
+        (TailscaleServices(accepts_dns=True), "100.64.0.1 vps.x.ts.net vps", ["tailscale-dns"]),
+    ],
+)
+def test_exit_node_and_names_that_need_tailscaled_are_named(services, hosts_text, codes):
+    assert [each.code for each in tailnet.findings(CONFIG, services, (SELF, ROUTER), (), hosts_text)] == codes
