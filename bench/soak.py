@@ -190,7 +190,7 @@ def _report(
     table.show(f"silence above 0.25 s, {len(faults)} faults", ["while", "silences", "worst", "bound"], rows)
     growth = {}
     for daemon, readings in sizes.items():
-        later = [(at, size) for at, size in readings if at - readings[0][0] >= min(_WARM_UP_S, options.minutes * 6)]
+        later = [(at, size) for at, size in readings if at - readings[0][0] >= _WARM_UP_S]
         if len(later) >= 12:
             tenth = max(len(later) // 10, 3)
             first, last = (sorted(size for _, size in part)[tenth // 2] for part in (later[:tenth], later[-tenth:]))

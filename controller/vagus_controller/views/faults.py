@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.assessment.conditions import KUBERNETES_KINDS
+from vagus_controller.core.assessment.places import Group, Grouping, pair_by_pair
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, PairTraffic, parse_link
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
@@ -28,7 +29,6 @@ from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_end
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity, worst
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
-from vagus_controller.views.grouping import Group, Grouping, pair_by_pair
 from vagus_protocol.messages import LinkState
 
 # The controller may learn of an etcd election before it detects the fault that caused the election. A fault is

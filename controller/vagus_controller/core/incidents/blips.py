@@ -11,6 +11,7 @@ from typing import Final
 
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, FleetProblem, Key
 from vagus_controller.core.assessment.rating import NOT_REPORTING
+from vagus_controller.core.detect.liveness.detector import OFFLINE_S
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.models.records import Severity, rank
@@ -66,6 +67,14 @@ def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
         and any(each.state == "node down" for each in report.faults.values())
     ):
         # The node answers pings again. Within a minute, it is either back or has a stopped agent.
+        return True
+    stopped = (each for each in report.faults.values() if each.state == "offline")
+    if (
+        wait_s
+        and report.severity is Severity.INFO
+        and any(now - each.rated_at < OFFLINE_S + wait_s for each in stopped)
+    ):
+        # A stopped agent soon either returns or becomes a warning, which would cause a second notification.
         return True
     if wait_s and report.cause.kind == "link" and all(each.implied for each in report.faults.values()):
         # These links may have recovered, but cannot be probed until the agent at one end is back.

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from typing import Final
 
+from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
@@ -20,7 +21,6 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
-    MIN_SCOPE_SHARE,
     IncidentCause,
     Trouble,
     grade,

@@ -246,6 +246,10 @@ class Incidents:
 
     def _end_episode(self, trouble: Trouble, now: float) -> None:
         is_dropout = trouble.key[0] in ("liveness", "controller", "pods") or trouble.grade == "down"
+        # A link only looks dead while the agent at one end restarts, and a reboot counts as the node's own blip.
+        ends = filter(None, map(self._fleet.nodes.get, trouble.nodes))
+        if any(end.started_at is not None and end.started_at >= trouble.detected_at for end in ends):
+            return
         if is_dropout and trouble.rated.severity in ALERTING and blips.can_be_blip(trouble.rated):
             self._episodes.add(trouble.key, trouble.rated_at, now)
 

@@ -10,22 +10,11 @@ A scope has failed when nearly all of its links or nodes have a problem. The pro
 `SIMULTANEOUS_S` seconds of each other. The failed scope is then their common cause. If several scopes have failed, the
 scope with the most problems is chosen. In a tie, the smallest scope is chosen.
 
-Each problem belongs to several scopes. A problem of the overlay link between nodes a and b belongs to these scopes:
-
-  - The links between a and b, over all paths.
-  - The overlay links of node a. The overlay links of node b are another scope.
-  - The overlay links of a's site. The overlay links of b's site are another scope.
-  - The overlay links between the two sites.
-  - The overlay links of the whole fleet.
-  - The overlay links of the relay node, if the link is relayed.
-
-Each of these overlay scopes also exists in a second form, which contains the links over all paths.
+A link's problem belongs to its pair, to its relay, and to the places that `assessment/places.py` defines. Each of these
+places has one scope for the link's path, and one for all paths.
 
 A node that stops reporting belongs to the scope of its site. A load spike belongs to two scopes: the node's site, and
 the whole fleet.
-
-The link scopes of a site and of the fleet count only links between different sites. The reason is that a LAN may keep
-working while the links between cities are dead.
 
 Two kinds of problem count neither for nor against a common cause: old problems, and problems that already have an
 explanation, such as the dead links of a dead node. Dead links that share no scope may still form a network partition
@@ -38,6 +27,7 @@ import math
 from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
+from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, SiteLayout, has_failed
 from vagus_controller.core.assessment.problem import FleetProblem, Key, PairTraffic, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.thresholds import NO_LIMITS
@@ -49,10 +39,6 @@ from vagus_controller.models.records import CauseView
 # Problems that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
 # the peers one by one. Each peer loses the tunnel when its session key expires, which takes 3 minutes for WireGuard.
 SIMULTANEOUS_S: Final = 300.0
-# A scope (such as all links of a site) counts as failed when this fraction of its links or nodes has a problem. The
-# value is below 1 on purpose. Otherwise a single working link would hide the common cause, and each dead link would get
-# its own incident.
-MIN_SCOPE_SHARE: Final = 0.8
 _SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
 CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
@@ -232,10 +218,7 @@ class Scopes:
         self._fleet = fleet
         self._topology = -1
         self._sizes: Counter[IncidentCause] = Counter()
-        self._site_count = 0
-        # True if any link connects two sites. In that case, links within a site do not count towards a site-wide or
-        # fleet-wide outage.
-        self._has_cross_site_links = False
+        self._layout = SiteLayout()
         self._counts: Counter[IncidentCause] = Counter()
         self._fresh: dict[IncidentCause, dict[Key, None]] = {}
         self._ages: deque[tuple[float, Trouble]] = deque()
@@ -280,7 +263,7 @@ class Scopes:
 
     def has_failed(self, scope: IncidentCause) -> bool:
         """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
-        return self._counts[scope] > 1 and self._counts[scope] >= MIN_SCOPE_SHARE * self._size(scope)
+        return has_failed(self._counts[scope], self._size(scope))
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
         """Return whether one incident still has enough problems in `scope` (such as a site) to blame the whole scope.
@@ -324,26 +307,20 @@ class Scopes:
         nodes = self._fleet.nodes
         if kind == "link":
             (a, b), path = parse_link(subject)
-            sites = {nodes[node].site if node in nodes else "" for node in (a, b)}
+            x, y = (nodes[node].site if node in nodes else "" for node in (a, b))
             near = [IncidentCause("link", "pair", subject.partition("/")[0])]
             near += [IncidentCause("link", "node", node, via) for node in (a, b) for via in (path, "")]
-            far = [IncidentCause("link", "fleet", "", via) for via in (path, "")]
-            if self._site_count > 1:
-                far += [IncidentCause("link", "site", site, via) for site in sites if site for via in (path, "")]
-            if len(sites - {""}) == 2:
-                far += [IncidentCause("link", "sites", "--".join(sorted(sites)), via) for via in (path, "")]
+            far = [IncidentCause("link", *place, via) for place in self._layout.wide_places(x, y) for via in (path, "")]
             all_scopes = (*near, *far)
             relays = [IncidentCause("link", "node", relay, via) for relay in trouble.relays for via in (path, "")]
-            return (*all_scopes, *relays), all_scopes if not self._has_cross_site_links or _crosses_sites(
-                sites
-            ) else tuple(near)
+            return (*all_scopes, *relays), all_scopes if self._layout.is_evidence(x, y) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
         scopes: tuple[IncidentCause, ...] = ()
         if kind == "liveness" and site:
             scopes = (IncidentCause("liveness", "site", site),)
         elif kind == "load":
             scopes = (
-                *((IncidentCause("load", "site", site),) if site and self._site_count > 1 else ()),
+                *((IncidentCause("load", "site", site),) if site and self._layout.has_several_sites else ()),
                 IncidentCause("load", "fleet"),
             )
         return scopes, scopes
@@ -367,27 +344,13 @@ class Scopes:
         for pair in self._fleet.pairs():
             a, b = (site_of.get(node, "") for node in pair)
             between[(min(a, b), max(a, b), tuple(self._fleet.paths_of(pair)))] += 1
-        self._has_cross_site_links = any(_crosses_sites({a, b}) for a, b, _ in between)
-        self._site_count = len({site for site in site_of.values() if site})
+        self._layout = SiteLayout.of([(a, b) for a, b, _ in between])
         sizes = self._sizes = Counter()
         for site in site_of.values():
             sizes[IncidentCause("load", "fleet")] += 1
             sizes[IncidentCause("liveness", "site", site)] += 1
             sizes[IncidentCause("load", "site", site)] += 1
         for (a, b, paths), count in between.items():
-            if self._has_cross_site_links and not _crosses_sites({a, b}):
-                continue
-            for path in (*paths, *[""] * len(paths)):
-                for site in {a, b}:
-                    sizes[IncidentCause("link", "site", site, path)] += count
-                sizes[IncidentCause("link", "fleet", "", path)] += count
-                if len({a, b} - {""}) == 2:
-                    sizes[IncidentCause("link", "sites", "--".join(sorted({a, b})), path)] += count
-
-
-def _crosses_sites(sites: set[str]) -> bool:
-    """Return whether a link connects two different sites, given the `sites` of its two nodes.
-
-    A node without a site ("") counts as being in a different site.
-    """
-    return len(sites) > 1 or "" in sites
+            for place in self._layout.wide_places(a, b) if self._layout.is_evidence(a, b) else ():
+                for path in (*paths, *[""] * len(paths)):
+                    sizes[IncidentCause("link", *place, path)] += count
