@@ -135,6 +135,8 @@ class HostFacts(NamedTuple):
     k3s: K3s | None = None
     unmanaged: Sequence[str] = ()
     kubeadm_drop_in: Literal["keep", "remove", "restore"] = "keep"
+    # Whether the node fails over with its Tailscale addresses, to which MagicDNS names lead.
+    has_movable_names: bool = False
     has_failover: bool = False
 
 

@@ -41,7 +41,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     if change in ("recreate", "remove"):
         # Stop the tunnel before replacing agent.toml, because `tunnel down` needs the old settings.
         run.stop(TUNNEL)
-    if not plans.has_movable_names(config) and system.path(f"{UNITS}/{plans.NAMES}.service").exists():
+    if not facts.has_movable_names and system.path(f"{UNITS}/{plans.NAMES}.service").exists():
         run.stop(plans.NAMES)
     addresses = plans.managed_addresses(node, facts)
     _withdraw_addresses(run, node, old, addresses)
@@ -197,8 +197,14 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
         k3s=k3s.find(system),
         unmanaged=unmanaged,
         kubeadm_drop_in=cluster.kubeadm_drop_in_action(system, record.read(system.path(ETC))),
+        has_movable_names=_has_movable_names(config),
         has_failover=_has_failover(run),
     )
+
+
+def _has_movable_names(config: settings.Table) -> bool:
+    has_tailscale_address = len(outside.routes(config["addresses"])) < len(config["addresses"])
+    return "tailscale" in config and has_tailscale_address and config.get("steering", {}).get("enabled", True)
 
 
 def _has_failover(run: InstallRun) -> bool:

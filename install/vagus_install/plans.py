@@ -7,7 +7,7 @@ import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from vagus_install import outside, settings, toml_text
+from vagus_install import settings, toml_text
 from vagus_install.machine import (
     ACCESS,
     AGENT,
@@ -96,7 +96,7 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
     if units:
         files.append(_unit_file("vagus-address@.service", shipped))
     # Releases before 0.6 do not ship this unit. On an installed node, the user decides whether it is enabled.
-    if has_movable_names(config) and f"{NAMES}.service" in shipped:
+    if facts.has_movable_names and f"{NAMES}.service" in shipped:
         files.append(_unit_file(f"{NAMES}.service", shipped)._replace(restart=NAMES))
         units += [] if facts.has_failover else [NAMES]
     if settings.tunnels(config):
@@ -119,12 +119,6 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
         obsolete += cluster.obsolete
         units.append(f"{DISCOVER}.timer")
     return InstallPlan(_non_empty(files), [AGENT], [*units, AGENT], obsolete)
-
-
-def has_movable_names(config: settings.Table) -> bool:
-    """Return whether the node fails over with its Tailscale addresses, to which MagicDNS names lead."""
-    has_tailscale_address = len(outside.routes(config["addresses"])) < len(config["addresses"])
-    return "tailscale" in config and has_tailscale_address and config.get("steering", {}).get("enabled", True)
 
 
 def access_plan(config: settings.Table, shipped: ShippedFiles) -> InstallPlan:

@@ -221,8 +221,14 @@ HEALTHY_TAILSCALE = TailscaleSelf(
         ({"state": "Stopped"}, "tailscale-stopped", "Tailscale was stopped (tailscale down)", "tailscale up"),
         (
             {"state": "NoState"},
+            "tailscale-no-coordination",
+            "Tailscale has not reached its coordination server since it started",
+            "check the coordination server",
+        ),
+        (
+            {"state": "Starting"},
             "tailscale-stopped",
-            "Tailscale is not running: its state is NoState",
+            "Tailscale is not running: its state is Starting",
             "systemctl restart tailscaled",
         ),
         (

@@ -62,8 +62,9 @@ def test_overlay_outage_of_a_whole_node_is_printed_as_one_problem() -> None:
         "  - Tailscale is running, and reports this node as offline.",
         "  - Tailscale warns: Tailscale could not connect to the 'Tokyo' relay server.",
         "    Your Internet connection might be down.",
-        "  To do: test this node's connection to Tailscale's servers with",
-        "    `tailscale netcheck`. If that works, run `systemctl restart tailscaled`.",
+        "  To do: check the coordination server (status.tailscale.com, or your",
+        "    headscale), and run `tailscale netcheck`. Leave tailscaled running, because",
+        "    it cannot start without that server.",
         "",
         "Run the commands as root.",
     ]
