@@ -1,0 +1,72 @@
+"""Follows a busy CPU and a filling disk to their notifications and their recovery, in about 75 minutes.
+
+The agent watches this machine itself, so the recovery needs a machine that is otherwise idle.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from vagus_demo import settings
+from vagus_lab.harness.hosts import HERE
+from vagus_lab.harness.services import command
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port
+
+DISK_BYTES, FULL_AFTER_S = 1 << 30, 6000
+# A load spike would name the same process, and take the place of the fault under test.
+CHANNEL = '[load]\nenter_per_core = 1000.0\n[[notify.channel]]\nname = "owner"\nurl = "json://127.0.0.1:{}/hook"\n'
+
+
+def test_busy_cpu_and_filling_disk(tmp_path):
+    inbox, disk, hook = tmp_path / "inbox", tmp_path / "disk", free_port()
+    inbox.touch()
+    disk.mkdir()
+    with Mosquitto() as broker, ExitStack() as stack:
+
+        def spawn(*argv):
+            process = stack.enter_context(subprocess.Popen([*map(str, argv)]))
+            stack.callback(process.kill)
+            return process
+
+        # The demo's settings ignore all faults of the machine. Ignore only its root disk.
+        controller = settings.controller_toml(tmp_path, ["pi"], broker.port, free_port()).replace('"*"', '"/"')
+        agent = settings.single_agent_toml(tmp_path, "pi", broker.port)
+        files = {
+            "controller.toml": controller + CHANNEL.format(hook),
+            "agent.toml": f'{agent}[report]\nmounts = ["{disk}"]\n[probe]\nport = {free_port()}\n',
+            "fleet.key": os.urandom(32).hex(),
+            "password": os.urandom(16).hex(),
+        }
+        settings.write({tmp_path / name: text for name, text in files.items()})
+        keys = [*command("vagus-controller"), "node-keys", "pi", "--config", tmp_path / "controller.toml"]
+        settings.write({tmp_path / "keys.toml": subprocess.check_output(keys, text=True)})
+        spawn(sys.executable, HERE / "webhook.py", hook, inbox)
+        spawn(*command("vagus-controller"), "run", "--config", tmp_path / "controller.toml")
+        script = f'mount -t tmpfs -o size={DISK_BYTES} none "$0" && touch "$0/log" && exec "$@"'
+        run_agent = [*command("vagus-agent"), "run", "--config", tmp_path / "agent.toml"]
+        log = Path(f"/proc/{spawn('unshare', '--mount', 'sh', '-c', script, disk, *run_agent).pid}/root{disk}/log")
+        until(log.exists, "the disk is mounted")
+        loop = f"import time\nend = time.monotonic() + {FULL_AFTER_S}\nwhile time.monotonic() < end: pass"
+        busy = [spawn("chrt", "--idle", "0", sys.executable, "-c", loop) for _ in range(os.cpu_count())]
+        started_at = time.monotonic()
+
+        def fill_and_look():
+            with log.open("ab") as file:
+                share = (time.monotonic() - started_at) / FULL_AFTER_S
+                os.posix_fallocate(file.fileno(), 0, 1 + int(DISK_BYTES * share))
+            phrases = (r"all cores have been busy for [^,]+, and python\S* uses the most CPU", "will be full in about")
+            return all(re.search(phrase, inbox.read_text()) for phrase in phrases)
+
+        until(fill_and_look, inbox.read_text, timeout_s=0.85 * FULL_AFTER_S, every_s=5)
+        log.unlink()
+        for process in busy:
+            process.kill()
+        until(lambda: "This problem is over" in inbox.read_text(), inbox.read_text, timeout_s=1800, every_s=5)
