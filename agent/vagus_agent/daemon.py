@@ -40,7 +40,7 @@ from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
-from vagus_agent.collectors.system import SystemProbe
+from vagus_agent.collectors.system import SystemProbe, machine_hash
 from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import Config, Network
@@ -73,6 +73,7 @@ from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
 from vagus_agent.uplink.claim_guard import ClaimGuard
 from vagus_agent.uplink.client import Uplink
+from vagus_agent.uplink.clone_guard import CloneGuard
 from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.events import EventPublisher, HealthEvents
 from vagus_agent.uplink.inbox import UplinkInbox
@@ -110,6 +111,7 @@ class Agent:
     _system: SystemProbe
     _cluster: ClusterService
     _claims: ClaimGuard
+    _clones: CloneGuard
     _copies: CopyService
     _tailscale: TailscaleWatch
     _selector: PathSelector
@@ -133,7 +135,7 @@ class Agent:
             config,
             keys,
             notifier=self._notifier,
-            add_dynamic_peers=lambda base: self._claims.add_peers(base),
+            add_dynamic_peers=lambda base: self._clones.without_peers_if_clone(self._claims.add_peers(base)),
             apply=self._reconfigure,
             apply_report=lambda settings: self._system.reconfigure(settings),
             publish=partial(self._events.publish, EventKind.AGENT),
@@ -143,6 +145,7 @@ class Agent:
             self._settings.update_peers_soon,
             partial(self._events.warn_rate_limited, "cluster", EventKind.STEERING),
         )
+        self._clones = CloneGuard(config, machine_hash(), self._settings.update_peers_soon)
         self._subnets = SubnetService(config, self._membership, self._settings.update_peers_soon)
         self._claims = ClaimGuard(
             config,
@@ -161,7 +164,7 @@ class Agent:
         restored = await threads.run("restorer", self._restorer.restore)
         if not await self._wait_for_addresses():
             return 0
-        await self._claims.start()
+        await asyncio.gather(self._claims.start(), self._clones.start())
         await self._subnets.start()
         await self._membership.start()
         await self._cluster.start()
@@ -281,6 +284,7 @@ class Agent:
         if config.tailscale is not None:
             fixed = self._settings.is_set("tailscale", "interval_s")
             loops += [self._tailscale.run(fixed_period=fixed), self._access.run(), self._dns.run(), self._lender.run()]
+            loops.append(self._clones.run())
             warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
             loops.append(self._claims.run(self._reporter.publish_presence, warn))
         return loops
@@ -575,8 +579,8 @@ class Agent:
     def _on_tailscale_change(self) -> None:
         self._obstacles.schedule_check()
         self._access.read_soon()
-        self._dns.timer.wake()
-        self._lender.timer.wake()
+        for timer in (self._dns.timer, self._lender.timer, self._clones.timer):
+            timer.wake()
 
     async def _on_tailscale_services(self, services: TailscaleServices) -> None:
         # A logout resets Tailscale's preferences, which must not end the failover of a subnet.

@@ -96,10 +96,9 @@ def assert_survives_four_failures(lab: ClusterLab, flows: TcpFlows) -> None:
         lab.tailscale(host, "up")
     wait_for_failback()
 
-    # Restarting flannel creates a new device bound to tailscale0, which resets the node's NodePort connections. So
-    # restart it on c1, whose NodePorts nobody uses.
-    lab.start_flannel(lab["c1"], "vxlan")
-    until(lambda: " dev lo " in lab["c1"].run(["ip", "-d", "link", "show", "flannel.1"]).stdout, "flannel.1 is on lo")
+    # A restarting flannel creates a new device, which the connections through the node's NodePorts must survive.
+    lab.start_flannel(failing[0], "vxlan")
+    until(lambda: " dev lo " in failing[0].run(["ip", "-d", "link", "show", "flannel.1"]).stdout, "flannel.1 is on lo")
     for host in failing:
         host.processes["tailscaled"].stop()
     until_settled(lab, "backup", affected)

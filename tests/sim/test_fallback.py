@@ -18,7 +18,7 @@ from sim.kernel import run
 from sim.schedule import WARM_UP_S, FaultSchedule
 from sim.world import World
 from vagus_agent.failover import reflex
-from vagus_agent.links.ping_service import is_silent, next_ping
+from vagus_agent.links.ping_service import is_silent, needs_tunnel_ping, next_ping
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.routing import fallback, steering
 
@@ -35,6 +35,7 @@ class BrokenFleet(World):
     def __init__(self, seed):
         super().__init__(FaultSchedule(seed, NODES, (CONTROLLER,), True, "orphaned", "healed", (), (), 0))
         self.uninstalled = set()
+        self.refuses_pings = False
         for program in (*self.agents.values(), *self.controllers.values()):
             self.scheduler.after(self.rng.uniform(0.0, 0.5), program.start)
         self.scheduler.after(1.0, self.ping_silent_peers)
@@ -60,7 +61,10 @@ class BrokenFleet(World):
                     elif next_ping(link) <= agent.process.now:
                         link.pings.on_sent(agent.process.now)
                         agent.on_changes([])
-                        if self.delivers(peer, agent.name) and self.network.carries(agent.name, peer, link.path):
+                        asks = needs_tunnel_ping(link, links, self.route(agent.name, peer))
+                        link.pings.on_tunnel_result(asks and self.network.both_ways(agent.name, peer, "overlay"))
+                        arrives = self.network.carries(agent.name, peer, link.path) and not self.refuses_pings
+                        if arrives and self.delivers(peer, agent.name):
                             link.pings.on_reply()
         self.scheduler.after(0.25, self.ping_silent_peers)
 
@@ -146,6 +150,31 @@ def without_other_invariants(monkeypatch):
 
 def test_pair_is_connected_within_30_s_if_tailscale_works():
     assert [*filter(None, map(find_violation, (*sixth(SEEDS), *REGRESSIONS)))] == []
+
+
+def stopped_on_the_backup(seed, *, refuses_pings=False):
+    """Return a fleet in which an agent stopped during an outage, Tailscale returned, and the backup then died."""
+    fleet = BrokenFleet(seed)
+    fleet.refuses_pings = refuses_pings
+    fleet.scheduler.run(WARM_UP_S)
+    steps = (("cut_everywhere", "overlay"), ("stop_agent", NODES[1]), ("restore_everywhere", "overlay"))
+    for kind, argument in (*steps, ("cut_everywhere", "backup")):
+        getattr(fleet, kind)(argument)
+        fleet.scheduler.run(fleet.scheduler.now + BOUND_S)
+    return fleet
+
+
+def test_pair_returns_to_tailscale_although_the_access_rules_refuse_pings():
+    assert stopped_on_the_backup(0, refuses_pings=True).is_connected(*NODES)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_starting_agent_leaves_a_returned_pair_on_tailscale(seed):
+    fleet = stopped_on_the_backup(seed)
+    fleet.start_agent(NODES[1])
+    for step in range(300):
+        assert fleet.is_connected(*NODES), f"after {step / 10} s"
+        fleet.scheduler.run(fleet.scheduler.now + 0.1)
 
 
 @pytest.mark.parametrize(

@@ -43,16 +43,17 @@ class Admission(NamedTuple):
 class SnatRule(NamedTuple):
     """One rule of the SNAT table for pods. `match` selects the connections:
 
-    - "to": connections to `network`, which belongs to a peer. Only these connections reach the other three kinds of
+    - "to": connections to `network`, which belongs to a peer. Only these connections reach the next three kinds of
       rule.
     - "marked": connections that kube-proxy has marked for masquerading.
     - "leaving": connections from the pod network `network` to the outside.
     - "entering": connections from the outside into the pod network `network`.
+    - "tunnelled": marked connections that leave through flannel's vxlan device for the pod network `network`.
 
-    The last three kinds change the connection's source address to `own_address`.
+    All kinds but the first change the connection's source address to `own_address`.
     """
 
-    match: Literal["to", "marked", "leaving", "entering"]
+    match: Literal["to", "marked", "leaving", "entering", "tunnelled"]
     network: Network
     own_address: Address
 
@@ -136,6 +137,10 @@ def snat_rules(config: Config, enabled: ClusterConfig, networks: Sequence[Flanne
         for item in family:
             if item.masquerades:
                 yield from (SnatRule("leaving", item.network, own), SnatRule("entering", item.network, own))
+            # A restarting flannel replaces a device that is bound to lo, and the kernel then forgets the connections
+            # that were masqueraded on it.
+            if item.device is not None and item.device.backend == "vxlan":
+                yield SnatRule("tunnelled", item.network, item.subnet[0])
 
 
 def find_risks(config: Config, network: FlannelNetwork, owners: SubnetOwners, installed: HostChanges) -> Iterator[str]:

@@ -27,7 +27,7 @@ TABLE: Final = "vagus-pods"
 
 # Constants from linux/netfilter.h and nf_tables.h.
 _PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
-_META_MARK, _META_FAMILY, _META_PROTOCOL = 3, 15, 16
+_META_MARK, _META_OIFNAME, _META_FAMILY, _META_PROTOCOL = 3, 7, 15, 16
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 # Chain priorities; a lower number runs earlier. SNAT must run before masquerading (priority 100), because only the
 # first translation applies. While `adopt` replaces conntrack entries, temporary chains (`_GUARDS`) drop the packets of
@@ -97,8 +97,17 @@ def _encode_rule(rule: SnatRule) -> bytes:
     if rule.match == "to":
         match += nft.address_in(rule.network, source=False)
         return nft.rule(TABLE, "postrouting", match + nft.verdict(nft.GOTO, "translate"), str(rule))
+    is_marked = nft.meta(_META_MARK) + nft.masked(_KUBE_MARK) + nft.equals(_KUBE_MARK)
+    if rule.match == "tunnelled":
+        match += (
+            is_marked + nft.address_in(rule.network, source=False) + nft.meta(_META_OIFNAME) + nft.equals(b"flannel")
+        )
+        # Clear the mark, as kube-proxy does. Otherwise the vxlan packet would inherit it, and be translated too.
+        match += nft.meta(_META_MARK) + nft.masked(bytes(byte ^ 0xFF for byte in _KUBE_MARK))
+        match += nft.expression("meta", nft.u32(nfta.META_KEY, _META_MARK), nft.u32(nfta.META_SREG, nft.REGISTER))
+        return nft.rule(TABLE, "postrouting", match + translate_to(rule.own_address), str(rule))
     if rule.match == "marked":
-        match += nft.meta(_META_MARK) + nft.masked(_KUBE_MARK) + nft.equals(_KUBE_MARK)
+        match += is_marked
     else:
         match += nft.address_in(rule.network, source=True, negated=rule.match == "entering")
         match += nft.address_in(rule.network, source=False, negated=rule.match == "leaving")
@@ -163,11 +172,12 @@ def published_connections(version: int) -> Iterator[NatEntry]:
 
 def _connections_to_peers(rules: Sequence[SnatRule]) -> Iterator[conntrack.TrackedConnection]:
     """Yield the open TCP connections that `adopt` applies to. All `rules` must have the same IP version."""
-    peers = [rule.network for rule in rules if rule.match == "to"]
+    peers = [rule for rule in rules if rule.match in ("to", "tunnelled")]
     if not peers:
         return
-    own = rules[0].own_address
-    for connection in conntrack.with_source_nat(own.version):
+    for connection in conntrack.with_source_nat(peers[0].own_address.version):
         _, translated, target = connection.addresses
-        if connection.is_established_tcp and translated == own and any(target in network for network in peers):
+        if connection.is_established_tcp and any(
+            translated == rule.own_address and target in rule.network for rule in peers
+        ):
             yield connection

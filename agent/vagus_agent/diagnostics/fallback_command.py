@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from functools import partial
@@ -14,12 +15,13 @@ from vagus_agent.config import Address, SteeringConfig, TailscaleConfig
 from vagus_agent.diagnostics import status
 from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.ping import Pinger
-from vagus_agent.kernel.routes import Netlink
+from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.ranges import is_covered
 from vagus_agent.routing import layout
 from vagus_agent.routing.fallback import INTERVAL_S, ROUNDS, Fallback, TailscaleTest
 from vagus_agent.settings.loader import ConfigError, load
+from vagus_runtime.sdnotify import Notifier
 
 _PING_TIMEOUT_S: Final = 1.0
 
@@ -47,7 +49,9 @@ async def _fall_back(kernel: Netlink, test: TailscaleTest, echo: Callable[[str],
     await kernel.open()
     try:
         # Exit only after the agent has run for several rounds. An agent that keeps crashing also runs briefly.
+        next_round = loop.time()
         while rounds_with_agent < ROUNDS:
+            await asyncio.sleep(next_round - loop.time())
             next_round = loop.time() + INTERVAL_S
             if status.is_served():
                 rounds_with_agent += 1
@@ -57,7 +61,11 @@ async def _fall_back(kernel: Netlink, test: TailscaleTest, echo: Callable[[str],
                     echo(f"{destination} is left to Tailscale, because it works and no agent is running")
                 if fallback.is_done:
                     return
-            await asyncio.sleep(next_round - loop.time())
+        # systemd ignores a start of an active unit, but queues that of a stopping one. An agent that stops after this
+        # notification therefore starts the unit again. If it stopped just before, fail, so that systemd restarts it.
+        Notifier(os.environ).stopping()
+        if not status.is_served():
+            raise SteeringError("the agent has just stopped: run this command again")
     finally:
         await kernel.close()
 

@@ -112,6 +112,8 @@ def _without_peer_agent(
             return ReflexMove(peer, link.path, f"{reason} while {path_name(current.path)} does not")
         if link is primary and answered_s >= _RETURN_AFTER_S and not (link.black_hole or link.blocked_ports):
             return ReflexMove(peer, link.path, reason)
+    if primary is not current and primary.pings.tunnel_answers and current.pings.has_failed:
+        return ReflexMove(peer, primary.path, f"{peer} answers only Tailscale's own pings")
     return None
 
 
@@ -157,7 +159,7 @@ def remaining_moves(
 
 def _stays(held: LinkMonitor, assigned: LinkMonitor) -> bool:
     # While the peer's agent is gone, only pings show which path works, and the controller's assignment ignores them.
-    if held is not assigned and held.pings.answered_s:
+    if held is not assigned and (held.pings.answered_s or held.pings.tunnel_answers):
         return True
     # A single late reply makes a link suspect. That is no reason to return to a link that is known to be down.
     return held.can_replace(assigned) or (held.state is LinkState.SUSPECT and assigned.state is LinkState.DOWN)

@@ -249,9 +249,9 @@ class PathSelector:
     def restore(self, state: SelectorState, installed: Mapping[str, str] | None, now: float) -> None:
         """Adopt the kernel's current routes, so that a restart moves no traffic.
 
-        `installed` comes from the kernel's routes. It holds {peer: path} for each peer that is not on its primary path.
-        `installed` is None if the kernel has no vagus routes, as after a reboot. The paths are then taken from the
-        saved `state`.
+        `installed` comes from the kernel's routes. It holds {peer: path} for each peer that is not on its primary path,
+        or was returned to it while no agent ran. `installed` is None if the kernel has no vagus routes, as after a
+        reboot. The paths are then taken from the saved `state`.
         """
         on_trial = {peer: saved.path for peer, saved in state.trials.items()}
         self._accepted = fencing.AcceptedDesired(

@@ -6,13 +6,16 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from ipaddress import ip_network
 from time import monotonic
 
-from vagus_agent.config import Address, Config
+from vagus_agent.config import Address, Config, TailscaleConfig
 from vagus_agent.kernel.ping import Pinger
 from vagus_agent.links.link import DOWN, SUSPECT, UNKNOWN, LinkMonitor
 from vagus_agent.links.pings import INTERVAL_S, PingRecord
 from vagus_agent.links.table import LinkTable
+from vagus_agent.overlay import localapi
+from vagus_agent.overlay.ranges import is_covered
 
 
 def is_silent(links: Sequence[LinkMonitor]) -> bool:
@@ -25,6 +28,12 @@ def next_ping(link: LinkMonitor) -> float:
     return max(link.pings.due, link.since + INTERVAL_S) if link.state is UNKNOWN else link.pings.due
 
 
+def needs_tunnel_ping(link: LinkMonitor, links: Sequence[LinkMonitor], current_path: str) -> bool:
+    """Return whether only Tailscale's own ping can show that a peer should return to `link`, or may stay there."""
+    is_wanted = link.path != current_path or link.pings.tunnel_answers
+    return link is links[0] and is_wanted and all(each.pings.has_failed for each in links)
+
+
 class PingService:
     """`on_results` is called with the current time after each round of pings."""
 
@@ -35,6 +44,7 @@ class PingService:
         # One socket for each path and source address. They are open only while a peer is silent.
         self._pingers: dict[tuple[str, Address], Pinger] = {}
         self._pinged: dict[tuple[str, Address], LinkMonitor] = {}
+        self._tunnel_pings: set[asyncio.Task[None]] = set()
         self._due = asyncio.Event()
 
     def reconfigure(self, config: Config) -> None:
@@ -89,12 +99,30 @@ class PingService:
             if key not in self._pingers:
                 self._pingers[key] = Pinger(own[target.version], partial(self._on_reply, link.path))
             self._pingers[key].send_through(interface, target)
+        tailscale, links = self._config.tailscale, self._links.by_peer[link.peer]
+        current_path = self._links.carriers()[link.peer]
+        if tailscale is not None and link.path == tailscale.path and needs_tunnel_ping(link, links, current_path):
+            task = asyncio.create_task(self._ping_tunnel(tailscale, link, own[target.version], target))
+            self._tunnel_pings.add(task)
+            task.add_done_callback(self._tunnel_pings.discard)
+        else:
+            link.pings.on_tunnel_result(False)
+
+    async def _ping_tunnel(self, tailscale: TailscaleConfig, link: LinkMonitor, own: Address, target: Address) -> None:
+        # After a new login, Tailscale reaches the peer, but drops packets from this node's old address.
+        status = await localapi.read_self(tailscale)
+        is_carried = status is not None and is_covered(ip_network(own), status.allowed)
+        link.pings.on_tunnel_result(is_carried and await localapi.answers_ping(tailscale, target))
+        self._on_results(monotonic())
+        self.wake()
 
     def _on_reply(self, path: str, sender: Address) -> None:
         if (link := self._pinged.get((path, sender))) is not None:
             link.pings.on_reply()
 
     def _close(self) -> None:
+        for task in self._tunnel_pings:
+            task.cancel()
         for pinger in self._pingers.values():
             pinger.close()
         self._pingers.clear()

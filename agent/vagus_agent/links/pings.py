@@ -3,6 +3,8 @@
 Probes need an agent at the other end, but the peer's kernel answers a ping by itself. A ping is forced through the
 path's interface, and its reply follows the peer's own routes. An answered ping therefore shows that the two nodes are
 connected if this node uses that path.
+
+Access rules or a firewall may refuse all pings. Tailscale's own ping needs no rule, and then stands in for them.
 """
 
 from __future__ import annotations
@@ -18,6 +20,8 @@ _RETRY_S: Final = 0.75
 _FAILED_AFTER: Final = 3
 # After this many, the peer is probably switched off, and is pinged only every `_SLOW_INTERVAL_S`.
 _SLOW_AFTER, _SLOW_INTERVAL_S = 30, 10.0
+# Tailscale counts as connected after this many of its own pings in a row, as on a node without an agent.
+_TUNNEL_REPLIES: Final = 4
 
 
 @dataclass(slots=True)
@@ -27,6 +31,12 @@ class PingRecord:
     unanswered: int = 0
     # The number of pings that were answered. It starts again at 0 when the path counts as failed.
     replies: int = 0
+    # The number of Tailscale's own pings that were answered in a row.
+    tunnel_replies: int = 0
+
+    @property
+    def tunnel_answers(self) -> bool:
+        return self.tunnel_replies >= _TUNNEL_REPLIES
 
     @property
     def has_failed(self) -> bool:
@@ -41,7 +51,8 @@ class PingRecord:
     def due(self) -> float:
         if 1 < self.unanswered <= _FAILED_AFTER:
             return self.sent_at + _RETRY_S
-        return self.sent_at + (_SLOW_INTERVAL_S if self.unanswered >= _SLOW_AFTER else INTERVAL_S)
+        is_slow = self.unanswered >= _SLOW_AFTER and not 0 < self.tunnel_replies < _TUNNEL_REPLIES
+        return self.sent_at + (_SLOW_INTERVAL_S if is_slow else INTERVAL_S)
 
     def on_sent(self, now: float) -> None:
         self.sent_at, self.unanswered = now, self.unanswered + 1
@@ -52,3 +63,6 @@ class PingRecord:
         # A duplicate must not count twice.
         self.replies += bool(self.unanswered)
         self.unanswered = 0
+
+    def on_tunnel_result(self, answered: bool) -> None:
+        self.tunnel_replies = self.tunnel_replies + 1 if answered else 0

@@ -114,11 +114,19 @@ class Steering:
     async def installed_overrides(self) -> dict[str, str] | None:
         """Read from the kernel which peers are routed over a backup path, and return them as {peer: path}.
 
-        The agent's previous run left these routes behind. Return None if our table has none of our routes. Raises
-        SteeringError.
+        The agent's previous run left these routes behind. The result also has the primary path of each peer that
+        `fallback.py` has returned to it. Return None if our table has none of our routes. Raises SteeringError.
         """
-        own = (await self._kernel.routes()).own
-        return installed_overrides(self._config, own) if own else None
+        own, config = (await self._kernel.routes()).own, self._config
+        # The fallback leaves only the primary route, whereas the agent always installs an `unreachable` one too.
+        others = {route.destination for route in own if route.metric != layout.PRIMARY_METRIC}
+        only_primary = {route.destination for route in own} - others
+        returned = {
+            peer.name: config.paths_to(peer)[0].name
+            for peer in config.peers
+            if only_primary.intersection(map(str, layout.destinations(peer)))
+        }
+        return returned | installed_overrides(config, own) if own else None
 
     async def reconcile(self, overrides: Mapping[str, str], reason: str) -> SteeringOutcome:
         """Update the routes and rules to match `overrides`, which maps peers to paths.

@@ -66,6 +66,8 @@ CALM_TAILSCALE_S: Final = 30.0
 ACCESS_RULES_S: Final = 15.0
 # See whether Tailscale's interface lacks its addresses.
 LENT_ADDRESS: Final = Period(4.0, 120.0)
+# See whether another device has this node's addresses.
+CLONE_CHECK: Final = Period(10.0, 120.0)
 
 # --- routes, firewalls and ports -------------------------------------------------------------------------------------
 

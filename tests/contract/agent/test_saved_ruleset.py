@@ -45,7 +45,7 @@ def install_access(_):
 
 
 def install_pods(_):
-    kinds = ("to", "marked", "leaving", "entering")
+    kinds = ("to", "marked", "leaving", "entering", "tunnelled")
     snat.install([SnatRule(kind, network, network[0]) for kind in kinds for network in NETWORKS])
 
 
