@@ -25,6 +25,8 @@ NO_PORTS = frozenset()
 ANSWERS = dict.fromkeys(Code, "partly") | {
     Code.TAILSCALE_SSH: "yes",
     Code.CLIENT_ADDRESS: "yes",
+    Code.TAILSCALE_DNS: "yes",
+    Code.NAMES_ELSEWHERE: "yes",
     Code.FORWARDING_UNCHECKED: "unknown",
     Code.FORWARDING_RETURN_ROUTE: "unknown",
 }

@@ -21,6 +21,9 @@ from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import ControllerPresence, KubernetesNode, PodNetwork
 
+# Every fleet whose pods survive a Tailscale outage is told when k3s cannot start.
+K3S_NOTE = {"k3s-start": ()}
+
 
 def risks(harness: SurvivalHarness, name: str) -> dict[str, tuple[str, ...]]:
     return {risk.code: risk.pairs for risk in harness.scenario(name).risks}
@@ -40,7 +43,8 @@ def test_the_reference_fleet_survives_each_failure() -> None:
         ("Site c fails", 6, 6, 2),
     ]
     assert risks(harness, "vps") == {"backup-lost": RELAYED, "controller-lost": ()}
-    assert risks(harness, "overlay") == risks(harness, "a") == {}
+    assert risks(harness, "overlay") == K3S_NOTE
+    assert risks(harness, "a") == {}
 
 
 def test_heartbeat_is_suggested_only_until_one_is_set() -> None:
@@ -64,7 +68,7 @@ def test_pair_without_a_working_backup_is_lost_only_if_tailscale_fails() -> None
 def test_backup_that_passes_only_probes_does_not_count_for_survival(defect: dict) -> None:
     harness = SurvivalHarness()
     harness.links["a1--b1", "backup"] = defect
-    assert risks(harness.run(), "overlay") == {"unproven": ("a1--b1",)}
+    assert risks(harness.run(), "overlay") == K3S_NOTE | {"unproven": ("a1--b1",)}
 
 
 @pytest.mark.parametrize(
@@ -156,7 +160,7 @@ def test_paused_pair_survives_only_if_both_agents_are_set_to_fail_over_by_themse
     harness = SurvivalHarness()
     harness.presences = {"a2": {"reflex": "always"}, "b1": {"reflex": "always"}}
     Commands(harness.run().engine).pause("node", "a2", harness.now, who="me", reason="moving house", for_s=600)
-    assert risks(harness, "overlay") == {"held": ("a1--a2", "a2--c1", "a2--vps")}
+    assert risks(harness, "overlay") == K3S_NOTE | {"held": ("a1--a2", "a2--c1", "a2--vps")}
     assert "moving house" in harness.scenario("overlay").risks[0].text
 
 
@@ -172,9 +176,9 @@ def test_only_as_many_pairs_survive_as_the_move_limit_allows(max_moves: int, sur
 def test_agent_that_reaches_the_broker_via_tailscale_must_fail_over_by_itself() -> None:
     harness = SurvivalHarness()
     harness.presences["a2"] = {"reflex": "off"}
-    assert risks(harness.run(), "overlay") == {}
+    assert risks(harness.run(), "overlay") == K3S_NOTE
     harness.reports["a2"] = {"broker": "100.64.0.1:8883"}
-    assert risks(harness.run(), "overlay") == {"reflex-off": ("a1--a2", "a2--b1", "a2--c1", "a2--vps")}
+    assert risks(harness.run(), "overlay") == K3S_NOTE | {"reflex-off": ("a1--a2", "a2--b1", "a2--c1", "a2--vps")}
 
 
 def test_standby_controller_can_replace_a_lost_leader_but_not_a_lost_broker() -> None:
@@ -208,7 +212,10 @@ def test_pods_can_be_lost_while_their_hosts_survive(risk: str, code: str, surviv
     harness.pod_risks["c1"] = (risk, "of-a-later-release")
     scenario = harness.run().scenario("overlay")
     assert (scenario.answer, scenario.pairs.left, scenario.pods.left) == ("partly", 10, surviving)
-    assert [(reported.code, "on c1" in reported.remedy) for reported in scenario.risks] == [(code, True)]
+    assert [(reported.code, "on c1" in reported.remedy) for reported in scenario.risks] == [
+        (code, True),
+        ("k3s-start", False),
+    ]
     assert harness.scenario("b").answer == "yes"
 
 
