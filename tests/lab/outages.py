@@ -135,7 +135,7 @@ def check_row(failure):
         def broken():
             return [target for target, address in protected.items() if lab.reached(target) != address]
 
-        # The public name and the LAN behind NAT may fail, so the forecast must name these, and none of the others.
+        # The forecast must name only what can still fail: public DNS, the subnet route with NAT, and k3s' start.
         until(
             lambda: (
                 (risks := lab.forecast()).keys() == {"tailscale-dns", "subnet-route", "k3s-start"}

@@ -36,7 +36,7 @@ def test_busy_cpu_and_filling_disk(tmp_path):
             stack.callback(process.kill)
             return process
 
-        # The demo's settings ignore all faults of the machine. Ignore only its root disk.
+        # The demo's settings ignore every machine fault ("*"). This test needs them, except for the root disk's.
         controller = settings.controller_toml(tmp_path, ["pi"], broker.port, free_port()).replace('"*"', '"/"')
         agent = settings.single_agent_toml(tmp_path, "pi", broker.port)
         files = {

@@ -18,7 +18,8 @@ from vagus_agent.overlay.policy import AccessRule, DeviceIdentity, TailnetPolicy
 from vagus_agent.overlay.ranges import is_covered
 from vagus_protocol.tailscale import TAILSCALE_RANGES
 
-# Only the expansion of `*` contains Tailscale's whole IPv6 range. Its IPv4 range has gaps.
+# A rule whose sources include Tailscale's whole IPv6 range was written as `*` in the policy. The IPv4 range cannot
+# show this, because control servers leave gaps in it when they expand `*`.
 _EVERY_DEVICE: Final = next(network for network in TAILSCALE_RANGES if network.version == 6)
 
 

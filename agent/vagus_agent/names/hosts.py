@@ -49,8 +49,8 @@ def _lines(names: Mapping[str, str], taken: Collection[str], resolver: LocalReso
         if not _is_valid(name, address):
             continue
         short, _, domain = name.partition(".")
-        # While Tailscale works, list a name only if it leads to this address anyway. With another search domain in
-        # front, for example, the short name may mean the node's LAN address.
+        # While Tailscale works, list a name only if DNS gives the same address. For example, if resolv.conf lists
+        # the LAN's search domain before the tailnet's, the short name may resolve to a LAN address.
         same_answer = {
             name: domain in resolver.search_domains,
             short: resolver.search_domains[:1] == (domain,) and short != resolver.host_name,

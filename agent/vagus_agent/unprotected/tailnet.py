@@ -31,7 +31,7 @@ def findings(
 def _subnet_routes(
     config: Config, devices: tuple[ListedDevice, ...], pod_networks: Sequence[Network]
 ) -> Iterator[Unprotected]:
-    # The checks of the pod network report pod subnets that do not fail over.
+    # Skip pod subnets here, because the pod network's own checks report them.
     covered = [*pod_networks, *(network for peer in config.peers for network in layout.destinations(peer))]
     routes = {route for device in devices for route in subnets(device.routes) if not is_covered(route, covered)}
     if listed := sorted(map(str, routes))[:MAX_UNPROTECTED_ITEMS]:

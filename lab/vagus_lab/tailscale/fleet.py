@@ -99,7 +99,7 @@ class TailscaleLab(Lab):
         is_running = "names" in host.processes and host.processes["names"].alive
         if not is_running and not host.run(["test", "-d", "/run/own-etc"], check=False).returncode:
             arguments = str(host.directory / "agent.toml"), str(host.directory)
-            host.spawn([sys.executable, "-I", "-m", "vagus_agent.names.keeper", *arguments], name="names")
+            host.spawn([sys.executable, "-I", "-m", "vagus_agent.names.updater", *arguments], name="names")
 
     def refuse_ports(self, host: LabHost, *ports: int) -> None:
         """Give the host an ACL that allows everything except `ports`, and wait until its Tailscale applies it.

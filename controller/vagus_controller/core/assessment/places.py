@@ -28,7 +28,7 @@ Place = tuple[FaultScope, str]
 
 
 def has_failed(failing: int, size: int) -> bool:
-    """Return whether so many of a place's `size` links or nodes fail that the place is their common cause."""
+    """Return whether enough of a group's `size` links or nodes are failing to assume a common cause."""
     return failing >= max(2, MIN_SCOPE_SHARE * size)
 
 

@@ -1,4 +1,4 @@
-"""The program of vagus-names.service: `python -m vagus_agent.names.keeper AGENT_TOML STATE_DIR`.
+"""The program of vagus-names.service: `python -m vagus_agent.names.updater AGENT_TOML STATE_DIR`.
 
 Names and addresses come only from this node's tailscaled. vagus' routes select the devices that belong to the fleet.
 The process runs all the time, so it avoids asyncio and the agent's settings loader to save memory.
@@ -51,14 +51,14 @@ class _DnsPrefs(Struct):
     accepts_dns: bool = msgspec.field(name="CorpDNS", default=False)
 
 
-class _KeeperSettings(Struct):
+class _UpdaterSettings(Struct):
     """The tables of agent.toml that this program needs."""
 
     tailscale: TailscaleConfig = TailscaleConfig()
     steering: SteeringConfig = SteeringConfig()
 
 
-class NameKeeper:
+class HostsUpdater:
     def __init__(self, tailscale: TailscaleConfig, state_dir: Path, hosts_file: Path) -> None:
         self._tailscale = tailscale
         self._hosts_file = hosts_file
@@ -146,15 +146,15 @@ def _read_resolver() -> hosts.LocalResolver:
 
 def main(settings_file: str, state_dir: str) -> None:
     try:
-        settings = msgspec.convert(tomllib.loads(Path(settings_file).read_text("utf-8-sig")), _KeeperSettings)
+        settings = msgspec.convert(tomllib.loads(Path(settings_file).read_text("utf-8-sig")), _UpdaterSettings)
     except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
         sys.stderr.write(f"{settings_file} is invalid; assuming the default routing table and Tailscale socket\n")
-        settings = _KeeperSettings()
-    keeper, last_error = NameKeeper(settings.tailscale, Path(state_dir), Path(hosts.HOSTS_FILE)), ""
+        settings = _UpdaterSettings()
+    updater, last_error = HostsUpdater(settings.tailscale, Path(state_dir), Path(hosts.HOSTS_FILE)), ""
     while True:
         message = ""
         try:
-            keeper.update(_routed_addresses(settings.steering), _read_resolver())
+            updater.update(_routed_addresses(settings.steering), _read_resolver())
         except OSError as error:
             message = f"cannot update {error.filename or hosts.HOSTS_FILE}: {error.strerror}; will keep trying\n"
         if message != last_error:

@@ -12,7 +12,7 @@ import pytest
 from sources import REPOSITORY
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.names import hosts
-from vagus_agent.names.keeper import NameKeeper
+from vagus_agent.names.updater import HostsUpdater
 
 DOMAIN, VPS = "tail0000.ts.net", "100.64.0.1"
 RESOLVER = hosts.LocalResolver((DOMAIN, "lan"), "pi")
@@ -36,11 +36,11 @@ class Machine:
         }
 
     def names_of_vps(self, routed=(VPS,), resolver=RESOLVER):
-        """Run a new keeper once, as after a restart, and return the names that lead to the VPS."""
-        keeper = NameKeeper(TailscaleConfig(socket=str(self.file.with_name("no.sock"))), self.file.parent, self.file)
+        """Run a new updater once, as after a restart, and return the names that lead to the VPS."""
+        updater = HostsUpdater(TailscaleConfig(socket=str(self.file.with_name("no.sock"))), self.file.parent, self.file)
         if self.status is not None:
-            keeper._get = lambda resource: json.dumps(getattr(self, resource)).encode()
-        keeper.update(routed, resolver)
+            updater._get = lambda resource: json.dumps(getattr(self, resource)).encode()
+        updater.update(routed, resolver)
         lines = [line.partition("#")[0].split() for line in self.file.read_text("latin-1").split("\n")]
         return [name for line in lines if line[:1] == [VPS] for name in line[1:]]
 
