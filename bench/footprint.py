@@ -1,4 +1,4 @@
-"""Measure what an idle agent costs: CPU time, wake-ups, memory and traffic.
+"""Measure what vagus costs in an idle fleet: CPU time, wake-ups, memory and traffic.
 
 Every node runs a real agent with the settings of the join line, and reports to a real controller over TLS. Only load
 alerts are turned off, because all hosts see the load of this machine. Keep the machine otherwise idle.
@@ -108,6 +108,8 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
     groups = {
         "agent": [lab.process(host.name, "agent").pid for host in workers],
         "agent with etcd": [lab.process(host.name, "agent").pid for host in lab.with_role("etcd")],
+        "vagus-names": [host.processes["names"].pid for host in workers if "names" in host.processes],
+        "controller": [lab.process(host.name, "controller").pid for host in lab.with_role("controller")],
         _EXPORTER: [exporter.pid],
     }
     address = lab.publish(workers[0], _EXPORTER_PORT).removeprefix("http://")
