@@ -60,6 +60,8 @@ from vagus_protocol.usability import ALIVE
 _REACHED_WITHIN_S: Final = 5.0
 # Nodes that went silent within this many report intervals of each other count as going silent together.
 _SIMULTANEOUS_INTERVALS: Final = 2.0
+# A running peer finds out within this many seconds that it cannot reach a silent node, even on a rarely probed path.
+_PEER_EVIDENCE_S: Final = 30.0
 # Once this many sites cannot reach a silent node, the node is declared down as soon as its report is late.
 _MAX_WITNESSES: Final = 3
 # A changed boot ID usually means a reboot, but it can also mean that two machines use the same node name. With two
@@ -217,6 +219,8 @@ class LivenessDetector:
         self._change_cursor = 0
         self._controller: Verdict | None = None
         self._controller_at: float | None = None
+        # The time of the last message and the name of two silent nodes that their peers could not reach either.
+        self._failed_together: list[tuple[float, str]] = []
 
     def reconfigure(self, blind_share: float) -> None:
         self._blind_share = blind_share
@@ -392,11 +396,23 @@ class LivenessDetector:
         names = sorted(name for _, name, _ in silent[best[0] : best[1]])
         if not any(_has_timed_out(fleet, fleet.nodes[name], now) for name in names):
             return None
-        if len(names) == 2 and all(check_peers(fleet, name, now)[0] is False for name in names):
-            # In a fleet of three, two silent nodes are most of the fleet, but two nodes can really fail together. So do
-            # not blame the controller's connection if the peers cannot reach the two nodes either.
+        if len(names) == 2 and self._have_both_failed(fleet, names, now):
             return None
         return names, reporting + len(silent) - best[0]
+
+    def _have_both_failed(self, fleet: Fleet, names: list[str], now: float) -> bool:
+        """Return whether two silent nodes have failed themselves, because their peers cannot reach them either.
+
+        In a fleet of three, two nodes are most of the fleet, but they can really fail together. The only peer left is
+        often the controller's own machine. A restart of its agent neither ends nor restores the contact with the two
+        nodes, so the answer is kept until one of them reports.
+        """
+        silences = [(_last_seen_at(fleet.nodes[name]), name) for name in names]
+        contact = self._controller
+        is_settled = contact is not None and contact.state == "blind" and now - contact.since >= _PEER_EVIDENCE_S
+        if not is_settled and all(check_peers(fleet, name, now)[0] is False for name in names):
+            self._failed_together = silences
+        return self._failed_together == silences
 
 
 def _has_timed_out(fleet: Fleet, state: NodeState, now: float) -> bool:

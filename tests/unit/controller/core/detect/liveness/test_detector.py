@@ -287,6 +287,30 @@ def test_controller_suspects_its_own_connection_when_both_nodes_go_silent_togeth
     assert harness.observer() == "blind"
 
 
+def test_restart_of_the_last_reporting_agent_is_no_loss_of_contact() -> None:
+    harness = LivenessHarness("a", "b", "c")
+    harness.run(6.0)
+    harness.run(20.0, "c", links=links("a", "b", state="down"))
+    assert (harness.observer(), harness.state("a")) == ("connected", "node down")
+    harness.advance(60.0)
+    assert (harness.observer(), harness.state("a")) == ("connected", "unknown")
+    harness.run(20.0)
+    harness.advance(12.0)
+    assert harness.observer() == "blind"
+
+
+def test_lost_contact_does_not_end_when_an_agent_returns_that_reaches_no_other_node() -> None:
+    harness = LivenessHarness("a", "b", "c")
+    harness.run(6.0)
+    harness.advance(12.0)
+    assert harness.observer() == "blind"
+    harness.advance(60.0)
+    harness.run(20.0, "c", links=links("a", "b", state="down"))
+    assert harness.observer() == "blind"
+    harness.run(6.0)
+    assert harness.observer() == "connected"
+
+
 def test_nodes_that_died_before_a_reconnect_do_not_make_the_controller_doubt_its_connection() -> None:
     harness = LivenessHarness("a", "b", "c")
     harness.run(6.0)
