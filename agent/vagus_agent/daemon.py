@@ -1,13 +1,7 @@
 """Creates the components of the running agent, connects them, and starts and stops them.
 
-Data flows through the components in three main ways:
-
-- The collectors measure the machine. `Reporter` builds reports from the results, and `Uplink` sends the reports to the
-  MQTT broker.
-- The probes test the links. `LinkReporter` turns link changes into events, which `Uplink` also sends.
-- `FailoverDriver` and `PathSelector` choose each peer's path. They get link changes from `LinkReporter`, and the
-  controller's messages from `Uplink` through `UplinkInbox`. They change the routes, publish events and the `Observed`
-  message (the paths in use), and save their state to disk.
+`AgentCore` decides about probes, paths and reports, and the classes in `shell/` do its I/O. The other components each
+watch or maintain one part of the machine. `core/wakeups.py` says which events concern them.
 
 Many components call each other. If a callback refers to a component that is created later, the callback is wrapped in a
 lambda.
@@ -30,8 +24,6 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-from msgspec.structs import replace
-
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.changes import clear_after_rollback
 from vagus_agent.cluster.lent_address import AddressLender
@@ -45,19 +37,16 @@ from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import Config, Network
 from vagus_agent.copies.service import CopyService
+from vagus_agent.core import wakeups
+from vagus_agent.core.engine import AgentCore
 from vagus_agent.diagnostics import facts, status, systemd
 from vagus_agent.diagnostics.agent_status import collect_status
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
-from vagus_agent.failover.driver import FailoverDriver
 from vagus_agent.failover.saver import StateSaver
-from vagus_agent.failover.selector import PathSelector
 from vagus_agent.failover.state_file import StateFile
 from vagus_agent.kernel.addresses import wait_for_addresses
 from vagus_agent.kernel.routes import Netlink, SteeringError
-from vagus_agent.links.pacer import ProbePacer
-from vagus_agent.links.ping_service import PingService
 from vagus_agent.links.prober import Prober
-from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.overlay.checks import TailscaleServices
@@ -65,21 +54,22 @@ from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.ports.service import PortService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.restorer import Restorer
-from vagus_agent.routing.steering import Steering, SteeringOutcome
-from vagus_agent.schedule import periods
+from vagus_agent.routing.steering import Steering
+from vagus_agent.schedule import ticks
 from vagus_agent.settings.loader import AgentKeys, load
 from vagus_agent.settings.manager import ConfigManager
+from vagus_agent.shell.driver import CoreDriver
+from vagus_agent.shell.inbox import UplinkInbox
+from vagus_agent.shell.link_reporter import LinkReporter
+from vagus_agent.shell.reporter import Reporter, ReportSources
+from vagus_agent.shell.traffic_poller import TrafficPoller
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
 from vagus_agent.uplink.claim_guard import ClaimGuard
 from vagus_agent.uplink.client import Uplink
 from vagus_agent.uplink.clone_guard import CloneGuard
-from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.events import EventPublisher, HealthEvents
-from vagus_agent.uplink.inbox import UplinkInbox
-from vagus_agent.uplink.link_reporter import LinkReporter
 from vagus_agent.uplink.membership import Membership
-from vagus_agent.uplink.reporter import Reporter, ReportSources
 from vagus_agent.uplink.subnet_service import SubnetService
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_protocol.codec import encode
@@ -114,8 +104,6 @@ class Agent:
     _clones: CloneGuard
     _copies: CopyService
     _tailscale: TailscaleWatch
-    _selector: PathSelector
-    _failover: FailoverDriver
     _link_reporter: LinkReporter
     _obstacles: ObstacleWatch
 
@@ -127,7 +115,6 @@ class Agent:
         self._stop = asyncio.Event()
         self._events = EventPublisher(config, self._session, lambda event: self._uplink.publish_event(event))
         self._health = HealthEvents(self._events)
-        self._controllers = ControllerTracker()
         self._membership = Membership(config, keys.node)
         self._restorer = Restorer(config, partial(load, file, files=False))
         self._settings = ConfigManager(
@@ -178,16 +165,17 @@ class Agent:
         self._create_failover(config)
         self._create_uplink(config)
         self._create_reporter(config)
+        self._create_driver()
         await self._steering.open()
         try:
             await self._access.start()
-            await self._failover.start()
+            await self._driver.adopt_routes()
             await self._copies.start()
             self._health.on_restored(restored)
             # This call excludes all existing objects from garbage collection, and blocks for 0.1 s on a small machine.
             # It runs before probing starts, so that it cannot delay a probe.
             memory.freeze_objects()
-            await self._pacer.poll()
+            await self._poller.poll()
             self._sockets.open()
             return await self._serve(config)
         finally:
@@ -213,7 +201,7 @@ class Agent:
     async def _serve(self, config: Config) -> int:
         """Run all loops until the agent is stopped or one of them ends, and return the exit code."""
         self._reporter.publish_presence()
-        self._failover.apply_outputs()
+        self._core.start(monotonic())
         self._uplink.start()
         if self._etcd is not None:
             self._etcd.start()
@@ -232,20 +220,21 @@ class Agent:
             return 1 if failed is not None else 0
         finally:
             self._notifier.stopping()
-            self._failover.cancel_timer()
             await _cancel([stopping, *tasks])
             if self._etcd is not None:
                 self._etcd.stop()
-            await self._failover.stop()
+            await self._driver.stop()
             await self._uplink.stop(encode(report.stopped_presence(config, self._session)))
 
     def _loops(self, config: Config) -> list[Coroutine[Any, Any, None]]:
         loops = [
             self._reporter.run(),
-            self._failover.run(),
+            self._driver.run_route_writes(),
             self._saver.run(),
-            self._steering.watch(self._failover.on_outcome, self._sockets.interfaces_changed, self._on_network_event),
-            self._failover.run_route_checks(self._obstacles.timer.hurry),
+            self._steering.watch(
+                self._driver.on_routes, self._sockets.interfaces_changed, partial(self._wake, wakeups.NETWORK_CHANGED)
+            ),
+            self._driver.run_timer(),
             self._restorer.run(self._on_restored),
             systemd.run_watchdog(self._notifier),
             self._settings.run_reloads(),
@@ -253,7 +242,7 @@ class Agent:
             self._units.run(),
             self._kubernetes.run(),
             self._certificates.run(),
-            self._obstacles.run(self._failover.route_check_timer.wake),
+            self._obstacles.run(lambda: self._core.check_routes_soon(monotonic())),
             self._ports.run(self._etcd_state),
             self._copies.run(),
             status.serve(
@@ -270,8 +259,7 @@ class Agent:
                     self._etcd_state,
                 ),
             ),
-            self._pacer.run(),
-            self._pings.run(),
+            self._poller.run(),
             self._wireguard.run(),
             self._cluster.run(self._links.carriers),
             self._unprotected.run(),
@@ -296,18 +284,12 @@ class Agent:
         no other task sees a mix of old and new settings.
         """
         await self._access.reconfigure(config)
-        outcome = await self._failover.install_routes(config)
-        now = monotonic()
+        outcome = await self._steering.reconfigure(config, self._core.paths_for(config))
         logs.set_level(config.log_level)
-        self._prober.reconfigure(config, now, random.random())
-        self._links.reconfigure(config)
-        self._selector.reconfigure(config, now)
-        self._failover.reconfigure(config)
+        self._core.reconfigure(config, monotonic(), random.random())
         self._checks.reconfigure(config.checks)
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)
-        self._pacer.reconfigure(config)
-        self._pings.reconfigure(config)
         self._tailscale.reconfigure(config)
         self._lender.reconfigure(config)
         self._ports.reconfigure(config)
@@ -317,11 +299,10 @@ class Agent:
         self._unprotected.reconfigure(config)
         self._copies.reconfigure(config)
         self._inbox.reconfigure(config)
-        self._reporter.reconfigure(config)
         self._reporter.publish_presence()
         # Reconfigure the sockets last. They send probes at once, and sending a probe can call any component above.
         self._sockets.reconfigure(config)
-        self._failover.on_outcome(outcome)
+        self._driver.on_routes(outcome)
 
     # --- creating the components -------------------------------------------------------------------------------------
 
@@ -343,19 +324,18 @@ class Agent:
             )
 
     def _create_links(self, config: Config) -> None:
-        self._prober = Prober(config, self._keys.probe, secrets.randbits(64), monotonic(), random.random())
-        self._sockets = ProbeSockets(
+        self._core = core = AgentCore(
             config,
-            self._prober,
-            on_changes=lambda changes: self._link_reporter.on_changes(changes),
-            on_proof=lambda proof: self._failover.on_proof(proof),
-            now=monotonic,
-            on_gap=lambda gap: self._failover.on_gap(gap),
-            on_wake=self._system.sample_if_due,
+            Prober(config, self._keys.probe, secrets.randbits(64), monotonic(), random.random()),
+            key=self._keys.node,
+            session=self._session,
+            protected=lambda: self._copies.protected,
+            origin=ticks.ORIGIN,
+            now=monotonic(),
         )
-        self._links = LinkTable(config, self._prober.links, lambda: self._selector.paths)
+        self._prober, self._links = core.prober, core.links
+        self._sockets = ProbeSockets(config, core.prober, core.on_probe_results, monotonic, self._system.sample_if_due)
         self._traffic = TrafficWatch(config, self._links.by_peer)
-        self._pings = PingService(config, self._links, lambda now: self._failover.on_links(now))
 
     def _create_tunnels(self, config: Config) -> None:
         self._wireguard = WireGuardService(
@@ -364,7 +344,7 @@ class Agent:
             self._prober.budget,
             self._health.on_restored,
             lambda peer: self._tailscale.public_address(peer),
-            self._on_tunnel_identity,
+            partial(self._wake, wakeups.TUNNEL_IDENTITY_CHANGED),
         )
         self._access = AccessService(
             config,
@@ -381,7 +361,7 @@ class Agent:
             on_listings=self._sockets.set_listings,
             on_devices=self._claims.set_devices,
             warn=partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING),
-            on_change=self._on_tailscale_change,
+            on_change=partial(self._wake, wakeups.TAILSCALE_CHANGED),
         )
 
     def _create_diagnostics(self, config: Config) -> None:
@@ -413,7 +393,7 @@ class Agent:
             config,
             prober=self._prober,
             links=self._links,
-            may_copy=lambda: self._selector.may_copy,
+            may_copy=lambda: self._core.selector.may_copy,
             etcd=self._etcd_state,
             on_doubt=self._sockets.on_doubt,
             ping_ipv6=self._sockets.ping_ipv6,
@@ -421,8 +401,7 @@ class Agent:
         )
 
     def _create_failover(self, config: Config) -> None:
-        self._selector = PathSelector(config, self._links.by_peer, self._session, monotonic())
-        self._saver = StateSaver(StateFile(config.state_dir), lambda: self._selector.state)
+        self._saver = StateSaver(StateFile(config.state_dir), lambda: self._core.selector.state)
         self._steering = Steering(
             Netlink(config.steering), config, log, partial(self._settings.is_set, "steering", "recheck_s")
         )
@@ -431,44 +410,12 @@ class Agent:
             partial(self._events.publish, EventKind.STEERING),
             partial(self._events.warn_rate_limited, "conntrack", EventKind.STEERING),
         )
-        self._pacer = ProbePacer(
-            config,
-            prober=self._prober,
-            sockets=self._sockets,
-            links=self._links,
-            traffic=self._traffic,
-            tunnels=self._wireguard,
-            transport=lambda link: self._link_reporter.transport(link),
-            is_allowed=self._controllers.allows_pacing,
-            protected=lambda: self._copies.protected,
-            on_tailscale_surge=self._tailscale.check_soon,
-            on_traffic=self._on_traffic,
-            on_news=partial(self._ports.scan_timer.hurry, 0.0),
-            on_adapted=self._copies.check_conditions,
-        )
-        self._failover = FailoverDriver(
-            config,
-            selector=self._selector,
-            steering=self._steering,
-            saver=self._saver,
-            prober=self._prober,
-            sockets=self._sockets,
-            pacer=self._pacer,
-            ports=self._ports,
-            checks=self._checks,
-            conntrack_flush=self._conntrack_flush,
-            publish_event=self._events.publish,
-            publish_observed=lambda observed: self._uplink.publish_retained("observed", encode(observed)),
-            on_routes=self._on_routes,
-            on_update=self._copies.wake,
-        )
 
     def _create_uplink(self, config: Config) -> None:
         inbox = self._inbox = UplinkInbox(
             config,
             self._keys.node,
-            failover=self._failover,
-            controllers=self._controllers,
+            core=self._core,
             membership=self._membership,
             settings=self._settings,
             events=self._events,
@@ -492,8 +439,7 @@ class Agent:
 
     def _create_reporter(self, config: Config) -> None:
         self._link_reporter = LinkReporter(
-            links=self._links,
-            selector=self._selector,
+            core=self._core,
             tailscale=self._tailscale,
             wireguard=self._wireguard,
             events=self._events,
@@ -501,7 +447,6 @@ class Agent:
             refused=lambda: self._access.refused_links,
             # Without vagus's routes, probes fail on a backup that works, so they say nothing about the broker.
             on_down=self._uplink.path_down if config.steering.enabled else lambda _peer, _path: None,
-            on_published=self._on_link_changes,
         )
         sources = ReportSources(
             system=self._system,
@@ -511,8 +456,6 @@ class Agent:
             dns=self._dns,
             checks=self._checks,
             certificates=self._certificates,
-            prober=self._prober,
-            links=self._links,
             link_reporter=self._link_reporter,
             traffic=self._traffic,
             tailscale=self._tailscale,
@@ -521,14 +464,12 @@ class Agent:
             unprotected=self._unprotected,
             copies=self._copies,
             access=self._access,
-            selector=self._selector,
             saver=self._saver,
             membership=self._membership,
             claims=self._claims,
-            controllers=self._controllers,
         )
         self._reporter = Reporter(
-            config,
+            self._core,
             self._session,
             sources,
             settings=self._settings,
@@ -536,7 +477,53 @@ class Agent:
             events=self._events,
             health=self._health,
             show_status=self._show_status,
-            tick=self._failover.tick,
+        )
+
+    def _create_driver(self) -> None:
+        transport = self._link_reporter.transport
+        self._poller = TrafficPoller(self._core, self._traffic, self._wireguard, self._tailscale, transport)
+        self._driver = CoreDriver(
+            core=self._core,
+            steering=self._steering,
+            saver=self._saver,
+            sockets=self._sockets,
+            traffic=self._poller,
+            ports=self._ports,
+            checks=self._checks,
+            conntrack_flush=self._conntrack_flush,
+            settings=self._settings,
+            events=self._events,
+            link_reporter=self._link_reporter,
+            uplink=self._uplink,
+            jobs={
+                "obstacles": self._obstacles.schedule_check,
+                "urgent_obstacles": partial(self._obstacles.schedule_check, urgent=True),
+                "access": self._access.read_soon,
+                "dns": self._dns.timer.wake,
+                "lent_address": self._lender.timer.wake,
+                "clone": self._clones.timer.wake,
+                "mtus": self._sockets.read_mtus,
+                "interfaces": self._sockets.interfaces_changed,
+                "restorer": self._restorer.wake,
+                "cluster": self._cluster.wake,
+                "copies": self._copies.wake,
+                "copy_conditions": self._copies.check_conditions,
+                "copy_interfaces": self._copies.on_network_event,
+                "membership": self._membership.on_network_event,
+                "tunnels": self._wireguard.survey_now,
+            },
+            timed_jobs={
+                "tailscale": self._tailscale.timer.hurry,
+                "copies": self._copies.timer.hurry,
+                "routes": self._steering.timer.hurry,
+                "ports": self._ports.scan_timer.hurry,
+                "unprotected": self._unprotected.timer.hurry,
+                "obstacles": self._obstacles.timer.hurry,
+                "pod_pings": self._cluster.ping_timer.hurry,
+                "tunnels": self._hurry_tunnels,
+                "dns": self._dns.timer.hurry,
+                "lent_address": self._lender.timer.hurry,
+            },
         )
 
     # --- callbacks that concern several components -------------------------------------------------------------------
@@ -545,42 +532,14 @@ class Agent:
         return self._etcd.latest(monotonic()) if self._etcd is not None else None
 
     def _configure_tunnels(self, config: Config) -> None:
-        # A tunnel without its access rules would let the peers in everywhere, so it gets no peers.
-        peers = () if self._access.has_failed else config.peers
-        self._wireguard.reconfigure(replace(config, peers=peers), self._settings.file_peer_names)
+        self._wireguard.reconfigure(self._access.for_tunnels(config), self._settings.file_peer_names)
 
-    def _hurry_jobs(self) -> None:
-        """End the calm for the jobs that depend on links, routes or settings."""
-        self._on_traffic(periods.CALM_AFTER_S)
-        for timer in (self._pacer.timer, self._obstacles.timer, self._cluster.ping_timer, *self._wireguard.timers):
-            timer.hurry()
+    def _wake(self, jobs: wakeups.Wakeups) -> None:
+        self._core.wake(jobs, monotonic())
 
-    def _on_traffic(self, seconds: float = periods.TRAFFIC_POLL.active_s) -> None:
-        for timer in (
-            self._tailscale.timer,
-            self._copies.timer,
-            self._steering.timer,
-            self._ports.scan_timer,
-            self._unprotected.timer,
-            self._failover.route_check_timer,
-        ):
+    def _hurry_tunnels(self, seconds: float) -> None:
+        for timer in self._wireguard.timers:
             timer.hurry(seconds)
-
-    def _on_routes(self, outcome: SteeringOutcome) -> None:
-        self._obstacles.schedule_check(urgent=bool(outcome.failed))
-        self._hurry_jobs()
-
-    def _on_link_changes(self, now: float) -> None:
-        self._failover.on_links(now)
-        self._hurry_jobs()
-        self._pings.wake()
-        self._dns.timer.hurry(0.0)
-
-    def _on_tailscale_change(self) -> None:
-        self._obstacles.schedule_check()
-        self._access.read_soon()
-        for timer in (self._dns.timer, self._lender.timer, self._clones.timer):
-            timer.wake()
 
     async def _on_tailscale_services(self, services: TailscaleServices) -> None:
         # A logout resets Tailscale's preferences, which must not end the failover of a subnet.
@@ -589,34 +548,21 @@ class Agent:
                 self._settings.config, services, self._claims.devices, self._cluster.pod_networks()
             )
 
-    def _on_network_event(self) -> None:
-        self._sockets.read_mtus()
-        self._restorer.wake()
-        self._cluster.wake()
-        self._copies.on_network_event()
-        for timer in (self._unprotected.timer, self._lender.timer, *self._wireguard.timers):
-            timer.hurry()
-        self._membership.on_network_event()
-        self._obstacles.schedule_check()
-
-    def _on_tunnel_identity(self) -> None:
-        self._restorer.wake()
-        self._membership.on_network_event()
-
     def _on_restored(self, restored: list[str]) -> None:
         self._health.on_restored(restored)
-        self._wireguard.survey_now()
-        self._sockets.interfaces_changed()
+        self._wake(wakeups.INTERFACES_RESTORED)
 
     async def _on_tailscale_peers(
         self, path: str, carried: Mapping[str, int], subnets: Mapping[str, Sequence[Network]]
     ) -> None:
         self._traffic.record_counters(path, carried, monotonic())
         self._cluster.set_advertised_subnets(subnets)
-        await self._pacer.poll()
+        await self._poller.poll()
 
     def _show_status(self) -> None:
-        self._notifier.status(systemd.status_line(self._links.all, self._controllers.broker_name, self._selector.moved))
+        self._notifier.status(
+            systemd.status_line(self._links.all, self._core.controllers.broker_name, self._core.selector.moved)
+        )
 
 
 async def _cancel(tasks: Sequence[asyncio.Future[Any]]) -> None:

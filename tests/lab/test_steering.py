@@ -380,7 +380,12 @@ class ProberRunner:
         self._host = host
         self._proofs: asyncio.Queue[VerificationResult] = asyncio.Queue()
         self.prober = Prober(host.config, b"k" * 32, boot, now, 0.0)
-        self._sockets = ProbeSockets(host.config, self.prober, lambda _: None, self._proofs.put_nowait, time.monotonic)
+        self._sockets = ProbeSockets(host.config, self.prober, self._collect_results, time.monotonic)
+
+    def _collect_results(self, now: float) -> None:
+        self.prober.changes.clear()
+        while self.prober.proofs:
+            self._proofs.put_nowait(self.prober.proofs.pop(0))
 
     def open(self) -> None:
         with self._host.netns.inside():
@@ -390,7 +395,8 @@ class ProberRunner:
         self._sockets.close()
 
     async def verify(self, path: str) -> VerificationResult:
-        self._sockets.verify(self._host.peer, path)
+        self.prober.verify(self._host.peer, path, time.monotonic())
+        self._sockets.poll()
         async with asyncio.timeout(TIMEOUT_S):
             return await self._proofs.get()
 

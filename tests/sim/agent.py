@@ -1,13 +1,16 @@
-"""A simulated node. It runs the real code that selects paths and sets routes, on a fake kernel, network and disk."""
+"""A simulated node. It runs the agent's real core and routing code, on a fake kernel, network and disk."""
 
 from __future__ import annotations
 
 import logging
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from math import inf
+from types import SimpleNamespace
 from typing import Any, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from sim import settings
 from sim.broker import SimBroker, SimClient
@@ -15,20 +18,20 @@ from sim.kernel import SimKernel, run
 from sim.links import LinkModel
 from sim.scheduler import Fuse, Scheduler, SimProcess
 from vagus_agent.config import Config
-from vagus_agent.failover.selector import PathSelector, SelectorState
+from vagus_agent.core.engine import AgentCore
+from vagus_agent.failover.selector import PathSelector, SelectorEvent, SelectorState
 from vagus_agent.links.link import LinkChange, LinkMonitor
-from vagus_agent.links.move_checks import TrafficGap, VerificationResult
+from vagus_agent.links.prober import ProbeDatagram
 from vagus_agent.overlay.checks import TailscaleConnection
-from vagus_agent.routing.steering import Steering, SteeringOutcome
+from vagus_agent.routing import layout
+from vagus_agent.routing.layout import SteeringOutcome
+from vagus_agent.routing.steering import Steering
 from vagus_agent.uplink import report
 from vagus_agent.uplink.backlog import Backlog
-from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
-from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_protocol import messages, topics
 from vagus_protocol.brokers import AGENT_KEEPALIVE_S
-from vagus_protocol.codec import Rejected, decode, encode
-from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, Report, System
-from vagus_protocol.signing import open_sealed
+from vagus_protocol.codec import decode, encode
+from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, System
 from vagus_protocol.usability import Usability
 
 Trace = Callable[[str, str], None]
@@ -46,6 +49,9 @@ class AgentObserver(Protocol):
 
     def agent_started(self, agent: SimAgent) -> None: ...
 
+    def routes_adopted(self, agent: SimAgent, returned: list[str]) -> None:
+        """Check the first routes of a starting agent. The fallback had left the peers in `returned` to Tailscale."""
+
     def accepted(self, agent: SimAgent, payload: bytes) -> None: ...
 
     def moved_alone(self, agent: SimAgent, peer: str) -> None: ...
@@ -54,6 +60,11 @@ class AgentObserver(Protocol):
 
     def steered(self, agent: SimAgent) -> None:
         """Check the invariants about routes, because the agent may just have changed its routes."""
+
+
+class NullObserver:
+    def __getattr__(self, name: str) -> Callable[..., None]:
+        return lambda *_: None
 
 
 class SimAgent:
@@ -80,6 +91,9 @@ class SimAgent:
         self.disk = b""
         self.image = b""
         self.boot_id = "boot"
+        self.is_booted = True
+        # `SimHost` sets these callbacks to do what systemd does.
+        self.on_exit = self.on_freeze = lambda: None
         self.selector: PathSelector | None = None
         # Seconds that a route change takes in the kernel.
         self.steering_s = 0.002
@@ -111,27 +125,36 @@ class SimAgent:
         elif disk == "older":
             self.disk = self.image
         self.process.start()
+        self.is_booted = True
         self.able_since = self._scheduler.now
         now = self.process.now
         self.session = f"{self._rng.getrandbits(32):08x}"
-        self._trace(self.name, f"starts, session {self.session}")
+        self.trace(f"starts, session {self.session}")
         self.write_fuse.left = self.output_fuse.left = None
         self._backlog = Backlog(500)
-        self._numbers = self._event_seq = self._report_seq = 0
+        self._numbers = self._event_seq = 0
         self._unheard_until: float | None = None
         self._announced_at = -10.0
-        self._announcer = report.LinkEventFilter()
-        self._batcher, self._tracker = ReportBatcher(), ControllerTracker()
         self._retained: dict[topics.NodeLeaf, bytes] = {}
         self._steer_due = self._recheck_due = False
         self._timer_at = float("inf")
         self._steering = Steering(self.kernel, self.config, _log)
         run(self._steering.open())
-        self._links = self._link_model.start(self)
-        selector = self.selector = PathSelector(self.config, self._links, self.session, now)
+        core = self.core = AgentCore(
+            self.config,
+            self._link_model.start(self),
+            key=settings.key(self.name),
+            session=self.session,
+            protected=lambda: self._link_model.protected(self.process.name),
+            origin=now,
+            now=now,
+        )
+        core.outbox, self._links = self, core.links.by_peer
+        selector = self.selector = core.selector
         self._observer.agent_started(self)
         state = msgspec.json.decode(self.disk, type=SelectorState) if self.disk else SelectorState()
-        selector.restore(state, run(self._steering.installed_overrides()), now)
+        returned = self._returned_peers()
+        core.adopt_routes(state, run(self._steering.installed_overrides()), now)
         will = encode(report.last_will(self.config, self.session))
         self._client = SimClient(
             self._broker,
@@ -145,9 +168,24 @@ class SimAgent:
         )
         self._retained["presence"] = encode(report.online_presence(self.config, self.session, self.boot_id, "sim"))
         outcome = self._run_steering(self._steering.reconcile(selector.overrides, "start"))
-        self._on_outcome(outcome, outcome.drift)
+        self._observer.routes_adopted(self, returned)
+        selector.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, outcome.drift)
+        self.glance_at_traffic()
+        core.start(now)
         self._client.start()
         self.process.after(self._rng.uniform(0.0, _REPORT_S), self._report)
+
+    def _returned_peers(self) -> list[str]:
+        routes = self.kernel.ours()[0]
+        return [
+            peer.name
+            for peer in self.config.peers
+            if [route.metric for route in routes if route.destination == f"{peer.addresses[0]}/32"]
+            == [layout.PRIMARY_METRIC]
+        ]
+
+    def trace(self, text: str) -> None:
+        self._trace(self.process.name, text)
 
     def stop(self) -> None:
         """Stop the agent cleanly, so that it announces its shutdown."""
@@ -160,15 +198,18 @@ class SimAgent:
     def crash(self, reboot: bool = False) -> None:
         self.write_fuse.left = self.output_fuse.left = None
         if self.process.running:
-            self._trace(self.name, "the machine reboots" if reboot else "the agent crashes")
+            self.trace("the machine reboots" if reboot else "the agent crashes")
             self.process.stop()
             self._observer.agent_ended(self)
             self.selector = None
-            self._link_model.stop(self.name)
+            self._link_model.stop(self.process.name)
             if self._client is not None:
                 self._broker.crashed(self._client, reboot)
                 self._client = None
+            self.on_exit()
         if reboot:
+            self.is_booted = False
+            self.on_exit()
             self.process.clock_offset = self._rng.uniform(0.0, 1e5)
             self.kernel.reboot()
             self._kernel_changed()
@@ -176,6 +217,7 @@ class SimAgent:
     def freeze(self) -> None:
         if self.process.awake and self._client is not None:
             self.process.freeze()
+            self.on_freeze()
             self._broker.frozen(self._client)
             self._link_model.touch(self.name)
 
@@ -231,15 +273,12 @@ class SimAgent:
             self._client.publish(self._topics[leaf], payload, True)
         self._client.subscribe()
         self._flush()
-        self.selector.on_session(True, self.process.now)
-        self._run_actions()
+        self.core.on_session(SimpleNamespace(name="broker"), self.process.now)
 
     def session_lost(self, reason: str) -> None:
         assert self.selector is not None
         self._backlog.requeue()
-        self._tracker.on_session(None)
-        self.selector.on_session(False, self.process.now)
-        self._run_actions()
+        self.core.on_session(None, self.process.now)
 
     def subscribed(self) -> None: ...
 
@@ -252,15 +291,9 @@ class SimAgent:
                 self._client.publish(topic, self._retained["presence"], True)
             return
         if topic == self._topics["desired"]:
-            message = open_sealed(payload, settings.key(self.name), settings.FLEET, self.name)
-            if isinstance(message, Rejected):
-                self.selector.on_rejected(message.reason, now)
-            else:
-                self._link_model.refresh(self.name)
-                before = self.selector.term
-                self.selector.on_desired(message, now)
-                if self.selector.term != before:
-                    self._observer.accepted(self, payload)
+            self._link_model.refresh(self.name)
+            self._received = payload, self.selector.term
+            self.core.on_desired(payload, now)
         else:
             parsed = topics.parse(topic)
             presence = decode(payload, ControllerPresence)
@@ -268,10 +301,8 @@ class SimAgent:
                 return
             self._unheard_until = None
             self._link_model.refresh(self.name)
-            self._tracker.on_presence(parsed.controller, presence, retained=retained)
-            self.selector.on_controller(parsed.controller, presence, now, retained=retained)
             self._flush()
-        self._run_actions()
+            self.core.on_controller(parsed.controller, presence, now, retained=retained)
 
     def acknowledged(self, number: int, has_subscriber: bool) -> None:
         if not has_subscriber and self._backlog.is_in_flight(number):
@@ -282,134 +313,121 @@ class SimAgent:
             self._backlog.mark_acked(number)
             self._flush()
 
-    # --- events ------------------------------------------------------------------------------------------------------
-
-    def on_changes(self, changes: Sequence[LinkChange]) -> None:
-        """Handle changes of this node's link states. `changes` is empty if only a peer's view of a link has changed."""
-        assert self.selector is not None
-        now = self.process.now
-        self._link_model.refresh(self.name)
-        for change in changes:
-            link = change.link
-            siblings = self._links[link.peer]
-            self._trace(self.name, f"{link.path} to {link.peer}: {change.old} → {change.new} ({change.reason})")
-            if self._announcer.should_publish(link, siblings):
-                self._event_seq += 1
-                described = [self._describe(other) for other in siblings]
-                self._queue_event(report.link_event(self.config, self.session, self._event_seq, link, described))
-        self.selector.on_links(now)
-        self._run_actions()
-
-    def _tick(self) -> None:
-        assert self.selector is not None
-        self._timer_at = float("inf")
-        self._link_model.refresh(self.name)
-        self.selector.tick(self.process.now)
-        self._run_actions()
+    # --- reports -----------------------------------------------------------------------------------------------------
 
     def _report(self) -> None:
-        assert self.selector is not None
-        now, batcher, etcd = self.process.now, self._batcher, self._etcd(self.name)
-        self._link_model.refresh(self.name)
-        links = [link for links in self._links.values() for link in links]
-        other = self._event_seq, self._tracker.changes, self.selector.term, dict(self.selector.paths), dict(self.relays)
-        batcher.observe(self._tracker.calm_load(), links, etcd, other, now)
-        is_held = batcher.is_holding(now) and batcher.hold(_IDLE_MACHINE, now)
-        if not is_held and (timing := batcher.plan(_REPORT_S, _IDLE_MACHINE, etcd, now)):
-            self._send_report(timing, etcd)
-        self.selector.tick(now)
-        self._run_actions()
-        self.process.after(_REPORT_S, self._report)
-
-    def _send_report(self, timing: ReportTiming, etcd: Etcd | None) -> None:
-        assert self.selector is not None
         assert self._client is not None
-        self._report_seq += 1
-        epoch, generation = self.selector.term
-        message = Report(
-            v=1,
-            node=self.name,
-            session=self.session,
-            seq=self._report_seq,
-            boot_id=self.boot_id,
-            interval_s=timing.interval_s,
-            hold_s=timing.hold_s,
-            links=tuple(self._describe(link) for links in self._links.values() for link in links),
-            etcd=etcd,
-            unprotected=(),
-            epoch=epoch,
-            generation=generation,
-            event_seq=self._event_seq,
-        )
-        self._client.publish(self._topics["report"], encode(message))
-        self._announcer.mark_published(link for links in self._links.values() for link in links)
-
-    # --- actions that path selection requests ------------------------------------------------------------------------
+        core, now, etcd = self.core, self.process.now, self._etcd(self.name)
+        self._link_model.refresh(self.name)
+        may_hold = core.may_hold_report(etcd, (self._event_seq, dict(self.relays)), now)
+        if not (may_hold and core.hold_report(_IDLE_MACHINE, _IDLE_MACHINE, now)):
+            if due := core.next_report(_REPORT_S, _IDLE_MACHINE, etcd, False, now):
+                links = tuple(map(self._describe, core.links.all))
+                due = replace(due, boot_id=self.boot_id, links=links, unprotected=(), event_seq=self._event_seq)
+                # The simulation has no machine to measure.
+                self._client.publish(self._topics["report"], encode(replace(due, system=None, samples=(), broker="")))
+            core.review_paths(now)
+        self.process.after(_REPORT_S, self._report)
 
     def has_dead_link(self, peer: str) -> bool:
         return any(link.usability is Usability.DEAD for link in self._links[peer])
 
-    def _run_actions(self) -> None:
-        """Carry out the actions that `PathSelector` has queued. Call this after each use of the selector."""
-        selector = self.selector
-        assert selector is not None
-        if not self._steer_due and selector.overrides != self._steering.overrides:
-            self._steer_due = True
-            self.process.after(self.steering_s * self._rng.uniform(0.5, 1.5), self._steer)
-        for measure in selector.pop_measure_requests():
-            self._link_model.measure(self.name, measure.peer, measure.path)
-        for verify in selector.pop_verify_requests():
-            self._trace(self.name, f"verifies {verify.path} to {verify.peer}")
-            self._link_model.verify(self.name, verify.peer, verify.path)
-            self.process.after(self._rng.uniform(0.01, 0.4), self._check, verify.peer, verify.path)
-        for note in selector.pop_events():
-            self._trace(self.name, f"{note.kind}: {note.text}")
-            if note.kind is EventKind.REFLEX and note.peer in selector.state.reflex:
-                self._observer.moved_alone(self, note.peer)
-            self._emit_event(note.kind, note.text, note.peer)
-        observed = selector.pop_observed()
-        if observed is not None:
-            self.output_fuse.step()
-            self._retained["observed"] = encode(observed)
-            if self._client is not None:
-                self._client.publish(self._topics["observed"], self._retained["observed"], True)
-        state = selector.pop_state()
-        if state is not None:
-            self.output_fuse.step()
-            self.process.after(self._rng.uniform(0.001, 0.03), self._save, msgspec.json.encode(state))
-        deadline = selector.deadline
+    # --- the core's actions (`AgentOutbox`) --------------------------------------------------------------------------
+
+    def tick_at(self, deadline: float) -> None:
         if deadline < self._timer_at:
             self._timer_at = deadline
-            self.process.after(max(deadline - self.process.now, 0.0), self._tick)
+            # The microsecond makes up for rounding between the scheduler's clock and that of the process.
+            self.process.after(max(deadline - self.process.now, 0.0) + 1e-6, self._tick, deadline)
+
+    def _tick(self, deadline: float) -> None:
+        if deadline == self._timer_at:
+            self._timer_at = inf
+            self._link_model.refresh(self.name)
+            self.core.tick(self.process.now)
+
+    def poll_prober(self) -> None:
+        self._link_model.wake(self.process.name)
+
+    def send_probes(self, datagrams: Sequence[ProbeDatagram]) -> None:
+        self._link_model.send(self.process.name, datagrams)
+
+    def glance_at_traffic(self) -> None:
+        self._link_model.glance_at_traffic(self.process.name)
+
+    def send_ping(self, link: LinkMonitor, with_tailscale: bool) -> None:
+        network, ends = self._link_model.network, (self.name, link.peer)
+        if ends not in network.refused and network.delivers(*ends[::-1]) and network.passes(*ends, link.path):
+            self.process.after(2 * network.delay(*ends, link.path), link.pings.on_reply)
+        if with_tailscale:
+            answered = network.tailscale_connects(*ends)
+            self.process.after(0.1, lambda: self.core.on_tailscale_ping(link, answered, self.process.now))
+
+    def stop_pings(self) -> None:
+        """Do nothing, because simulated pings need no sockets."""
+
+    def wake_jobs(self, wakeups: object) -> None:
+        """Do nothing, because only the core's own jobs are simulated."""
+
+    def on_accepted(self, desired: messages.Desired) -> None:
+        payload, term_before = self._received
+        if self.core.selector.term != term_before:
+            self._observer.accepted(self, payload)
+
+    def publish_links(self, changes: Sequence[LinkChange], news: Sequence[LinkMonitor]) -> None:
+        for change in changes:
+            self.trace(f"{change.link.path} to {change.link.peer}: {change.old} → {change.new} ({change.reason})")
+        for link in news:
+            self._event_seq += 1
+            described = [self._describe(other) for other in self._links[link.peer]]
+            self._queue_event(report.link_event(self.config, self.session, self._event_seq, link, described))
+
+    def publish_event(self, event: SelectorEvent) -> None:
+        self.trace(f"{event.kind}: {event.text}")
+        if event.kind is EventKind.REFLEX and event.peer in self.core.selector.state.reflex:
+            self._observer.moved_alone(self, event.peer)
+        self._emit_event(event.kind, event.text, event.peer)
+
+    def publish_observed(self, observed: messages.Observed) -> None:
+        self.output_fuse.step()
+        self._retained["observed"] = encode(observed)
+        if self._client is not None:
+            self._client.publish(self._topics["observed"], self._retained["observed"], True)
+
+    def save_state(self) -> None:
+        self.output_fuse.step()
+        self.process.after(self._rng.uniform(0.001, 0.03), self._save, msgspec.json.encode(self.core.selector.state))
 
     def _save(self, state: bytes) -> None:
         self.output_fuse.step()
         self.disk = state
 
-    def _steer(self) -> None:
-        selector = self.selector
-        assert selector is not None
-        self._steer_due = False
-        outcome: SteeringOutcome | None = None
-        drift: tuple[str, ...] = ()
-        for peer in self._links:
-            path = selector.overrides[peer]
-            if self._steering.overrides.get(peer) != path:
-                outcome = self._run_steering(self._steering.override(peer, path, selector.reason(peer)))
-                drift += outcome.drift
-        if outcome is not None:
-            self._on_outcome(outcome, drift)
+    def check_services(self, peer: str, path: str) -> None:
+        self.trace(f"verifies {path} to {peer}")
+        self.process.after(self._rng.uniform(0.01, 0.4), self._check, peer, path)
 
-    def _on_outcome(self, outcome: SteeringOutcome, drift: tuple[str, ...]) -> None:
-        assert self.selector is not None
-        self._trace(self.name, f"kernel: {dict(outcome.paths)} {outcome.failed}")
-        self.selector.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, drift)
-        self._run_actions()
+    def _check(self, peer: str, tried: str) -> None:
+        failed = (f"{peer}-api",) if (peer, self.paths()[peer]) in self.deaf_services else ()
+        self.core.on_checks(peer, tried, failed, self.process.now)
+
+    def write_routes(self) -> None:
+        if not self._steer_due:
+            self._steer_due = True
+            self.process.after(self.steering_s * self._rng.uniform(0.5, 1.5), self._steer)
+
+    def _steer(self) -> None:
+        self._steer_due = False
+        pending = self.core.pending_routes(lambda: self._steering.overrides)
+        if (outcome := self._run_steering(self._steering.override_all(pending))) is not None:
+            self._on_outcome(outcome)
+
+    def _on_outcome(self, outcome: SteeringOutcome) -> None:
+        self.trace(f"kernel: {dict(outcome.paths)} {outcome.failed}")
+        self.core.on_routes(self._steering.overrides, outcome, self.process.now)
 
     def _recheck(self) -> None:
         self._recheck_due = False
-        outcome = self._run_steering(self._steering.reconcile(self._steering.overrides, "recheck"))
-        self._on_outcome(outcome, outcome.drift)
+        self._on_outcome(self._run_steering(self._steering.reconcile(self._steering.overrides, "recheck")))
 
     def _run_steering(self, operation: Coroutine[Any, Any, SteeringOutcome]) -> SteeringOutcome:
         try:
@@ -420,25 +438,6 @@ class SimAgent:
     def _kernel_changed(self) -> None:
         self._paths = None
         self._observer.steered(self)
-
-    def on_proof(self, proof: VerificationResult) -> None:
-        assert self.selector is not None
-        self._trace(self.name, f"proof: {proof.path} to {proof.peer}: {proof.ok} ({proof.reason})")
-        self.selector.on_proof(proof)
-        self._run_actions()
-
-    def on_gap(self, gap: TrafficGap) -> None:
-        assert self.selector is not None
-        self._trace(self.name, f"a gap of {gap.seconds:.3f} s on the way of {gap.peer} to {gap.path}")
-        self.selector.on_gap(gap)
-        self._run_actions()
-
-    def _check(self, peer: str, tried: str) -> None:
-        """Test whether the peer's service answers over the kernel's current path, as an agent does after a move."""
-        assert self.selector is not None
-        failed = (f"{peer}-api",) if (peer, self.paths()[peer]) in self.deaf_services else ()
-        self.selector.on_checks(peer, tried, failed)
-        self._run_actions()
 
     # --- outgoing messages -------------------------------------------------------------------------------------------
 

@@ -14,6 +14,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--schedules", type=int, help="the number of schedules (default: a sixth of 6,000)")
     group.addoption("--seed", type=int, help="the seed of the first schedule")
     group.addoption("--jobs", type=int, default=2, help="the number of processes")
-    group.addoption("--probed", action="store_const", const=True, help="use real probers in every schedule")
+    group.addoption("--coarse", dest="probed", action="store_false", help="model the links instead of probing")
     group.addoption("--only", default="", help="run one seed with only these faults (their numbers, or none)")
     group.addoption("--show-trace", action="store_true", help="run one seed and print every event")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim import settings
+from sim.host import SimHost
 from vagus_agent.kernel.entries import Route, Rule
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_protocol import topics
@@ -28,6 +29,9 @@ class Faults:
     broker: SimBroker
     etcd: SimEtcd
     agents: dict[str, SimAgent]
+    hosts: dict[str, SimHost]
+    clone: SimAgent | None = None
+    make_clone: Callable[[str], SimAgent]
     controllers: dict[str, SimController]
     trace: Callable[[str, str], None]
 
@@ -109,6 +113,14 @@ class Faults:
     def disorder(self, a: str, b: str, path: str, share: float) -> None:
         self._change_both_ways(a, b, path, reorder=share, duplicate=share)
 
+    def refuse_access(self, a: str, b: str) -> None:
+        """Set access rules under which `b` may reach `a`, but `a` may only answer."""
+        self.network.refused = {(a, b)}
+
+    def tailscaled_restarts(self, node: str) -> None:
+        self.interface_gone(node, "overlay")
+        self.interface_back(node, "overlay")
+
     def interface_gone(self, node: str, path: str) -> None:
         self._interface(node, path, False)
 
@@ -186,6 +198,21 @@ class Faults:
 
     def agent_crashes(self, node: str, reboot: bool) -> None:
         self.agents[node].crash(reboot)
+
+    def agent_stops(self, node: str) -> None:
+        self.agents[node].stop()
+
+    def uninstall(self, node: str) -> None:
+        self.hosts[node].uninstall()
+        self.interface_gone(node, "backup")
+
+    def clone_boots(self, node: str) -> None:
+        if self.clone is None:
+            self.clone = self.make_clone(node)
+            self.clone.start()
+
+    def nothing(self) -> None:
+        """Mark the end of a period in which everything stays as broken as it is."""
 
     def agent_starts(self, node: str, disk: str) -> None:
         self.agents[node].start(disk)

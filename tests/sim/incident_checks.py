@@ -244,6 +244,8 @@ class IncidentChecks:
             # With only two members, etcd cannot lose one, so a quorum warning is always justified.
             doubtful = len(world.etcd.members) < 3 or world.etcd.churned or not world.etcd.has_quorum
             return doubtful or any(map(self._impaired, self._pairs()))
+        if state == "duplicate":
+            return world.clone is not None and world.clone.name == subject and world.clone.process.running
         if kind == "liveness":
             return not (world.agents[subject].able and world.agents[subject].connected)
         return kind == "controller" and not controller.is_synced
@@ -252,6 +254,9 @@ class IncidentChecks:
         """Return whether a recent fault justifies an incident with this cause."""
         since = self._world.scheduler.now - _RECENT_S
         recent = {part for part, at in self._disturbed.items() if at >= since}
+        if (clone := self._world.clone) is not None:
+            # A clone keeps taking the original's MQTT session.
+            recent.add(("broker", clone.name))
         pairs = self._pairs()
         if cause.scope == "pair":
             pairs = [parse_link(cause.target)[0]]

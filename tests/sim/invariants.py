@@ -16,11 +16,13 @@ import msgspec
 
 from sim import settings
 from sim.defects import UsabilityChecks
+from sim.harm_checks import HarmChecks
 from sim.incident_checks import IncidentChecks
 from sim.kernel import run
 from sim.move_checks import MoveChecks
 from sim.path_checks import PathChecks
 from vagus_agent.failover.selector import SelectorState
+from vagus_agent.links.link import DOWN, UNKNOWN
 from vagus_agent.routing import steering
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
@@ -42,12 +44,16 @@ DESCRIPTIONS: Final = {
     "converges": "Within a bounded time after the last fault, both ends of every pair use the same path.",
     "leader-known": "Within a bounded time after the last fault, every agent knows whether it has a leader.",
     "no-dead-path": "A pair does not stay on a dead path for long if another path works and failover is allowed.",
+    "no-harm": "A pair that Tailscale alone would connect is connected within 30 s of the latest fault, whatever is "
+    "broken in vagus, unless the owner has forbidden automatic moves. Neither a starting agent nor a clone "
+    "disconnects it.",
     "no-unusable-path": "Traffic never moves to, or stays on, a path that is shown as unusable while another is shown "
     "as proven, unless an operator's command or setting keeps it there.",
     "no-move-while-held": "A controller never moves a pair automatically while one of its nodes is paused, in "
     "maintenance or opted out, or while moves need an operator's approval.",
     "permit-needed": "An agent that has a leader moves a peer on its own only if its latest `Desired` message has a "
-    "permit. A controller withdraws the permit, and stops packet copies, when it may not move the pair itself.",
+    "permit, or the peer's agent is silent. "
+    "A controller withdraws the permit, and stops packet copies, when it may not move the pair itself.",
     "permit-is-failover": "A move under a valid permit is recorded as a failover, not as an adoption, whichever of "
     "the agent's messages arrives first.",
     "only-with-cause": "A pair leaves its primary path automatically only if that path or one of its nodes had a "
@@ -127,6 +133,8 @@ class Invariants:
         self._incident_checks = IncidentChecks(world, self.fail)
         self._usability_checks = UsabilityChecks(world, self.fail)
         self._path_checks = PathChecks(world, self.fail)
+        self._harm_checks = HarmChecks(world, self.fail)
+        self.routes_adopted = self._harm_checks.routes_adopted
         self.incident, self.notification, self.lingering = (
             self._incident_checks.incident,
             self._incident_checks.notification,
@@ -183,12 +191,13 @@ class Invariants:
     def moved_alone(self, agent: SimAgent, peer: str) -> None:
         record = self._record_of(agent)
         permitted = peer in self._permits.get((agent.name, *record.term, record.leader), ())
-        if agent.config.reflex != "always" and not agent.orphaned and not permitted:
+        is_peer_silent = all(link.state in (DOWN, UNKNOWN) for link in agent.core.links.by_peer[peer])
+        if agent.config.reflex != "always" and not (agent.orphaned or permitted or is_peer_silent):
             self.fail("permit-needed", f"{agent.name} moves {peer} without a permit, in term {record.term}")
         # Remember the move only if the path was dead, because the controller's permission covers nothing else. With the
         # setting `reflex = "always"`, an agent also leaves a path that merely blocks a port. The controller may record
         # such a move as made without permission.
-        if permitted and agent.has_dead_link(peer):
+        if permitted and agent.has_dead_link(peer) and not is_peer_silent:
             self._permitted_moves[agent.name, peer] = (self._world.scheduler.now, record.term[0], record.leader)
 
     def adopted(self, controller: SimController, subject: str) -> None:
@@ -296,6 +305,7 @@ class Invariants:
             self._incident_checks.check(controller)
         self._path_checks.check_dead_paths()
         self._usability_checks.check()
+        self._harm_checks.check()
 
     def _schedule_deadlines(self, record: _AgentRecord) -> None:
         for trial in record.trials.values():

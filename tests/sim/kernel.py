@@ -84,6 +84,12 @@ class SimKernel(FakeKernel):
             return ""
         return layout.path_of(self._config, peer_config, 4, route.device, route.gateway)
 
+    def rejects(self, peer: str) -> bool:
+        """Return whether vagus's `unreachable` route keeps traffic to the peer from using other tables."""
+        address = next(candidate.addresses[0] for candidate in self._config.peers if candidate.name == peer)
+        route = self._best_route(self._config.steering.table, str(address))
+        return route is not None and route.kind != "unicast" and bool(self.ours()[1])
+
     def ours(self) -> tuple[list[Route], list[Rule]]:
         """Return the routes and rules that vagus created, which are recognised by their routing protocol number."""
         protocol = self._config.steering.protocol

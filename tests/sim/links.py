@@ -1,8 +1,7 @@
-"""Two models that produce each simulated node's link states.
+"""Two ways to produce each simulated node's link states.
 
-`CoarseLinks` is the fast one. It does not simulate twenty probes a second per link, but picks a random time for each
-state change within the real prober's timing limits. `ProbedLinks` runs every node's real prober over the simulated
-network.
+`ProbedLinks` runs every node's real prober over the simulated network. `CoarseLinks` sends no probes, and picks a
+random time for each state change within the limits of a busy pair. It serves large fleets, long runs and the mutants.
 """
 
 from __future__ import annotations
@@ -10,16 +9,21 @@ from __future__ import annotations
 import math
 import random
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Protocol
+from unittest.mock import patch
+
+from msgspec.structs import replace
 
 from sim import settings
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.config import Config
+from vagus_agent.core.engine import AgentCore
+from vagus_agent.links import pace
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.move_checks import TrafficGap, VerificationResult
-from vagus_agent.links.pace import MAX_WATCHED
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
@@ -36,12 +40,7 @@ class LinkOwner(Protocol):
     @property
     def config(self) -> Config: ...
 
-    def on_changes(self, changes: Sequence[LinkChange]) -> None:
-        """Handle changes of this node's link states. `changes` is empty if only a peer's view of a link has changed."""
-
-    def on_proof(self, proof: VerificationResult) -> None: ...
-
-    def on_gap(self, gap: TrafficGap) -> None: ...
+    core: AgentCore
 
     def may_copy(self, peer: str) -> bool: ...
 
@@ -60,19 +59,23 @@ _MEASURE_S = 3.6
 # The real prober verifies a path with this many probes, sent in the first half of `_VERIFY_S` seconds.
 _VERIFY_PROBES = 5
 _VERIFY_S = 1.0
-# An agent checks for traffic to its peers every `_TRAFFIC_POLL_S` seconds. The simulated traffic is switched on or off
-# every `_TRAFFIC_S` seconds.
-_TRAFFIC_POLL_S = 1.0
+# The simulated traffic is switched on or off at this interval, in seconds.
 _TRAFFIC_S = 7.0
 # The kernel reports unanswered traffic after 0.15 s, when it sends the next packet.
 DOUBT_S = 0.2
 
 
-class LinkModel(Protocol):
-    def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
-        """Create the links of a starting agent, and return each peer's links in path order."""
+class LinkModel:
+    """Carries out what an agent's core asks of its sockets. Each model overrides the methods that it needs."""
 
-    def stop(self, node: str) -> None: ...
+    def __init__(self, scheduler: Scheduler, network: SimNetwork, rng: random.Random) -> None:
+        self._scheduler, self.network, self._rng = scheduler, network, rng
+
+    def start(self, owner: LinkOwner) -> Prober:
+        raise NotImplementedError
+
+    def stop(self, node: str) -> None:
+        raise NotImplementedError
 
     def touch(self, node: str) -> None:
         """Let the node's peers notice that its agent froze, thawed, started or stopped."""
@@ -80,14 +83,35 @@ class LinkModel(Protocol):
     def refresh(self, node: str) -> None:
         """Update the time of the last probe reply on the node's links. Call this before the agent reads them."""
 
-    def verify(self, node: str, peer: str, path: str) -> None:
-        """Verify that the node's packets to `peer` use `path` and are answered. Report one `VerificationResult`."""
+    def wake(self, node: str) -> None:
+        """Schedule the next poll of the node's prober."""
 
-    def measure(self, node: str, peer: str, path: str) -> None:
-        """Measure how long a move that starts now interrupts traffic, then report one `TrafficGap`.
+    def send(self, node: str, sends: Sequence[ProbeDatagram]) -> None: ...
 
-        A later measurement for the same peer replaces this one.
-        """
+    def glance_at_traffic(self, node: str) -> None: ...
+
+    def protected(self, node: str) -> Collection[str]:
+        """Return the peers whose packets the node's kernel would copy. The copies themselves are not simulated."""
+        return ()
+
+
+class _CoarseProber(Prober):
+    """A prober that sends nothing. `CoarseLinks` supplies its links and its results."""
+
+    def __init__(self, model: CoarseLinks, owner: LinkOwner) -> None:
+        super().__init__(replace(owner.config, peers=()), settings.PROBE_KEY, 1, owner.process.now, 0.0)
+        self._model, self._node = model, owner.process.name
+
+    def verify(self, peer: str, path: str, now: float) -> None:
+        self._model.verify(self._node, peer, path)
+
+    def measure(self, peer: str, path: str, now: float) -> None:
+        self._model.measure(self._node, peer, path)
+
+    def _send_nothing(self, *_: object) -> list[ProbeDatagram]:
+        return []
+
+    set_pace = mark_new = check_routes = _send_nothing
 
 
 class _CoarseLink(LinkMonitor):
@@ -99,9 +123,9 @@ class _CoarseLink(LinkMonitor):
         return self.on_lost if self.rtt is not None else None
 
 
-class CoarseLinks:
+class CoarseLinks(LinkModel):
     def __init__(self, scheduler: Scheduler, network: SimNetwork, rng: random.Random) -> None:
-        self._scheduler, self._network, self._rng = scheduler, network, rng
+        super().__init__(scheduler, network, rng)
         self._processes: dict[str, SimProcess] = {}
         self._links: dict[Key, _CoarseLink] = {}
         # Maps each node to its own links.
@@ -119,12 +143,12 @@ class CoarseLinks:
         self._alive: dict[Key, bool] = {}
         network.watchers.append(self._wire_changed)
 
-    def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
+    def start(self, owner: LinkOwner) -> Prober:
         process, config = owner.process, owner.config
         node = process.name
         self._processes[node] = process
         self._owners[node] = owner
-        links_by_peer: dict[str, list[LinkMonitor]] = {}
+        prober = _CoarseProber(self, owner)
         own_links = self._links_of[node] = []
         for peer in config.peers:
             for path in config.paths_to(peer):
@@ -135,9 +159,9 @@ class CoarseLinks:
                 self._target[key] = UNKNOWN
                 self._transition[key] = self._transition.get(key, 0) + 1
                 self._alive[key] = False
-                links_by_peer.setdefault(peer.name, []).append(link)
+                prober.links.append(link)
         self.touch(node)
-        return links_by_peer
+        return prober
 
     def stop(self, node: str) -> None:
         self._owners.pop(node, None)
@@ -146,9 +170,9 @@ class CoarseLinks:
         self.touch(node)
 
     def touch(self, node: str) -> None:
-        for other in self._network.nodes:
+        for other in self.network.nodes:
             if other != node:
-                for path in self._network.paths:
+                for path in self.network.paths:
                     self._wire_changed(node, other, path)
 
     def refresh(self, node: str) -> None:
@@ -156,16 +180,14 @@ class CoarseLinks:
         for key, link in self._links_of[node]:
             if self._alive[key] and link.state in (UP, DEGRADED):
                 link.last_reply = now - 0.4 * link.idle_interval
-                out, back = self._network.wires[key], self._network.wires[key[1], key[0], key[2]]
-                link.rtt, link.on_lost = out.delay + back.delay, self._network.loss(*key)
+                out, back = self.network.wires[key], self.network.wires[key[1], key[0], key[2]]
+                link.rtt, link.on_lost = out.delay + back.delay, self.network.loss(*key)
 
     def answers(self, node: str, peer: str, path: str) -> bool:
         """Return whether `peer` would answer a probe from `node` over `path`."""
         peer_process = self._processes.get(peer)
         has_link = (peer, node, path) in self._links
-        return (
-            has_link and peer_process is not None and peer_process.awake and self._network.both_ways(node, peer, path)
-        )
+        return has_link and peer_process is not None and peer_process.awake and self.network.both_ways(node, peer, path)
 
     def _wire_changed(self, a: str, b: str, path: str) -> None:
         self._evaluate((a, b, path))
@@ -178,7 +200,7 @@ class CoarseLinks:
             return
         node, peer, path = key
         process = self._processes[node]
-        loss = self._network.loss(node, peer, path)
+        loss = self.network.loss(node, peer, path)
         alive = self.answers(node, peer, path) and loss < _DEAD_LOSS
         if self._alive[key] and not alive:
             link.last_reply = process.now
@@ -209,7 +231,7 @@ class CoarseLinks:
         if link is None or transition != self._transition[key]:
             return
         target = self._target[key]
-        loss = self._network.loss(*key)
+        loss = self.network.loss(*key)
         roll = self._rng.uniform
         process = self._processes[key[0]]
         if target is DOWN and link.state in (UP, DEGRADED):
@@ -246,23 +268,29 @@ class CoarseLinks:
         self._scheduler.after(self._rng.uniform(0.005, 0.15), self._learn, peer, node)
         if state in (UP, DEGRADED):
             self._learn(node, peer)
-        self._owners[node].on_changes([change])
+        self._owners[node].core.prober.changes.append(change)
+        self._deliver_results(node)
+
+    def _deliver_results(self, node: str) -> None:
+        self.refresh(node)
+        self._owners[node].core.on_probe_results(self._processes[node].now)
 
     def _learn(self, node: str, peer: str) -> None:
         """Pass the peer's view of their links to `node`, as probes do, if any path carries the peer's packets."""
         peer_process, process = self._processes.get(peer), self._processes.get(node)
         if peer_process is None or process is None or not peer_process.awake or not process.awake:
             return
-        if not any(self._network.carries(peer, node, path) for path in self._network.paths):
+        if not any(self.network.carries(peer, node, path) for path in self.network.paths):
             return
         changed = False
-        for path in self._network.paths:
+        for path in self.network.paths:
             own_link, peer_link = self._links.get((node, peer, path)), self._links.get((peer, node, path))
             if own_link is not None and peer_link is not None:
                 changed = changed or own_link.peer_state is not peer_link.reported_state
                 own_link.peer_state = peer_link.reported_state
         if changed:
-            self._owners[node].on_changes([])
+            self._owners[node].core.prober.peer_changed = True
+            self._deliver_results(node)
 
     # --- verification ----------------------------------------------------------------------------------------------
 
@@ -283,9 +311,9 @@ class CoarseLinks:
             self._verifying[node, peer] = (number, "no route to the peer")
             return
         peer_process = self._processes.get(peer)
-        passes = self._network.passes(node, peer, route) and self._network.passes(peer, node, route)
+        passes = self.network.passes(node, peer, route) and self.network.passes(peer, node, route)
         if passes and peer_process is not None and peer_process.awake:
-            rtt = self._network.delay(node, peer, route) + self._network.delay(peer, node, route)
+            rtt = self.network.delay(node, peer, route) + self.network.delay(peer, node, route)
             self._processes[node].after(rtt, self._echoed, node, peer, path, number, route)
 
     def _echoed(self, node: str, peer: str, path: str, number: int, route: str) -> None:
@@ -303,7 +331,8 @@ class CoarseLinks:
 
     def _conclude(self, node: str, peer: str, path: str, ok: bool, reason: str) -> None:
         del self._verifying[node, peer]
-        self._owners[node].on_proof(VerificationResult(peer, path, ok, reason))
+        self._owners[node].core.prober.proofs.append(VerificationResult(peer, path, ok, reason))
+        self._deliver_results(node)
 
     def measure(self, node: str, peer: str, path: str) -> None:
         number = self._measuring[node, peer] = self._measuring.get((node, peer), 0) + 1
@@ -311,7 +340,8 @@ class CoarseLinks:
 
     def _measured(self, node: str, peer: str, path: str, number: int) -> None:
         if self._measuring[node, peer] == number:
-            self._owners[node].on_gap(TrafficGap(peer, path, self._rng.choice((0.0, 0.02, 0.2))))
+            self._owners[node].core.prober.gaps.append(TrafficGap(peer, path, self._rng.choice((0.0, 0.02, 0.2))))
+            self._deliver_results(node)
 
 
 def has_traffic(a: str, b: str, period: int) -> bool:
@@ -332,11 +362,15 @@ def can_copy(node: str, period: int) -> bool:
     return zlib.crc32(f"copies {node} {period}".encode()) % 4 != 0
 
 
-class ProbedLinks:
+class ProbedLinks(LinkModel):
+    # A calm fleet has no traffic, so its links are probed rarely.
+    calm = False
+
     def __init__(self, scheduler: Scheduler, network: SimNetwork, rng: random.Random) -> None:
-        self._scheduler, self._network, self._rng = scheduler, network, rng
+        super().__init__(scheduler, network, rng)
         self._owners: dict[str, LinkOwner] = {}
         self._probers: dict[str, Prober] = {}
+        self._traffic: dict[str, dict[str, float]] = {}
         # Maps each node to its received but unread datagrams: (time, sender, path, data).
         self._inbox: dict[str, list[tuple[float, str, str, bytes]]] = {}
         self._poll_at: dict[str, float] = {}
@@ -344,7 +378,7 @@ class ProbedLinks:
         self._arrives_at: dict[Key, float] = {}
         network.watchers.append(self._wire_changed)
 
-    def start(self, owner: LinkOwner) -> Mapping[str, Sequence[LinkMonitor]]:
+    def start(self, owner: LinkOwner) -> Prober:
         process = owner.process
         boot = self._rng.getrandbits(64)
         prober = Prober(owner.config, settings.PROBE_KEY, boot, process.now, self._rng.random())
@@ -352,42 +386,42 @@ class ProbedLinks:
         self._owners[node], self._probers[node], self._inbox[node] = owner, prober, []
         self._poll_at[node] = math.inf
         process.after(0.0, self._poll, node)
-        process.after(0.0, self._poll_traffic, node)
-        links_by_peer: dict[str, list[LinkMonitor]] = {}
-        for link in prober.links:
-            links_by_peer.setdefault(link.peer, []).append(link)
-        return links_by_peer
+        self._traffic[node] = {}
+        return prober
 
-    def _poll_traffic(self, node: str) -> None:
-        """Tell the prober which peers have traffic, as the real agent does, so that it probes them more often."""
-        if node not in self._probers:
-            return
+    def glance_at_traffic(self, node: str) -> None:
         owner = self._owners[node]
-        period = int(self._scheduler.now / _TRAFFIC_S)
-        peers = [peer.name for peer in owner.config.peers]
-        in_use = [peer for peer in peers if has_traffic(*sorted((node, peer)), period)]
-        watched, busy = ([], in_use) if is_crowded(node, period) else (in_use[:MAX_WATCHED], in_use[MAX_WATCHED:])
-        protected = [peer for peer in peers if self._is_protected(node, peer)]
-        self._probers[node].set_pace(watched, owner.paths(), owner.process.now, busy, protected)
-        self._wake(node)
-        for peer in protected:
+        core, now = owner.core, owner.process.now
+        traffic = {peer: 1e6 for peer in core.links.by_peer if self._has_traffic(node, peer)}
+        step = core.on_glance(traffic != self._traffic[node], False, now)
+        self._traffic[node] = traffic
+        if step == "read":
+            crowded = is_crowded(node, int(self._scheduler.now / _TRAFFIC_S))
+            with patch.object(pace, "MAX_WATCHED", 0) if crowded else nullcontext():
+                core.on_traffic(traffic, (), now)
+        core.on_step_done(step, now)
+        for peer in traffic:
             self._watch_silence(node, peer)
-        owner.process.after(_TRAFFIC_POLL_S, self._poll_traffic, node)
+
+    def _has_traffic(self, node: str, peer: str) -> bool:
+        is_busy = not self.calm and node in self.network.nodes
+        return is_busy and has_traffic(*sorted((node, peer)), int(self._scheduler.now / _TRAFFIC_S))
+
+    def protected(self, node: str) -> Collection[str]:
+        return [peer for peer in self._owners[node].core.links.by_peer if self._is_protected(node, peer)]
 
     def _is_protected(self, node: str, peer: str) -> bool:
-        """Return whether the node's kernel would copy packets to `peer`. The copies themselves are not simulated."""
         owner = self._owners[node]
         if not owner.may_copy(peer) or not can_copy(node, int(self._scheduler.now / _TRAFFIC_S)):
             return False
         standbys = {path.name for path in owner.config.paths if not path.metered} - {owner.paths()[peer]}
-        links = self._probers[node]._peers[peer].links.values()
+        links = owner.core.links.by_peer[peer]
         return any(link.path in standbys and link.state in (*ALIVE, SUSPECT) for link in links)
 
     def _is_silent(self, node: str, peer: str) -> bool:
         """Return whether the node has traffic for `peer`, but can receive nothing over their current path."""
         path = self._owners[node].paths()[peer]
-        in_use = has_traffic(*sorted((node, peer)), int(self._scheduler.now / _TRAFFIC_S))
-        return bool(path) and in_use and not self._network.carries(peer, node, path)
+        return bool(path) and self._has_traffic(node, peer) and not self.network.carries(peer, node, path)
 
     def _wire_changed(self, a: str, b: str, path: str) -> None:
         for node, peer in ((a, b), (b, a)):
@@ -403,29 +437,14 @@ class ProbedLinks:
         if self._is_silent(node, peer) and self._is_protected(node, peer):
             owner = self._owners[node]
             self._probers[node].on_doubt(peer, owner.paths()[peer], owner.process.now)
-            self._wake(node)
+            self.wake(node)
 
     def stop(self, node: str) -> None:
         self._owners.pop(node, None)
         self._probers.pop(node, None)
         self._inbox.pop(node, None)
 
-    def touch(self, node: str) -> None:
-        """Do nothing, because the peers' real probers notice the change themselves."""
-
-    def refresh(self, node: str) -> None:
-        """Do nothing, because the real prober keeps its links up to date."""
-
-    def verify(self, node: str, peer: str, path: str) -> None:
-        self._probers[node].verify(peer, path, self._owners[node].process.now)
-        self._wake(node)
-
-    def measure(self, node: str, peer: str, path: str) -> None:
-        self._probers[node].measure(peer, path, self._owners[node].process.now)
-        self._wake(node)
-
-    def _wake(self, node: str) -> None:
-        """Schedule the next poll of the node's prober at its deadline."""
+    def wake(self, node: str) -> None:
         process = self._owners[node].process
         due = self._probers[node].deadline - process.clock_offset
         if due < self._poll_at[node]:
@@ -445,45 +464,39 @@ class ProbedLinks:
         inbox, self._inbox[node] = self._inbox[node], []
         for at, sender, path, data in inbox:
             held = self._scheduler.now - at
-            self._send(node, prober.on_datagram(data, sender, path, process.now - held, process.now, held))
-        self._send(node, prober.poll(process.now))
-        changes, proofs, peer_changed = list(prober.changes), list(prober.proofs), prober.peer_changed
-        gaps = list(prober.gaps)
-        prober.changes.clear()
-        prober.proofs.clear()
-        prober.gaps.clear()
-        prober.peer_changed = False
-        if changes or peer_changed:
-            owner.on_changes(changes)
-        for proof in proofs:
-            owner.on_proof(proof)
-        for gap in gaps:
-            owner.on_gap(gap)
+            self.send(node, prober.on_datagram(data, sender, path, process.now - held, process.now, held))
+        self.send(node, prober.poll(process.now))
+        owner.core.on_probe_results(process.now)
         if node in self._probers:
-            self._wake(node)
+            self.wake(node)
 
-    def _send(self, node: str, sends: Sequence[ProbeDatagram]) -> None:
-        process, network = self._owners[node].process, self._network
+    def send(self, node: str, sends: Sequence[ProbeDatagram]) -> None:
+        process, network = self._owners[node].process, self.network
+        sender = self._owners[node].config.node
         for send in sends:
             path = send.path if send.pinned else self._owners[node].paths()[send.peer]
-            if not path or not network.interfaces[node, path]:
+            if not path or not network.interfaces[sender, path]:
                 reason = f"there is no way out by {path or 'any path'}"
                 if send.pinned:
-                    self._send(node, self._probers[node].on_send_refused(send.peer, path, reason, process.now))
+                    self.send(node, self._probers[node].on_send_refused(send.peer, path, reason, process.now))
                 else:
                     self._probers[node].on_unroutable(send.peer, reason)
-            elif network.passes(node, send.peer, path):
-                wire = (node, send.peer, path)
+            # A clone has the original's WireGuard key, but Tailscale drops its packets from the original's address.
+            elif (node == sender or path == "backup") and network.passes(sender, send.peer, path):
+                wire, receiver = (sender, send.peer, path), send.peer
+                if path == "backup":
+                    network.endpoints[send.peer, sender] = node
+                    receiver = network.endpoints.get((sender, send.peer), receiver)
                 copies = 2 if self._rng.random() < network.wires[wire].duplicate else 1
                 for _ in range(copies):
                     at = self._scheduler.now + network.delay(*wire)
                     if not network.wires[wire].reorder:
                         # Keep packets in order, so that jitter alone does not reorder them.
                         at = self._arrives_at[wire] = max(at, self._arrives_at.get(wire, 0.0))
-                    self._scheduler.at(at, self._arrive, send.peer, node, path, send.data)
+                    self._scheduler.at(at, self._arrive, receiver, sender, path, send.data)
 
     def _arrive(self, node: str, sender: str, path: str, data: bytes) -> None:
-        if node not in self._inbox or not self._network.interfaces[node, path]:
+        if node not in self._inbox or not self.network.interfaces[self._owners[node].config.node, path]:
             return
         self._inbox[node].append((self._scheduler.now, sender, path, data))
         if len(self._inbox[node]) == 1:

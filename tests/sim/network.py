@@ -51,6 +51,12 @@ class SimNetwork:
         }
         # Maps (node, path) to whether the interface exists.
         self.interfaces = {(node, path): True for node in self.nodes for path in self.paths}
+        # Maps a node to a function that returns the path of its ordinary traffic to a peer, or "" if there is none.
+        self.routes: dict[str, Callable[[str], str]] = {}
+        # The (sender, receiver) whose pings the access rules refuse. Probes still pass, as replies to the receiver's.
+        self.refused: set[tuple[str, str]] = set()
+        # Maps (node, peer) to the machine that last used the peer's WireGuard key, and now gets the node's packets.
+        self.endpoints: dict[tuple[str, str], str] = {}
         # Each watcher is called with the two nodes and the path whenever a wire's condition changes.
         self.watchers: list[Callable[[str, str, str], None]] = []
 
@@ -77,6 +83,15 @@ class SimNetwork:
 
     def both_ways(self, a: str, b: str, path: str) -> bool:
         return self.carries(a, b, path) and self.carries(b, a, path)
+
+    def delivers(self, a: str, b: str) -> bool:
+        """Return whether ordinary traffic from `a` reaches `b`."""
+        path = self.routes[a](b) if a in self.routes else ""
+        return bool(path) and self.carries(a, b, path)
+
+    def tailscale_connects(self, a: str, b: str) -> bool:
+        """Return whether Tailscale's own ping from `a` is answered. It ignores routes and access rules."""
+        return b in self.routes and bool(self.routes[b](a)) and self.both_ways(a, b, "overlay")
 
     def impaired(self, a: str, b: str, path: str) -> bool:
         """Return whether the link has any fault in either direction."""

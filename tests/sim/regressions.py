@@ -121,7 +121,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         adopts=False,
     ),
     "a move off a blocked path that an operator had chosen was counted as a permitted move": draw(
-        5784, only=(1, 7, 14, 15)
+        5784, probed=False, only=(1, 7, 14, 15)
     ),
-    "an incident whose outage had continued in another one was announced as new again": draw(646),
+    "an incident whose outage had continued in another one was announced as new again": draw(646, probed=False),
 }

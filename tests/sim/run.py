@@ -1,6 +1,6 @@
 """Run many schedules in parallel, and shrink and show those that fail.
 
-scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--probed] [--only 1,4] [--show-trace]
+scripts/test sim -- [--schedules N] [--seed S] [--jobs J] [--coarse] [--only 1,4] [--show-trace]
 PYTHONPATH=tests .venv/bin/python -m sim …      the same, sorted by invariant
 """
 
@@ -17,9 +17,9 @@ from sim import schedule as schedules
 from sim.invariants import DESCRIPTIONS, Violation
 from sim.world import World
 
-_CHUNK = 50
+_CHUNK = 10
 _SCHEDULE_FIELDS = {each.name: each for each in fields(schedules.FaultSchedule)}
-_OPTIONAL_FIELDS = ("etcd", "mode", "opted_out", "paths", "without", "twins", "fencing", "adopts")
+_OPTIONAL_FIELDS = ("etcd", "mode", "opted_out", "paths", "without", "twins", "fencing", "adopts", "calm")
 
 
 @dataclass(frozen=True)
@@ -39,13 +39,13 @@ class BatchResult:
     failures: tuple[SeedFailure, ...]
 
 
-def run_seed(seed: int, probed: bool | None = None) -> tuple[Violation | None, int]:
+def run_seed(seed: int, probed: bool = True) -> tuple[Violation | None, int]:
     """Run the schedule of `seed`, and return its violation (or None) and its number of events."""
     world = World(schedules.draw(seed, probed=probed))
     return world.run(), world.scheduler.events
 
 
-def _run_chunk(job: tuple[Sequence[int], bool | None]) -> BatchResult:
+def _run_chunk(job: tuple[Sequence[int], bool]) -> BatchResult:
     seeds, probed = job
     events, failures = 0, []
     for seed in seeds:
@@ -56,9 +56,7 @@ def _run_chunk(job: tuple[Sequence[int], bool | None]) -> BatchResult:
     return BatchResult(len(seeds), events, tuple(failures))
 
 
-def run_seeds(
-    seeds: Sequence[int], jobs: int, probed: bool | None = None, chunk: int = _CHUNK
-) -> Iterator[BatchResult]:
+def run_seeds(seeds: Sequence[int], jobs: int, probed: bool = True, chunk: int = _CHUNK) -> Iterator[BatchResult]:
     """Run the seeds in `jobs` processes, in batches of `chunk` seeds. Yield each batch's result as it finishes."""
     work = [(seeds[first : first + chunk], probed) for first in range(0, len(seeds), chunk)]
     if jobs == 1:
@@ -68,7 +66,7 @@ def run_seeds(
         yield from pool.imap_unordered(_run_chunk, work)
 
 
-def shrink(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, ...]:
+def shrink(seed: int, invariant: str, probed: bool = True) -> tuple[int, ...]:
     """Remove as many faults as possible from a failing schedule, so that it still violates `invariant`.
 
     Return the numbers of the remaining faults.
@@ -89,13 +87,13 @@ def shrink(seed: int, invariant: str, probed: bool | None = None) -> tuple[int, 
         step //= 2
 
 
-def replay_command(seed: int, fault_numbers: Iterable[int], probed: bool | None = None) -> str:
+def replay_command(seed: int, fault_numbers: Iterable[int], probed: bool = True) -> str:
     """Return the shell command that replays a schedule with its trace."""
     only = ",".join(map(str, fault_numbers)) or "none"
-    return f"scripts/test sim -- --seed {seed} --only {only} --show-trace{' --probed' if probed else ''}"
+    return f"scripts/test sim -- --seed {seed} --only {only} --show-trace{'' if probed else ' --coarse'}"
 
 
-def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -> tuple[str, Violation | None]:
+def trace(seed: int, only: tuple[int, ...] | None, probed: bool = True) -> tuple[str, Violation | None]:
     """Run a schedule, and return its trace (one line per event) and its violation, if any."""
     plan = schedules.draw(seed, probed=probed, only=only)
     unusual = [
@@ -106,7 +104,7 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
     lines = [
         f"seed {seed}: nodes {', '.join(plan.nodes)}; controllers {', '.join(plan.controllers)}; reflex {plan.reflex}; "
         f"{''.join(f'{setting}; ' for setting in unusual)}final state {plan.end_state}"
-        f"{'; real probers' if plan.probed else ''}"
+        f"{'' if plan.probed else '; modelled links'}"
     ]
     lines += [
         f"  fault {number:2}  {fault.at:7.3f}  {fault}"
@@ -117,7 +115,7 @@ def trace(seed: int, only: tuple[int, ...] | None, probed: bool | None = None) -
     return "\n".join(lines), violation
 
 
-def explain(failure: SeedFailure, probed: bool | None = None) -> str:
+def explain(failure: SeedFailure, probed: bool = True) -> str:
     """Return the failure's text, and a command that reproduces the failure with as few faults as possible."""
     fault_numbers = shrink(failure.seed, failure.invariant, probed)
     return f"{failure}\n    {replay_command(failure.seed, fault_numbers, probed)}"
@@ -128,7 +126,7 @@ def build_parser() -> argparse.ArgumentParser:
     arg_parser.add_argument("--schedules", type=int, default=1000, help="the number of schedules")
     arg_parser.add_argument("--seed", type=int, default=1, help="the seed of the first schedule")
     arg_parser.add_argument("--jobs", type=int, default=2, help="the number of processes")
-    arg_parser.add_argument("--probed", action="store_const", const=True, help="use real probers in every schedule")
+    arg_parser.add_argument("--coarse", dest="probed", action="store_false", help="model the links instead of probing")
     arg_parser.add_argument("--only", default="", help="run one seed with only these faults (their numbers, or none)")
     arg_parser.add_argument("--show-trace", action="store_true", help="run one seed and print every event")
     return arg_parser

@@ -58,6 +58,8 @@ class FaultSchedule:
     twins: bool = False
     fencing: bool = False
     adopts: bool = True
+    # A calm fleet has no traffic.
+    calm: bool = False
 
     @property
     def distance_s(self) -> float:
@@ -83,6 +85,10 @@ _PHASE_S = 14.0
 # Every `_CALM_EVERY`th schedule delays its faults by `_CALM_S` seconds, until idle agents report less often.
 _CALM_EVERY = 11
 _CALM_S = 40.0
+_CALM_SHARE = 0.4
+# In every `_BREAKDOWN_EVERY`th schedule, parts of vagus stay broken for `_BROKEN_S` seconds after the last fault.
+_BREAKDOWN_EVERY = 5
+_BROKEN_S = 100.0
 
 END_STATES = (
     *("healed",) * 6,
@@ -93,13 +99,13 @@ END_STATES = (
 _DISKS = ("kept",) * 4 + ("lost", "older")
 
 
-def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None = None) -> FaultSchedule:
+def draw(seed: int, *, probed: bool = True, only: tuple[int, ...] | None = None) -> FaultSchedule:
     """Return the schedule for `seed`. If `only` is given, keep just the faults with those numbers."""
+    if probed and seed % _BREAKDOWN_EVERY == 0:
+        return _draw_breakdown(seed, only)
     rng = random.Random(seed)
     nodes = settings.NODES[: 2 if rng.random() < 0.6 else 3]
-    with_probers = rng.random() < PROBED_SHARE if probed is None else probed
-    if with_probers:
-        nodes = settings.NODES[:2]
+    calm = rng.random() < _CALM_SHARE and probed
     controllers = settings.CONTROLLERS[: 2 if rng.random() < 0.7 else 1]
     reflex = rng.choice(("orphaned", "orphaned", "orphaned", "always", "off"))
     end_state = rng.choice(END_STATES)
@@ -109,7 +115,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     # Choose the fleet's size and options with a separate random generator, so that these choices do not change the
     # random faults.
     shape = random.Random(f"shape {seed}")
-    if shape.random() < 0.08 and not with_probers:
+    if shape.random() < 0.08:
         nodes = settings.NODES[: shape.choice((4, 5))]
     paths = (*settings.PATHS, settings.METERED_PATH) if shape.random() < 0.15 else settings.PATHS
     without = None
@@ -118,7 +124,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
     twins = shape.random() < 0.15
     adopts = shape.random() < 0.85
     kinds = _KINDS
-    fencing = shape.random() < 0.08 and not (with_probers or opted_out or etcd) and mode == "auto"
+    fencing = shape.random() < 0.08 and not (opted_out or etcd) and mode == "auto"
     if fencing:
         end_state, kinds = "healed", _FENCING
     faults: list[ScheduledFault] = []
@@ -143,7 +149,7 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
         seed,
         nodes,
         controllers,
-        with_probers,
+        probed,
         reflex,
         end_state,
         tuple(faults[number] for number in fault_numbers),
@@ -157,11 +163,44 @@ def draw(seed: int, *, probed: bool | None = None, only: tuple[int, ...] | None 
         twins,
         fencing,
         adopts,
+        calm and not etcd,
     )
 
 
-# The fraction of schedules that run the agent's real probing code instead of a fast model of the links.
-PROBED_SHARE = 0.1
+def _draw_breakdown(seed: int, only: tuple[int, ...] | None) -> FaultSchedule:
+    """Return a schedule in which parts of vagus fail during an outage, and stay broken after Tailscale has returned."""
+    rng = random.Random(f"breakdown {seed}")
+    nodes, controller = settings.NODES[:2], settings.CONTROLLERS[0]
+    steps = [("refuse_access", *rng.sample(nodes, 2))] if rng.random() < 0.4 else []
+    steps.append(("cut_everywhere", "overlay"))
+    for _ in range(rng.randint(1, 5)):
+        node, peer = rng.sample(nodes, 2)
+        choices = (
+            *(("agent_stops", node), ("agent_crashes", node, False), ("agent_freezes", node), ("uninstall", node)),
+            *(("agent_starts", node, "kept"), ("short run", node), ("clone_boots", node), ("broker_stops",)),
+            *(("controller_crashes", controller), ("controller_freezes", controller), ("tailscaled_restarts", node)),
+            *(("restore_everywhere", "overlay"), ("cut_everywhere", "backup")),
+            # When tailscaled restarts on a node without an agent, its firewall drops what arrives over the backup.
+            ("cut_one_way", peer, node, "backup"),
+        )
+        steps.append(rng.choice(choices))
+    steps.append(("restore_everywhere", "overlay"))
+    steps += [("cut_everywhere", "backup"), ("agent_starts", rng.choice(nodes), "kept")][: rng.randint(0, 2)]
+    at, faults = WARM_UP_S, []
+    for kind, *args in steps:
+        if kind == "short run":
+            # The agent restarts, and stops again at about the time at which vagus-fallback exits.
+            faults.append(ScheduledFault(at, "agent_stops", (*args,)))
+            faults.append(ScheduledFault(at + 2.0, "agent_starts", (*args, "kept")))
+            at += rng.uniform(12.0, 14.0)
+        faults.append(ScheduledFault(at, "agent_stops" if kind == "short run" else kind, (*args,)))
+        at += rng.choice((0, 1, 4, 15, 35)) + rng.random()
+    faults.append(ScheduledFault(faults[-1].at + _BROKEN_S, "nothing"))
+    numbers = tuple(range(len(faults))) if only is None else only
+    kept = tuple(faults[number] for number in numbers)
+    return FaultSchedule(
+        seed, nodes, (controller,), True, "orphaned", "healed", kept, numbers, len(faults), calm=rng.random() < 0.5
+    )
 
 
 def _draw_one(

@@ -10,26 +10,22 @@ import argparse
 import random
 import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Sequence
 from itertools import combinations
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from sim import settings
-from sim.agent import SimAgent
+from sim.agent import NullObserver, SimAgent
 from sim.broker import SimBroker
 from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
-from sim.kernel import run
+from sim.host import SimHost
 from sim.links import CoarseLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
-from vagus_agent.kernel.entries import Route
-from vagus_agent.links.ping_service import is_silent, next_ping
-from vagus_agent.links.pings import PingRecord
-from vagus_agent.routing import fallback
 from vagus_controller import config
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.records import Severity
@@ -60,16 +56,6 @@ _AFTERMATH_S: Final = 80.0
 _SCHEDULE_S: Final = 360
 
 
-class _Recipient:
-    """Passes on notifications, and ignores the callbacks that only the main simulation's invariants need."""
-
-    def __init__(self, on_notification: Callable[[SimController, Notification], None]) -> None:
-        self.notification = on_notification
-
-    def __getattr__(self, name: str) -> Callable[..., None]:
-        return lambda *_: None
-
-
 class StormFleet(Faults):
     """Four nodes, and a controller and a broker elsewhere. With an odd seed, three of the nodes run etcd."""
 
@@ -82,13 +68,15 @@ class StormFleet(Faults):
         self.broker = SimBroker(self.scheduler, rng, self.trace)
         self.etcd = SimEtcd(self.scheduler, self.network, NODES[1:] if seed % 2 else (), self._route, rng)
         links = CoarseLinks(self.scheduler, self.network, rng)
-        observer: Any = _Recipient(self._record_notification)
+        observer: Any = NullObserver()
+        observer.notification = self._record_notification
         self.agents = {}
         for node in NODES:
             agent = settings.agent_config(node, NODES, etcd=node in self.etcd.members)
             self.agents[node] = SimAgent(
                 self.scheduler, self.broker, links, agent, self.etcd.facts, rng, observer, self.trace
             )
+            SimHost(self.agents[node], self.network, rng)
         defaults = replace(
             settings.controller_config("north"),
             failover=config.FailoverConfig(),
@@ -101,7 +89,6 @@ class StormFleet(Faults):
 
     def play(self, faults: Sequence[TimedFault]) -> RunRecord:
         self._apply_faults()
-        self._ping_silent_peers()
         self.scheduler.at(_WARM_UP_S - 0.5, self._record_state)
         for fault in faults:
             self.scheduler.at(_WARM_UP_S + fault.start, self._inject, fault)
@@ -123,7 +110,6 @@ class StormFleet(Faults):
                 agent.boot_id = f"boot-{fault.end}"
             else:
                 agent.crash()
-                self._start_fallback(agent, fault)
         self._apply_faults()
 
     def _repair(self, fault: TimedFault) -> None:
@@ -153,40 +139,6 @@ class StormFleet(Faults):
             self.controller.crash()
         else:
             self.controller.start()
-
-    # --- what runs while an agent is stopped -------------------------------------------------------------------------
-
-    def _start_fallback(self, agent: SimAgent, fault: TimedFault) -> None:
-        """Do what vagus-fallback.service does."""
-
-        async def carried_by_tailscale(routes: Collection[Route]) -> list[Route]:
-            peers = [peer for peer in agent.paths() if self.network.both_ways(agent.name, peer, "overlay")]
-            reached = {prefix for peer in peers for prefix in (f"{settings.address(peer)}/32", settings.lan(peer))}
-            return [route for route in routes if route.destination in reached]
-
-        def run_round() -> None:
-            if fault in self._active and not unit.is_done:
-                run(unit.run_round())
-                agent.kernel_event()
-                self.scheduler.after(fallback.INTERVAL_S, run_round)
-
-        unit = fallback.Fallback(agent.kernel, carried_by_tailscale)
-        self.scheduler.after(1.0, run_round)
-
-    def _ping_silent_peers(self) -> None:
-        """Do what `PingService` does."""
-        for agent in (agent for agent in self.agents.values() if agent.process.awake):
-            for peer, links in agent._links.items():
-                silent = is_silent(links)
-                for link in links:
-                    if not silent:
-                        link.pings = PingRecord()
-                    elif next_ping(link) <= agent.process.now:
-                        link.pings.on_sent(agent.process.now)
-                        agent.on_changes([])
-                        if self._delivers(peer, agent.name) and self.network.carries(agent.name, peer, link.path):
-                            link.pings.on_reply()
-        self.scheduler.after(0.5, self._ping_silent_peers)
 
     # --- the record --------------------------------------------------------------------------------------------------
 

@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from sim import agent, controller, run, schedule, settings
+from sim import controller, run, schedule, settings
 from sim.invariants import DESCRIPTIONS
+from vagus_agent.core import engine
 from vagus_agent.failover import fencing, reflex, selector
 from vagus_agent.routing import layout, steering
 from vagus_controller.core.detect.link import ends, evaluation, status
@@ -65,7 +66,7 @@ def _skips_signature_check(patch: pytest.MonkeyPatch) -> None:
     def mutant(payload: bytes, key: bytes, fleet_name: str, node: str) -> Any:
         return decode(bytes(signing._envelope.decode(payload).body), Desired)
 
-    patch.setattr(agent, "open_sealed", mutant)
+    patch.setattr(engine, "open_sealed", mutant)
 
 
 def _reuses_epoch(patch: pytest.MonkeyPatch) -> None:

@@ -31,7 +31,7 @@ def test_no_random_sequence_of_faults_breaks_an_invariant(
     # Give each option a default here. When pytest runs all of tests/, it does not register this directory's options.
     option = request.config.getoption
     seed, count, jobs = option("--seed", None), option("--schedules", None), option("--jobs", 2)
-    probed, only = option("--probed", None), option("--only", "")
+    probed, only = option("probed", True), option("--only", "")
     first = 1 if seed is None else seed
     if only or option("--show-trace", False):
         text, violation = run.trace(first, run.parse_fault_numbers(only), probed)
@@ -99,14 +99,14 @@ def test_random_schedules_cover_every_kind_of_fault() -> None:
     offered = {name for name, value in vars(Faults).items() if callable(value) and not name.startswith("_")}
     assert offered == kinds
     assert {plan.end_state for plan in drawn} == set(schedule.END_STATES)
-    assert {plan.probed for plan in drawn} == {False, True}
+    assert {plan.calm for plan in drawn} == {False, True}
 
 
 def test_failing_list_of_faults_is_shrunk_to_the_one_that_matters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "forge", lambda self, node: 1 / 0)
     failure = next(
         failure
-        for batch in run.run_seeds(range(1, 501), 1)
+        for batch in run.run_seeds(range(1, 501), 1, chunk=1)
         for failure in batch.failures
         if len(schedule.draw(failure.seed).faults) > 3
     )

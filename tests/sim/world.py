@@ -7,11 +7,12 @@ import traceback
 from collections.abc import Callable
 
 from sim import defects, settings
-from sim.agent import SimAgent
+from sim.agent import NullObserver, SimAgent
 from sim.broker import SimBroker
 from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
+from sim.host import SimHost, config_of_clone
 from sim.invariants import Invariants, Violation
 from sim.links import CoarseLinks, LinkModel, ProbedLinks
 from sim.network import SimNetwork
@@ -26,6 +27,7 @@ from sim.scheduler import Scheduler
 BOUND_S = 30.0
 # Extra seconds to wait for etcd's quorum after a repair. Packet loss is averaged over a minute, so a repaired path
 # looks lossy for that long. Until then the controller does not move etcd members to it, even if they have no quorum.
+# The controller also needs this time to be sure that a clone is gone.
 _MINUTE_S = 65.0
 # Seconds for which the fleet must stay healthy before a run ends early.
 _STABLE_S = 3.0
@@ -47,7 +49,8 @@ class World(Faults):
         self.network = SimNetwork(schedule.nodes, schedule.paths, rng, schedule.distance_s)
         self.broker = SimBroker(self.scheduler, rng, self.trace)
         links: LinkModel = (ProbedLinks if schedule.probed else CoarseLinks)(self.scheduler, self.network, rng)
-        self.rng = rng
+        links.calm = schedule.calm
+        self.rng, self._links = rng, links
         self.invariants = Invariants(self)
         self.agents: dict[str, SimAgent] = {}
         self.etcd = SimEtcd(
@@ -72,6 +75,7 @@ class World(Faults):
                 self.scheduler, self.broker, links, config, self.etcd.facts, rng, self.invariants, self.trace
             )
             self.agents[node].event_delay_s = schedule.event_delay_s
+        self.hosts = {node: SimHost(agent, self.network, rng) for node, agent in self.agents.items()}
         self.controllers = {
             name: SimController(
                 name,
@@ -94,6 +98,14 @@ class World(Faults):
         if self.on_trace is not None:
             self.on_trace(self.scheduler.now, source, text)
 
+    def make_clone(self, node: str) -> SimAgent:
+        config = config_of_clone(self.agents[node].config)
+        clone = SimAgent(
+            self.scheduler, self.broker, self._links, config, lambda _: None, self.rng, NullObserver(), self.trace
+        )
+        clone.process.name, clone.boot_id, clone.disk = f"{node} copy", "other", self.agents[node].image
+        return clone
+
     def run(self) -> Violation | None:
         """Run the schedule and return the first violation, or None if there is none."""
         for agent in self.agents.values():
@@ -109,7 +121,7 @@ class World(Faults):
         try:
             extra_s = _ABANDONED_S if self.schedule.end_state == "left on trial" else 0.0
             self.scheduler.run(self.schedule.last_fault_at + 0.1 + extra_s + BOUND_S, self._is_finished)
-            if self.invariants.lacks_quorum():
+            if self.invariants.lacks_quorum() or self.clone is not None:
                 self.scheduler.run(self.scheduler.now + _MINUTE_S, self._is_finished)
             self.invariants.check_final()
         except Violation as violation:
@@ -157,6 +169,8 @@ class World(Faults):
             self.agents[node].deaf_services.clear()
             self.agents[node].write_fuse.left = self.agents[node].output_fuse.left = None
         self._ambushes.clear()
+        if self.clone is not None:
+            self.clone.crash(reboot=True)
         self.broker_repeats(0.0)
         self.restore_broker(*self.schedule.nodes, *self.schedule.controllers)
         self.broker.delay.clear()

@@ -11,6 +11,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
+from msgspec import structs
 from msgspec.structs import replace
 
 from vagus_agent.access import table
@@ -112,6 +113,10 @@ class AccessService:
         await self._update()
         # A node that has just joined may be missing from the rules that were read last.
         self.read_soon()
+
+    def for_tunnels(self, config: Config) -> Config:
+        """Leave out the peers while the rules cannot be installed, because a tunnel would let them in everywhere."""
+        return structs.replace(config, peers=()) if self.has_failed else config
 
     def read_soon(self) -> None:
         self._read_due.set()

@@ -9,17 +9,18 @@ from contextlib import closing, suppress
 from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
+from time import monotonic
 from typing import Final
 
 from vagus_agent.config import Address, SteeringConfig, TailscaleConfig
 from vagus_agent.diagnostics import status
 from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.ping import Pinger
-from vagus_agent.kernel.routes import Netlink, SteeringError
+from vagus_agent.kernel.routes import Netlink
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.ranges import is_covered
 from vagus_agent.routing import layout
-from vagus_agent.routing.fallback import INTERVAL_S, ROUNDS, Fallback, TailscaleTest
+from vagus_agent.routing.fallback import INTERVAL_S, Fallback, TailscaleTest, run_unit
 from vagus_agent.settings.loader import ConfigError, load
 from vagus_runtime.sdnotify import Notifier
 
@@ -43,29 +44,24 @@ def run(file: Path, echo: Callable[[str], None]) -> None:
     asyncio.run(_fall_back(Netlink(steering), partial(_carried_by_tailscale, tailscale, interface), echo))
 
 
+class _SystemdHost:
+    _round_at = 0.0
+
+    async def next_round(self) -> None:
+        await asyncio.sleep(self._round_at - monotonic())
+        self._round_at = monotonic() + INTERVAL_S
+
+    def is_agent_running(self) -> bool:
+        return status.is_served()
+
+    def announce_stop(self) -> None:
+        Notifier(os.environ).stopping()
+
+
 async def _fall_back(kernel: Netlink, test: TailscaleTest, echo: Callable[[str], None]) -> None:
-    fallback, rounds_with_agent = Fallback(kernel, test), 0
-    loop = asyncio.get_running_loop()
     await kernel.open()
     try:
-        # Exit only after the agent has run for several rounds. An agent that keeps crashing also runs briefly.
-        next_round = loop.time()
-        while rounds_with_agent < ROUNDS:
-            await asyncio.sleep(next_round - loop.time())
-            next_round = loop.time() + INTERVAL_S
-            if status.is_served():
-                rounds_with_agent += 1
-            else:
-                rounds_with_agent = 0
-                for destination in await fallback.run_round():
-                    echo(f"{destination} is left to Tailscale, because it works and no agent is running")
-                if fallback.is_done:
-                    return
-        # systemd ignores a start of an active unit, but queues that of a stopping one. An agent that stops after this
-        # notification therefore starts the unit again. If it stopped just before, fail, so that systemd restarts it.
-        Notifier(os.environ).stopping()
-        if not status.is_served():
-            raise SteeringError("the agent has just stopped: run this command again")
+        await run_unit(Fallback(kernel, test), _SystemdHost(), echo)
     finally:
         await kernel.close()
 

@@ -10,26 +10,7 @@ Three things can change a peer's path:
 A reflex takes precedence over a running trial, and a running trial takes precedence over the last assignment. Without
 any of the three, the peer uses its primary path. Restarting the agent moves no traffic.
 
-The selector does no I/O. A driver (`FailoverDriver`, or a simulation in virtual time) creates the selector and calls
-`restore` once. The driver then passes events to these methods:
-
-- `on_session`, `on_controller`, `on_desired` and `on_rejected` receive input from the broker.
-- `on_links` is called when a link's state changes, or when the peer's view of the link changes.
-- `on_kernel` is called after the routes are written or checked. It receives the requested paths and the result.
-- `on_proof`, `on_checks` and `on_gap` receive the results of verifying a move, in any order.
-- `tick` is called at the time `deadline`, and with every report.
-
-After each event, the driver handles the selector's outputs in this order:
-
-- `overrides` holds each peer's path. The driver installs the paths that differ from its last request, and then calls
-  `on_kernel`.
-- For each item of `pop_measure_requests()`, the driver calls `Prober.measure` and passes the `TrafficGap` to `on_gap`.
-- For each item of `pop_verify_requests()`, the driver calls `Prober.verify` and passes the `VerificationResult` to
-  `on_proof`. If the peer has service checks, the driver runs them and passes the result to `on_checks`.
-- `pop_events()` returns the events to publish.
-- `pop_observed()` returns the `Observed` message to publish. It returns None if the message is unchanged, or if routes
-  still have to be written.
-- `pop_state()` returns the state to save, or None if the state is unchanged.
+The selector does no I/O. `core/engine.py` passes events to it, and handles its outputs after each one.
 """
 
 from __future__ import annotations
@@ -137,6 +118,10 @@ class PathSelector:
         return {peer: self._reflex_paths.get(peer) or self._assigned_path(peer) for peer in self._links}
 
     @property
+    def has_unwritten_routes(self) -> bool:
+        return self.overrides != self._requested
+
+    @property
     def moved(self) -> dict[str, str]:
         """Map each peer that should use a backup path now to that path. Peers on their primary path are left out."""
         return {peer: path for peer, path in self.overrides.items() if path != self._primary_path(peer)}
@@ -230,7 +215,7 @@ class PathSelector:
         return pending
 
     def pop_observed(self) -> Observed | None:
-        if self.overrides != self._requested:
+        if self.has_unwritten_routes:
             return None
         observed = self.observed
         if observed == self._published:

@@ -21,14 +21,12 @@ import os
 import socket
 import struct
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from vagus_agent.config import Address, Config
 from vagus_agent.kernel import route_socket
 from vagus_agent.kernel.routes import has_ipv6
-from vagus_agent.links.link import LinkChange, LinkMonitor
-from vagus_agent.links.move_checks import TrafficGap, VerificationResult
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_agent.overlay.mtu import route_mtus
 from vagus_agent.overlay.peer_list import Listing
@@ -78,18 +76,17 @@ class ProbeSockets:
         self,
         config: Config,
         prober: Prober,
-        on_changes: Callable[[Sequence[LinkChange]], None],
-        on_proof: Callable[[VerificationResult], None],
+        on_results: Callable[[float], None],
         now: Callable[[], float],
-        on_gap: Callable[[TrafficGap], None] = lambda _: None,
         on_wake: Callable[[float], None] = lambda _: None,
     ) -> None:
-        """`on_wake` is called with the current time whenever probes are due, just before they are sent."""
+        """`on_results` collects the prober's results, and `on_wake` runs just before probes are sent.
+
+        Both are called with the current time.
+        """
         self._config = config
         self._prober = prober
-        self._on_changes = on_changes
-        self._on_proof = on_proof
-        self._on_gap = on_gap
+        self._on_results = on_results
         self._on_wake = on_wake
         self._now = now
         # A peer's agent can send a message inside a probe packet; see `enclose`. This callback receives the peer, the
@@ -204,16 +201,9 @@ class ProbeSockets:
         mtu: int = _IFREQ.unpack(reply)[1]
         return max(0, min(mtu, limit or mtu) - _HEADER_BYTES)
 
-    def set_pace(
-        self,
-        watched: Collection[str] | None,
-        carriers: Mapping[str, str],
-        busy: Collection[str],
-        protected: Collection[str] = (),
-    ) -> None:
-        """Call `Prober.set_pace` and apply the new probe intervals immediately."""
-        self._prober.set_pace(watched, carriers, self._now(), busy, protected)
-        if self._prober.stale and self._sockets:
+    def poll(self) -> None:
+        """Act on a change of the prober's schedule, unless the sockets are closed."""
+        if self._sockets:
             self._poll()
 
     def set_listings(self, path: str, listings: Mapping[str, Listing]) -> None:
@@ -222,16 +212,6 @@ class ProbeSockets:
         if self._prober.peer_changed and self._sockets:
             self._drain_all()
             self._poll()
-
-    def verify(self, peer: str, path: str) -> None:
-        """Start testing that traffic to the peer gets through on its new path. The result is passed to `on_proof`."""
-        self._prober.verify(peer, path, self._now())
-        self._poll()
-
-    def measure(self, peer: str, path: str) -> None:
-        """Start measuring how long a move interrupts the peer's traffic. The result is passed to `on_gap`."""
-        self._prober.measure(peer, path, self._now())
-        self._poll()
 
     def probe_soon(self, peer: str, path: str) -> None:
         """Probe a link ahead of its schedule."""
@@ -257,9 +237,9 @@ class ProbeSockets:
         for datagram in self._prober.enclose(peer, path, b""):
             self._transmit_unpinned(ProbeDatagram(peer, path, datagram.data, pinned=False, family=6))
 
-    def check_routes(self, carriers: Mapping[str, LinkMonitor]) -> None:
-        """Send the probes that test whether the kernel's routes reach the peers; see route_check.py."""
-        for datagram in self._prober.check_routes(carriers, self._now()):
+    def send(self, datagrams: Sequence[ProbeDatagram]) -> None:
+        """Send probes that do not monitor a link, so that a refusal changes no link's state."""
+        for datagram in datagrams:
             if datagram.pinned:
                 self._transmit(datagram)
             else:
@@ -297,7 +277,7 @@ class ProbeSockets:
         datagrams = prober.poll(now)
         if datagrams or prober.changes or prober.peer_changed or prober.proofs or prober.gaps:
             self._send(datagrams)
-            self._dispatch_results()
+            self._on_results(self._now())
             due = prober.deadline
         else:
             due = prober.due
@@ -311,18 +291,6 @@ class ProbeSockets:
         if self._sockets:
             self._due = due
             self._timer = self._loop.call_at(due, self._on_timer)
-
-    def _dispatch_results(self) -> None:
-        if self._prober.changes or self._prober.peer_changed:
-            changes, self._prober.changes[:] = tuple(self._prober.changes), []
-            self._prober.peer_changed = False
-            self._on_changes(changes)
-        proofs, self._prober.proofs[:] = tuple(self._prober.proofs), []
-        for proof in proofs:
-            self._on_proof(proof)
-        gaps, self._prober.gaps[:] = tuple(self._prober.gaps), []
-        for gap in gaps:
-            self._on_gap(gap)
 
     def _drain(self, version: int, sock: socket.socket) -> None:
         until = self._now() + _READ_FOR_S

@@ -8,10 +8,10 @@ the backup yet: a restart of tailscaled deletes the routes over its interface, a
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import Final
+from typing import Final, Protocol
 
 from vagus_agent.kernel.entries import Route
-from vagus_agent.kernel.routes import Kernel
+from vagus_agent.kernel.routes import Kernel, SteeringError
 from vagus_agent.routing.layout import PRIMARY_METRIC
 
 INTERVAL_S: Final = 3.0
@@ -50,3 +50,30 @@ class Fallback:
                 await self._kernel.remove(route)
         self.is_done = returned == waiting
         return sorted(returned)
+
+
+class FallbackHost(Protocol):
+    async def next_round(self) -> None:
+        """Return at once the first time, and then every `INTERVAL_S`."""
+
+    def is_agent_running(self) -> bool: ...
+
+    def announce_stop(self) -> None:
+        """Tell systemd that the unit is stopping."""
+
+
+async def run_unit(fallback: Fallback, host: FallbackHost, echo: Callable[[str], None]) -> None:
+    """Run until all traffic is back on Tailscale, or an agent is running. Raises SteeringError."""
+    # Exit only after the agent has run for several rounds. An agent that keeps crashing also runs briefly.
+    rounds_with_agent = 0
+    while rounds_with_agent < ROUNDS and not fallback.is_done:
+        await host.next_round()
+        rounds_with_agent = rounds_with_agent + 1 if host.is_agent_running() else 0
+        if not rounds_with_agent:
+            for destination in await fallback.run_round():
+                echo(f"{destination} is left to Tailscale, because it works and no agent is running")
+    # systemd ignores a start of an active unit, but queues that of a stopping one. An agent that stops after this
+    # notification therefore starts the unit again. If it stopped just before, fail, so that systemd restarts it.
+    host.announce_stop()
+    if rounds_with_agent and not host.is_agent_running():
+        raise SteeringError("the agent has just stopped: run this command again")

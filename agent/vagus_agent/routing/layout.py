@@ -21,7 +21,7 @@ replacement is installed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -39,6 +39,23 @@ MAIN_TABLE, LOCAL_TABLE = 254, 255
 # These addresses stand for the internet in route lookups, and are never contacted. They are reserved for documentation,
 # so normally only a default route matches them.
 _INTERNET_ADDRESSES: Final = {4: ("203.0.113.201", "198.51.100.201"), 6: ("2001:db8:ffff::1", "3fff::1")}
+
+
+@dataclass(frozen=True, slots=True)
+class SteeringOutcome:
+    """The state of the routes after the agent has checked and updated them.
+
+    `changed` is True if a route or rule was written. `paths` maps each peer to the path that the kernel really uses, or
+    to "" if the kernel uses none of our paths. `drift` lists the changes that other programs had made before the
+    repair. `missing` lists the routes that cannot be installed now, with reasons. `failed` describes what could not be
+    fixed, or is "" on success.
+    """
+
+    changed: bool = False
+    paths: Mapping[str, str] = field(default_factory=dict)
+    drift: tuple[str, ...] = ()
+    missing: tuple[str, ...] = ()
+    failed: str = ""
 
 
 @dataclass(frozen=True, slots=True)

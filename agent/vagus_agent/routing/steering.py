@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from time import monotonic
 from typing import Final
 
@@ -15,29 +15,11 @@ from vagus_agent.config import Config, Network, Peer
 from vagus_agent.kernel.entries import Route, Rule, StrayRoute
 from vagus_agent.kernel.routes import EVENTS_LOST, ROUTE_CHANGED, InterfaceState, Kernel, SteeringError
 from vagus_agent.routing import layout
-from vagus_agent.routing.layout import OVERRIDE_METRIC, WantedRoutes
+from vagus_agent.routing.layout import OVERRIDE_METRIC, SteeringOutcome, WantedRoutes
 from vagus_agent.routing.new_address import rules_for_new_address
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.path_names import path_label
-
-
-@dataclass(frozen=True, slots=True)
-class SteeringOutcome:
-    """The state of the routes after the agent has checked and updated them.
-
-    `changed` is True if a route or rule was written. `paths` maps each peer to the path that the kernel really uses, or
-    to "" if the kernel uses none of our paths. `drift` lists the changes that other programs had made before the
-    repair. `missing` lists the routes that cannot be installed now, with reasons. `failed` describes what could not be
-    fixed, or is "" on success.
-    """
-
-    changed: bool = False
-    paths: Mapping[str, str] = field(default_factory=dict)
-    drift: tuple[str, ...] = ()
-    missing: tuple[str, ...] = ()
-    failed: str = ""
-
 
 # Maps each path to its interface index, or to None while the interface is missing or down.
 Interfaces = Mapping[str, int | None]
@@ -145,6 +127,12 @@ class Steering:
         async with self._lock:
             self._config = config
             return await self._reconcile(dict(overrides), "reload")
+
+    async def override_all(self, moves: Iterable[tuple[str, str, str]]) -> SteeringOutcome | None:
+        """Call `override` for each (peer, path, reason). Return the combined outcome, or None without any move."""
+        outcomes = [await self.override(*move) for move in moves]
+        drift = tuple(line for outcome in outcomes for line in outcome.drift)
+        return replace(outcomes[-1], drift=drift) if outcomes else None
 
     async def override(self, peer: str, path: str, reason: str = "") -> SteeringOutcome:
         """Move one peer to `path` immediately, then verify the route. To move the peer back, pass its primary path.

@@ -7,23 +7,23 @@ thus wake up together. Nodes start at different times, so a fleet does not act i
 from __future__ import annotations
 
 import asyncio
-from math import floor, inf
+from math import inf
 from time import monotonic
 from typing import Final
 
-_ORIGIN: Final = monotonic()
-# A tick that is less than this many seconds away counts as reached, so that rounding cannot make a job run twice.
-_ROUNDING_S: Final = 1e-6
+from vagus_agent.schedule.job import ROUNDING_S, tick_after
+
+ORIGIN: Final = monotonic()
 
 
 def next_tick(period_s: float, after: float) -> float:
     """Return the first tick that follows the monotonic time `after`. It is at most `period_s` away."""
-    return _ORIGIN + (floor((after + _ROUNDING_S - _ORIGIN) / period_s) + 1) * period_s
+    return tick_after(period_s, after, ORIGIN)
 
 
 def is_due(period_s: float, last: float, now: float) -> bool:
     """Return whether a tick has passed since a job ran at `last`, which is -inf if the job has never run."""
-    return last == -inf or next_tick(period_s, last) <= now + _ROUNDING_S
+    return last == -inf or next_tick(period_s, last) <= now + ROUNDING_S
 
 
 async def sleep(period_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Runs a job often while something is happening, and rarely while the node is calm."""
+"""Lets a task wait for the next run of its `JobSchedule`."""
 
 from __future__ import annotations
 
@@ -6,30 +6,24 @@ from math import inf
 from time import monotonic
 
 from vagus_agent.schedule import ticks
+from vagus_agent.schedule.job import JobSchedule
 from vagus_agent.schedule.periods import CALM_AFTER_S, Period
 
 
 class JobTimer:
-    """Times one job. A new timer is hurried, because much happens while the agent starts."""
-
     def __init__(self) -> None:
+        self._schedule = JobSchedule(ticks.ORIGIN, monotonic())
         self._wakeup = ticks.Wakeup()
         self._is_woken = False
-        self._ran_at = monotonic()
-        self._hurried_until = self._ran_at + CALM_AFTER_S
 
     @property
     def is_hurried(self) -> bool:
-        return self._ran_at <= self._hurried_until
+        return self._schedule.is_hurried
 
     def hurry(self, seconds: float = CALM_AFTER_S) -> None:
-        """Use the active period for `seconds`, and for at least one run.
-
-        The job still waits for its tick. However many events arrive, it never runs more often than that.
-        """
         if not self.is_hurried:
             self._wakeup.set()
-        self._hurried_until = max(self._hurried_until, monotonic() + seconds)
+        self._schedule.hurry(seconds, monotonic())
 
     def wake(self) -> None:
         """Run the job at once."""
@@ -41,15 +35,10 @@ class JobTimer:
         self._is_woken = False
 
     async def wait(self, period: Period, *, active: bool = False, deadline: float = inf) -> bool:
-        """Wait for the next run, and return whether `wake` caused it.
-
-        `active` rules out the calm period. The wait ends at the monotonic time `deadline` at the latest.
-        """
-        deadline = min(deadline, ticks.next_tick(period.calm_s, monotonic()))
-        while True:
-            if active or self.is_hurried:
-                deadline = min(deadline, ticks.next_tick(period.active_s, monotonic()))
-            if not await self._wakeup.wait_until(deadline) or self._is_woken:
-                break
-        was_woken, self._is_woken, self._ran_at = self._is_woken, False, monotonic()
+        """Wait for the next run, and return whether `wake` caused it. `JobSchedule.plan` explains the arguments."""
+        self._schedule.plan(period, monotonic(), active=active, deadline=deadline)
+        while await self._wakeup.wait_until(self._schedule.due) and not self._is_woken:
+            pass
+        self._schedule.start_run(monotonic())
+        was_woken, self._is_woken = self._is_woken, False
         return was_woken

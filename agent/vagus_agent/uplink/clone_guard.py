@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from vagus_agent.config import Config
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import unassigned
+from vagus_agent.overlay.ranges import is_covered
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_runtime import threads
@@ -76,8 +77,12 @@ class CloneGuard:
         if status is None or status.state != "Running":
             # A clone usually gets a new machine ID, and has no Tailscale login until its owner runs `tailscale up`.
             return self._is_clone or (is_other_machine and status is not None and status.state == "NeedsLogin")
-        if not (foreign := unassigned(status, map(ip_network, self._config.addresses))):
+        own = list(map(ip_network, self._config.addresses))
+        if foreign := unassigned(status, own):
+            # The original has other addresses after a new login too, but then no device answers at its old ones.
+            return is_other_machine or await localapi.answers_ping(tailscale, foreign[0].network_address)
+        # Service addresses outside Tailscale's ranges are subnet routes, which are approved only for the original.
+        if any(is_covered(address, status.allowed) for address in own):
             self._owner = self._machine
             return False
-        # The original has other addresses after a new login too, but then no device answers at its old ones.
-        return is_other_machine or await localapi.answers_ping(tailscale, foreign[0].network_address)
+        return is_other_machine and bool(status.allowed)

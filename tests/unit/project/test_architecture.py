@@ -102,7 +102,7 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
     AGENT: "config schedule settings kernel collectors overlay names links wireguard routing netfilter access ports "
-    "copies cluster unprotected failover uplink diagnostics upgrade daemon __main__",
+    "copies cluster unprotected failover uplink core shell diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock fleet detect outbox failover moves leader assessment incidents engine_text engine "
@@ -333,7 +333,8 @@ PURE_MODULES = (
     *within(f"{AGENT}.access", "probes plan former_addresses"),
     *within(AGENT, "names.hosts uplink.subnets unprotected.tailnet"),
     *within(f"{AGENT}.collectors", "mounts restarts"),
-    *within(f"{AGENT}.schedule", "periods"),
+    *within(f"{AGENT}.schedule", "job periods"),
+    f"{AGENT}.core",
     *within(
         f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"
     ),
@@ -345,7 +346,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
     *within(f"{AGENT}.unprotected", "peers findings"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
-    *within(f"{AGENT}.uplink", "backlog batching claims report roster"),
+    *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
     *within(f"{AGENT}.diagnostics", "model checks schedule silence volume"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),

@@ -35,11 +35,11 @@ def test_node_without_peers_still_learns_which_broker_to_use() -> None:
 
     async def run(other: socket.socket) -> bytes:
         prober = Prober(config, b"k" * 32, 1, monotonic(), 0.5)
-        sockets = ProbeSockets(config, prober, lambda _: None, lambda _: None, monotonic)
+        sockets = ProbeSockets(config, prober, lambda _: None, monotonic)
         sockets.on_redirect = lambda datagram: not redirects.append(datagram)
         sockets.open()
         try:
-            sockets.set_pace((), {}, ())
+            sockets.poll()
             sockets.check_routes({})
             other.sendto(b'{"v":1}', ("127.0.0.1", port))
             await eventually(lambda: redirects)

@@ -73,7 +73,7 @@ def test_doubt_before_the_sockets_are_open_does_not_mark_links_as_down() -> None
     config = loopback_config()
     prober = Prober(config, b"k" * 32, 1, 0.0, 0.0)
     changes = []
-    sockets = udp.ProbeSockets(config, prober, on_changes=changes.extend, on_proof=lambda _: None, now=lambda: 5.0)
+    sockets = udp.ProbeSockets(config, prober, on_results=changes.append, now=lambda: 5.0)
     sockets.on_doubt("b", "overlay", needs_answer=True)
     assert (changes, prober.links[0].sent) == ([], 0)
 
@@ -85,8 +85,7 @@ def test_wakeup_callback_is_called_before_any_probe_is_sent() -> None:
     sockets = udp.ProbeSockets(
         config,
         prober,
-        on_changes=lambda _: None,
-        on_proof=lambda _: None,
+        on_results=lambda _: None,
         now=lambda: 5.0,
         on_wake=lambda now: wakeups.append((now, prober.links[0].sent)),
     )
@@ -99,7 +98,7 @@ def test_slow_agent_that_never_empties_its_socket_still_runs_other_tasks_and_sen
     config = replace(loopback_config(), probe=ProbeConfig(port=0))
     prober = Prober(config, b"k" * 32, 1, 0.0, 0.5)
     # On this clock, handling one datagram takes 0.1 s.
-    sockets = udp.ProbeSockets(config, prober, lambda _: None, lambda _: None, now=lambda: prober.rejected / 10)
+    sockets = udp.ProbeSockets(config, prober, lambda _: None, now=lambda: prober.rejected / 10)
 
     async def read_backlog() -> None:
         with closing(sockets), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
@@ -136,7 +135,7 @@ def test_full_size_probe_is_as_large_as_the_mtu_allows(
     prober._peers["b"].answers_wide = True
 
     async def probe() -> bytes:
-        sockets = udp.ProbeSockets(config, prober, lambda _: None, lambda _: None, time.monotonic)
+        sockets = udp.ProbeSockets(config, prober, lambda _: None, time.monotonic)
         sockets.open()
         sockets.close()
         return prober._wide_probe(prober.links[1], 0.0)[0].data

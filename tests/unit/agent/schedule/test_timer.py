@@ -33,7 +33,7 @@ class JumpingClock(selectors.SelectSelector):
 )
 def test_job_runs_often_only_at_the_start_and_after_events(monkeypatch, events, options, expected) -> None:
     clock, runs = JumpingClock(), []
-    monkeypatch.setattr(ticks, "_ORIGIN", 0.0)
+    monkeypatch.setattr(ticks, "ORIGIN", 0.0)
     monkeypatch.setattr(timer, "monotonic", lambda: clock.now)
     job = JobTimer()
 

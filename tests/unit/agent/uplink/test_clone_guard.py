@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
 from access_samples import PI, settings
 from vagus_agent.overlay import localapi
@@ -33,6 +34,21 @@ def test_only_a_clone_runs_without_peers(tmp_path, monkeypatch, machine, status,
     monkeypatch.setattr(localapi, "answers_ping", AsyncMock(return_value=original_answers))
     (tmp_path / "machine.json").write_text('{"id": "same"}')
     config = settings(state_dir=str(tmp_path))
+    guard = CloneGuard(config, machine, lambda: None)
+    asyncio.run(guard.start())
+    assert guard.without_peers_if_clone(config).peers == (() if is_clone else config.peers)
+
+
+@pytest.mark.parametrize(
+    ("machine", "routes", "is_clone"), [("other", [], True), ("other", ["10.99.0.1"], False), ("same", [], False)]
+)
+def test_clone_with_an_advertised_service_address_lacks_the_approved_route(
+    tmp_path, monkeypatch, machine, routes, is_clone
+):
+    status = TailscaleSelf("Running", allowed=(*NEW_LOGIN.allowed, *map(ip_network, routes)))
+    monkeypatch.setattr(localapi, "read_self", AsyncMock(return_value=status))
+    (tmp_path / "machine.json").write_text('{"id": "same"}')
+    config = replace(settings(state_dir=str(tmp_path)), addresses=(ip_address("10.99.0.1"),))
     guard = CloneGuard(config, machine, lambda: None)
     asyncio.run(guard.start())
     assert guard.without_peers_if_clone(config).peers == (() if is_clone else config.peers)

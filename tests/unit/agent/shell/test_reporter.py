@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from vagus_agent.config import METERED_REPORT_FACTOR, BrokerConfig
+from vagus_agent.core.engine import AgentCore
+from vagus_agent.links.prober import Prober
+from vagus_agent.shell.reporter import Reporter, base_interval_s
 from vagus_agent.uplink import report
 from vagus_agent.uplink.client import Session
-from vagus_agent.uplink.controllers import ControllerTracker
-from vagus_agent.uplink.reporter import Reporter, base_interval_s
 from vagus_lab.offline import messages as build
 
 CONFIG = replace(AGENT_CONFIG, paths=tuple(replace(path, metered=path.name == "lte") for path in AGENT_CONFIG.paths))
@@ -30,8 +31,10 @@ def test_reports_slow_down_only_while_the_broker_is_reached_over_a_metered_path(
 @pytest.mark.parametrize(("path", "intervals"), [("lte", [10.0]), ("backup", [2.0]), (None, [])])
 def test_report_uses_the_session_that_exists_after_the_metrics_are_read(monkeypatch, path, intervals):
     monkeypatch.setattr(report, "encode_report", lambda message: b"%f" % message.interval_s)
-    sources, settings, uplink = Mock(etcd=None, controllers=ControllerTracker()), Mock(), Mock()
-    sources.links.all, sources.tailscale.status, sources.selector.term = [], None, (0, 0)
+    sources, settings, uplink = Mock(etcd=None), Mock(), Mock()
+    prober = Prober(CONFIG, bytes(32), 1, 0.0, 0.0)
+    core = AgentCore(CONFIG, prober, key=b"", session="session", protected=set, origin=0.0, now=0.0)
+    core.outbox, sources.tailscale.status = Mock(), None
     sources.certificates.expiring.return_value = []
     sources.kubernetes.pop_update.return_value = sources.membership.roster = None
     sources.units.for_report.return_value = None
@@ -39,20 +42,19 @@ def test_report_uses_the_session_that_exists_after_the_metrics_are_read(monkeypa
 
     async def connect_while_collecting(now):
         if path is not None:
-            sources.controllers.on_session(Session(0, BrokerConfig(host="broker", path=path)))
+            core.controllers.on_session(Session(0, BrokerConfig(host="broker", path=path)))
         return build.system()
 
     sources.system.collect = connect_while_collecting
     reporter = Reporter(
-        CONFIG,
+        core,
         "session",
         sources,
         settings=settings,
         uplink=uplink,
         events=Mock(),
         health=Mock(),
-        show_status=Mock(),
-        tick=lambda: asyncio.current_task().cancel(),
+        show_status=lambda: asyncio.current_task().cancel(),
     )
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(reporter.run())

@@ -1,4 +1,4 @@
-"""Runs the report loop, and publishes this node's online status. `report.py` has the parts that do no I/O."""
+"""Runs the report loop, and publishes this node's online status. The core decides when a report is due."""
 
 from __future__ import annotations
 
@@ -23,28 +23,23 @@ from vagus_agent.collectors.system import SystemProbe, boot_id, machine_hash
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import METERED_REPORT_FACTOR, Config
 from vagus_agent.copies.service import CopyService
+from vagus_agent.core.engine import AgentCore
 from vagus_agent.failover.saver import StateSaver
-from vagus_agent.failover.selector import PathSelector
-from vagus_agent.links.lag import is_cpu_starved
-from vagus_agent.links.prober import Prober
-from vagus_agent.links.table import LinkTable
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.schedule import ticks
 from vagus_agent.settings.manager import ConfigManager
+from vagus_agent.shell.link_reporter import LinkReporter
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
-from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
 from vagus_agent.uplink.channel import BrokerSession, UplinkChannel
 from vagus_agent.uplink.claim_guard import ClaimGuard
-from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.events import EventPublisher, HealthEvents
-from vagus_agent.uplink.link_reporter import LinkReporter
 from vagus_agent.uplink.membership import Membership
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_protocol import __version__
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import Etcd, EventKind, LinkState, Report, System, Unwritten
+from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
 from vagus_runtime.certificates import CertificateMonitor
 
 
@@ -59,8 +54,6 @@ class ReportSources:
     units: UnitProbe
     dns: DnsProbe
     certificates: CertificateMonitor
-    prober: Prober
-    links: LinkTable
     link_reporter: LinkReporter
     traffic: TrafficWatch
     tailscale: TailscaleWatch
@@ -69,23 +62,20 @@ class ReportSources:
     unprotected: UnprotectedTraffic
     copies: CopyService
     access: AccessService
-    selector: PathSelector
     saver: StateSaver
     membership: Membership
     claims: ClaimGuard
-    controllers: ControllerTracker
 
 
 class Reporter:
     """Collects this node's state once per report interval, and publishes a report whenever one is due.
 
-    `tick` and `show_status` are called whenever all metrics are read. While a link is not up, `tick` is called in
-    every interval.
+    `show_status` is called whenever all metrics are read.
     """
 
     def __init__(
         self,
-        config: Config,
+        core: AgentCore,
         session: str,
         sources: ReportSources,
         *,
@@ -94,9 +84,8 @@ class Reporter:
         events: EventPublisher,
         health: HealthEvents,
         show_status: Callable[[], None],
-        tick: Callable[[], None],
     ) -> None:
-        self._config = config
+        self._core = core
         self._session = session
         self._sources = sources
         self._settings = settings
@@ -104,18 +93,12 @@ class Reporter:
         self._events = events
         self._health = health
         self._show_status = show_status
-        self._tick = tick
         self._boot_id = boot_id()
-        self._seq = 0
-        self._batcher = ReportBatcher()
         self._clock_jumps = ClockJumpDetector()
-
-    def reconfigure(self, config: Config) -> None:
-        self._config = config
 
     def publish_presence(self) -> None:
         presence = report.online_presence(
-            self._config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
+            self._core.config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
         )
         self._uplink.publish_retained("presence", encode(replace(presence, refused=self._sources.claims.refused)))
 
@@ -125,16 +108,14 @@ class Reporter:
         while True:
             now = monotonic()
             etcd = self._update_etcd(now)
-            self._batcher.observe(sources.controllers.calm_load(), sources.links.all, etcd, self._snapshot(), now)
-            load = sources.system.read_load(system, now) if system and self._batcher.is_holding(now) else None
+            may_hold = self._core.may_hold_report(etcd, self._snapshot(), now)
+            load = sources.system.read_load(system, now) if system and may_hold else None
             if system is None or load is None:
                 system = await sources.system.collect(now)
                 self._report(system)
-            elif is_cpu_starved(load) != is_cpu_starved(system) or not self._batcher.hold(load, now):
+            elif not self._core.hold_report(load, system, now):
                 system = replace(await sources.system.collect(now), active_mean=load.active_mean)
                 self._report(system)
-            elif any(link.state is not LinkState.UP for link in sources.links.all):
-                self._tick()
             base_s = self._base_interval_s()
             # Rates over a very short time would be noise, so skip a tick that is about to come.
             due = ticks.next_tick(base_s, now + base_s / 4)
@@ -144,7 +125,7 @@ class Reporter:
     def _base_interval_s(self) -> float:
         """Return the current interval. Do not keep it across an `await`, during which the session can change."""
         configured_s = self._settings.report_settings.interval_s
-        return base_interval_s(self._config, configured_s, self._sources.controllers.session)
+        return base_interval_s(self._core.config, configured_s, self._core.controllers.session)
 
     def _snapshot(self) -> object:
         """Return the state whose changes a calm node reports at once, other than its load, probes and etcd."""
@@ -153,8 +134,6 @@ class Reporter:
         return (
             self._events.seq,
             self._settings.report_settings,
-            sources.controllers.changes,
-            sources.selector.term,
             sources.link_reporter.context(),
             sources.kubernetes.latest,
             sources.access.report,
@@ -169,17 +148,15 @@ class Reporter:
         self._health.check_write_errors(unwritten)
         if jump := self._clock_jumps.check(*read_clocks()):
             self._events.publish(EventKind.AGENT, jump, logging.WARNING)
-        sources.prober.set_starved(is_cpu_starved(system))
         etcd = sources.etcd.latest(now) if sources.etcd is not None else None
         fixed = self._settings.has_report_interval or not sources.system.counts_tasks
-        if timing := self._batcher.plan(self._base_interval_s(), system, etcd, now, fixed=fixed):
-            self._seq += 1
-            size = self._publish(self._build(timing, system, etcd, unwritten, now), now)
-            self._batcher.record_sent(size, system, etcd, now)
+        if due := self._core.next_report(self._base_interval_s(), system, etcd, fixed, now):
+            size = self._publish(self._complete(due, unwritten, now), now)
+            self._core.batcher.record_sent(size, system, etcd, now)
         self._show_status()
-        self._health.check_rejected_datagrams(sources.prober.rejected)
+        self._health.check_rejected_datagrams(self._core.prober.rejected)
         self._look_for_leader()
-        self._tick()
+        self._core.review_paths(monotonic())
 
     def _update_etcd(self, now: float) -> Etcd | None:
         """Return the latest state of the local etcd member.
@@ -191,42 +168,27 @@ class Reporter:
             return None
         member = probe.latest(now)
         traffic.update_etcd_members(member)
-        probe.reached = traffic.members_reached(self._sources.links.carriers())
+        probe.reached = traffic.members_reached(self._core.links.carriers())
         return member
 
-    def _build(
-        self, timing: ReportTiming, system: System, etcd: Etcd | None, unwritten: Unwritten | None, now: float
-    ) -> Report:
+    def _complete(self, due: Report, unwritten: Unwritten | None, now: float) -> Report:
         sources = self._sources
-        return Report(
-            v=1,
-            node=self._config.node,
-            session=self._session,
-            seq=self._seq,
+        return replace(
+            due,
             boot_id=self._boot_id,
-            interval_s=timing.interval_s,
-            hold_s=timing.hold_s,
-            samples=timing.samples,
-            lag_s=sources.prober.pop_worst_lag(),
-            system=system,
-            links=tuple(sources.link_reporter.describe(link, now) for link in sources.links.all),
-            etcd=etcd,
+            links=tuple(sources.link_reporter.describe(link, now) for link in self._core.links.all),
             tailscale=sources.tailscale.status,
             services=sources.checks.latest(),
-            epoch=sources.selector.term[0],
-            generation=sources.selector.term[1],
             event_seq=self._events.seq,
             dropped_events=self._uplink.dropped_events,
-            broker=sources.controllers.broker_name,
             unwritten=unwritten,
-            stalls=sources.prober.stalls(now),
             relayed=sources.wireguard.relayed,
             certificates=tuple(map(to_report, sources.certificates.expiring())),
             pods=sources.cluster.report(now),
             unprotected=sources.unprotected.report(),
             copies=sources.copies.report(),
             access=sources.access.report,
-            units=sources.units.for_report(sources.controllers.changes, now),
+            units=sources.units.for_report(self._core.controllers.changes, now),
             clock=max(round(read_clocks()[0]), 0),
             dns=sources.dns.works,
         )
@@ -239,20 +201,21 @@ class Reporter:
         # so that they do not delay the next report.
         services = message.units and message.units.active
         nodes = sources.kubernetes.pop_update(now)
-        calm = self._batcher.is_calm(now)
-        compress = (calm or len(sources.links.all) > report.FEW_LINKS) and sources.controllers.allows_compression()
+        calm = self._core.batcher.is_calm(now)
+        compress = (
+            calm or len(self._core.links.all) > report.FEW_LINKS
+        ) and self._core.controllers.allows_compression()
         # The report's interval depends on the broker session, so publish only once the MQTT thread has announced one.
-        if sources.controllers.session is not None:
+        if self._core.controllers.session is not None:
             self._uplink.publish_report(
                 payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm
             )
-        sources.link_reporter.mark_reported()
         return len(payload) - (len(msgspec.json.encode(services)) if services else 0)
 
     def _look_for_leader(self) -> None:
         """Try a broker earlier in the list if no leading controller is connected to the current one."""
         roster = self._sources.membership.roster
-        if not self._sources.controllers.has_leader() and roster is not None and len(roster.brokers) > 1:
+        if not self._core.controllers.has_leader() and roster is not None and len(roster.brokers) > 1:
             self._uplink.return_soon()
 
 

@@ -1,23 +1,22 @@
-"""Verifies the messages that the agent receives from controllers, and passes each message to the right component."""
+"""Passes each message that the agent receives from a controller to the right component."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
+from time import monotonic
 
 from vagus_agent.config import BrokerConfig, Config
-from vagus_agent.failover.driver import FailoverDriver
+from vagus_agent.core.engine import AgentCore
 from vagus_agent.settings import fleet
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.uplink.channel import BrokerSession
-from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.events import EventPublisher
 from vagus_agent.uplink.membership import Membership
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode
 from vagus_protocol.messages import BrokerAddress, ControllerPresence, EventKind
-from vagus_protocol.signing import open_redirect, open_sealed
+from vagus_protocol.signing import open_redirect
 
 log = logging.getLogger("vagus")
 
@@ -33,8 +32,7 @@ class UplinkInbox:
         config: Config,
         key: bytes,
         *,
-        failover: FailoverDriver,
-        controllers: ControllerTracker,
+        core: AgentCore,
         membership: Membership,
         settings: ConfigManager,
         events: EventPublisher,
@@ -43,8 +41,7 @@ class UplinkInbox:
     ) -> None:
         self._config = config
         self._key = key
-        self._failover = failover
-        self._controllers = controllers
+        self._core = core
         self._membership = membership
         self._settings = settings
         self._events = events
@@ -68,15 +65,8 @@ class UplinkInbox:
         self._set_brokers(fleet.with_tailscale(self._brokers, self._config))
 
     def on_desired(self, payload: bytes) -> None:
-        if not payload:
-            return
-        message = open_sealed(payload, self._key, self._config.fleet, self._config.node)
-        if isinstance(message, Rejected):
-            self._failover.on_rejected(message.reason)
-        else:
-            # The message carries path assignments and also the fleet's report settings. The callback applies the report
-            # settings. `on_desired` does not call the callback if the message is outdated.
-            self._failover.on_desired(message, partial(self._settings.set_fleet_report, message.report))
+        if payload:
+            self._core.on_desired(payload, monotonic())
 
     def on_redirect(self, datagram: bytes) -> bool:
         """Try the broker that a controller names in `datagram`, unless a broker is already connected.
@@ -86,7 +76,7 @@ class UplinkInbox:
         redirect = open_redirect(datagram, self._key, self._config.fleet, self._config.node)
         if isinstance(redirect, Rejected):
             return False
-        if self._controllers.session is None and self._config.roster is not None:
+        if self._core.controllers.session is None and self._config.roster is not None:
             # Add the broker to those that controllers have named before, instead of replacing them. Otherwise, two
             # controllers that name different brokers would keep changing the list. After each change the client starts
             # again with the first broker in the list, which may be gone.
@@ -110,15 +100,13 @@ class UplinkInbox:
         if isinstance(presence, Rejected):
             self._events.warn_rate_limited("controllers", EventKind.REFUSED, f"{topic}: {presence.reason}")
             return
-        self._controllers.on_presence(parsed.controller, presence, retained=retained)
-        self._failover.on_controller(parsed.controller, presence, retained=retained)
+        self._core.on_controller(parsed.controller, presence, monotonic(), retained=retained)
 
     def on_session(self, session: BrokerSession | None, reason: str) -> None:
-        before = self._controllers.session
+        before = self._core.controllers.session
         if session is None:
             log.info("no broker: %s", reason)
         elif before is None or session.broker != before.broker:
             self._events.publish(EventKind.UPLINK, f"connected to broker {session.name}")
-        self._controllers.on_session(session)
         self._on_session_change()
-        self._failover.on_session(session is not None)
+        self._core.on_session(session, monotonic())

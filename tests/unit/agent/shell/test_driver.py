@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from time import monotonic
@@ -11,21 +12,22 @@ from unittest.mock import Mock
 from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
-from vagus_agent.config import Config
-from vagus_agent.failover.driver import FailoverDriver
-from vagus_agent.failover.selector import PathSelector, SelectorState
+from vagus_agent.core.engine import AgentCore
+from vagus_agent.failover.selector import SelectorState
 from vagus_agent.links.prober import Prober
-from vagus_agent.links.table import LinkTable
-from vagus_agent.links.udp import ProbeSockets
-from vagus_agent.routing.steering import SteeringOutcome
-from vagus_protocol.messages import Assignment, Desired, LinkState, Observed
+from vagus_agent.routing.steering import Steering, SteeringOutcome
+from vagus_agent.shell.driver import CoreDriver
+from vagus_protocol.messages import Assignment, Desired, LinkState
+from vagus_protocol.signing import seal
+
+KEY = bytes(32)
 
 
 class DriverHarness:
     """Runs the real driver, which carries out path changes, and records each of its actions in `steps`.
 
-    The actions are route writes, verifications, status messages and saves. The harness itself stands in for `Steering`
-    and `StateSaver`.
+    The actions are route writes, verifications, status messages and saves. The harness itself stands in for `Steering`,
+    `StateSaver` and `Uplink`.
     """
 
     def __init__(self) -> None:
@@ -35,27 +37,23 @@ class DriverHarness:
         prober = Prober(AGENT_CONFIG, bytes(32), 1, monotonic(), 0.0)
         for link in prober.links:
             link.state, link.peer_state, link.last_reply = LinkState.UP, LinkState.UP, monotonic()
-        sockets = Mock(ProbeSockets)
-        sockets.measure = lambda peer, path: self.steps.append(f"measure {peer}")
-        sockets.verify = lambda peer, path: self.steps.append(f"verify {peer}")
-        self.driver = FailoverDriver(
-            AGENT_CONFIG,
-            selector=PathSelector(AGENT_CONFIG, LinkTable(AGENT_CONFIG, prober.links, dict).by_peer, "s", monotonic()),
+        prober.measure = lambda peer, *_: self.steps.append(f"measure {peer}")
+        prober.verify = lambda peer, *_: self.steps.append(f"verify {peer}")
+        self.core = AgentCore(AGENT_CONFIG, prober, key=KEY, session="s", protected=set, origin=0.0, now=monotonic())
+        others = ("sockets", "traffic", "ports", "checks", "conntrack_flush", "settings", "events", "link_reporter")
+        self.driver = CoreDriver(
+            core=self.core,
             steering=self,
             saver=self,
-            prober=prober,
-            sockets=sockets,
-            pacer=Mock(),
-            ports=Mock(),
-            checks=Mock(),
-            conntrack_flush=Mock(),
-            publish_event=Mock(),
-            publish_observed=self._on_observed,
-            on_routes=Mock(),
-            on_update=lambda: None,
+            uplink=self,
+            jobs=defaultdict(Mock),
+            timed_jobs={},
+            **{name: Mock() for name in others},
         )
 
-    def _on_observed(self, observed: Observed) -> None:
+    override_all = Steering.override_all
+
+    def publish_retained(self, leaf: str, payload: bytes) -> None:
         self.steps.append("observed")
         self.observed.set()
 
@@ -71,9 +69,6 @@ class DriverHarness:
     async def reconcile(self, overrides: dict[str, str], reason: str) -> SteeringOutcome:
         self.overrides = dict(overrides)
         return SteeringOutcome(paths=dict(overrides))
-
-    async def reconfigure(self, config: Config, overrides: dict[str, str]) -> SteeringOutcome:
-        return await self.reconcile(overrides, "")
 
     async def override(self, peer: str, path: str, reason: str) -> SteeringOutcome:
         await asyncio.sleep(0)
@@ -93,9 +88,9 @@ class DriverHarness:
             assignments=assignments,
             confirm_within_s=60.0,
         )
-        on_current = Mock()
+        on_current = self.driver.settings.set_fleet_report = Mock()
         self.observed.clear()
-        self.driver.on_desired(desired, on_current)
+        self.core.on_desired(seal(desired, KEY), monotonic())
         await asyncio.wait_for(self.observed.wait(), 30)
         return on_current.called
 
@@ -103,8 +98,8 @@ class DriverHarness:
 @asynccontextmanager
 async def running_driver() -> AsyncIterator[DriverHarness]:
     agent = DriverHarness()
-    await agent.driver.start()
-    task = asyncio.create_task(agent.driver.run())
+    await agent.driver.adopt_routes()
+    task = asyncio.create_task(agent.driver.run_route_writes())
     try:
         yield agent
     finally:
@@ -136,7 +131,7 @@ def test_new_configuration_undoes_moves_to_paths_that_it_removed() -> None:
     async def scenario() -> None:
         async with running_driver() as agent:
             await agent.assign(1, b="backup", c="lte")
-            await agent.driver.install_routes(replace(AGENT_CONFIG, paths=AGENT_CONFIG.paths[:2]))
-            assert agent.overrides == {"b": "backup"}
+            paths = agent.core.paths_for(replace(AGENT_CONFIG, paths=AGENT_CONFIG.paths[:2]))
+            assert paths == {"b": "backup"}
 
     asyncio.run(scenario())

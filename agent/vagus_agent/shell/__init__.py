@@ -1,0 +1,1 @@
+"""Connects the agent's core to the kernel, the broker, the collectors and the clock."""
