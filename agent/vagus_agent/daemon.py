@@ -55,7 +55,7 @@ from vagus_agent.ports.service import PortService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.routing.steering import Steering
-from vagus_agent.schedule import ticks
+from vagus_agent.schedule import periods, ticks
 from vagus_agent.settings.loader import AgentKeys, load
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.shell.driver import CoreDriver
@@ -231,6 +231,7 @@ class Agent:
             self._reporter.run(),
             self._driver.run_route_writes(),
             self._saver.run(),
+            _release_memory(),
             self._steering.watch(
                 self._driver.on_routes, self._sockets.interfaces_changed, partial(self._wake, wakeups.NETWORK_CHANGED)
             ),
@@ -563,6 +564,12 @@ class Agent:
         self._notifier.status(
             systemd.status_line(self._links.all, self._core.controllers.broker_name, self._core.selector.moved)
         )
+
+
+async def _release_memory() -> None:
+    while True:
+        await ticks.sleep(periods.RELEASE_MEMORY_S)
+        memory.release_free_memory()
 
 
 async def _cancel(tasks: Sequence[asyncio.Future[Any]]) -> None:

@@ -16,6 +16,8 @@ _MMAP_THRESHOLD_BYTES: Final = 64 * 1024
 # new objects. The collection takes only a millisecond, because `gc.freeze` excludes the objects created at startup.
 # With Python's defaults (700, 10, 10), garbage would accumulate and the process would grow.
 _THRESHOLDS: Final = (250, 3, 1)
+# Only glibc has this function.
+_malloc_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
 def use_single_heap() -> bool:
@@ -60,3 +62,9 @@ def freeze_objects() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_THRESHOLDS)
+
+
+def release_free_memory() -> None:
+    """Return the heap's free pages to the system. Otherwise the process keeps the size of its busiest moment."""
+    if _malloc_trim is not None:
+        _malloc_trim(0)

@@ -23,6 +23,8 @@ class Period(NamedTuple):
 NEVER: Final = Period(inf, inf)
 # A job returns to its calm period this long after the last event.
 CALM_AFTER_S: Final = 30.0
+# Return free memory to the system.
+RELEASE_MEMORY_S: Final = 60.0
 
 # --- reports ---------------------------------------------------------------------------------------------------------
 
