@@ -43,6 +43,10 @@ CASES = {
         [[*STOPPED_ON_THE_BACKUP, (110, "agent_starts", "b", "kept")]],
         (steering.Steering, "installed_overrides", only_backup_routes),
     ),
+    "a clone keeps the controller from acting": (
+        [[*OUTAGE, (30, "clone_boots", "a"), (50, "cut_everywhere", "backup")]],
+        (reflex, "overdue_return", lambda *_: None),
+    ),
     "a clone boots": (
         [[*OUTAGE, (60, "clone_boots", "b")]],
         (CloneGuard, "without_peers_if_clone", lambda _, config: config),
@@ -68,4 +72,4 @@ def test_pair_stays_connected(case, calm):
 def test_simulation_finds_the_harm_without_the_protection(monkeypatch, case):
     fault_lists, patch = CASES[case]
     monkeypatch.setattr(*patch)
-    assert "no-harm" in (violation.name for violation in violations(fault_lists, calm=False))
+    assert "no-harm" in (violation.name for violation in violations(fault_lists, calm=True))

@@ -1,7 +1,8 @@
 """Tests that the simulation detects a deliberate bug in the code behind each invariant.
 
 A mutant is the product with one function replaced, as a careless change might leave it. Each mutant is listed with a
-seed whose schedule detects it. If that seed stops working after a product change, the test searches all seeds.
+seed whose schedule detects it. If that seed stops working after a product change, the test searches all seeds. The
+links are only modelled here, which keeps that search short.
 """
 
 from __future__ import annotations
@@ -386,13 +387,14 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
 
 
 def test_every_invariant_has_a_deliberate_bug_that_violates_it() -> None:
-    assert {invariant for invariant, *_ in MUTANTS} == DESCRIPTIONS.keys()
+    # test_harm.py has the bugs for "no-harm".
+    assert {invariant for invariant, *_ in MUTANTS} == DESCRIPTIONS.keys() - {"no-harm"}
 
 
 def _candidates(invariant: str) -> Sequence[int]:
     if not invariant.startswith("drill"):
         return range(_SEEDS)
-    drawn = [schedule.draw(seed) for seed in range(4 * _SEEDS)]
+    drawn = [schedule.draw(seed, probed=False) for seed in range(4 * _SEEDS)]
     return [plan.seed for plan in drawn if len(plan.nodes) > 2 and any("drill" in str(fault) for fault in plan.faults)]
 
 
@@ -408,12 +410,12 @@ def test_simulation_detects_each_deliberate_bug(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     mutant(monkeypatch)
-    violation, _ = run.run_seed(seed)
+    violation, _ = run.run_seed(seed, probed=False)
     if violation is not None and violation.name == invariant:
         return
     seeds = _candidates(invariant)
     # The worker processes are forked from this process, so they inherit the patched code.
-    for batch in run.run_seeds(seeds, request.config.getoption("--jobs", 2), chunk=5):
+    for batch in run.run_seeds(seeds, request.config.getoption("--jobs", 2), probed=False, chunk=5):
         for failure in batch.failures:
             if failure.invariant == invariant:
                 with capsys.disabled():

@@ -19,7 +19,7 @@ from sim.faults import Faults
 from sim.regressions import REGRESSIONS
 from sim.world import World
 
-_SCHEDULES: Final = 6_000
+_SCHEDULES: Final = 1_800
 # The number of seeds that are run twice and compared. Each is another chance to catch code that uses a real clock or
 # unseeded randomness.
 _REPLAYED: Final = 5

@@ -20,6 +20,9 @@ With the default setting `reflex = "orphaned"`, the agent needs a permit while a
 controller's advance permission to fail over. It only covers a move from a dead path to a proven path, and only for a
 pair of nodes with active traffic. Idle pairs lose nothing by waiting for the controller. When a whole overlay fails,
 moving the idle pairs too would delay the active pairs.
+
+A controller can lead and yet fail to act, for example while a cloned node disturbs its reports. A pair must not stay on
+a dead backup then, so the agent returns to a working primary path by itself after a short wait.
 """
 
 from __future__ import annotations
@@ -40,6 +43,8 @@ ReflexMode = Literal["orphaned", "always", "off"]
 # If the peer's agent is gone and both paths answer pings, traffic returns to the primary path after this many seconds.
 # An agent that is only restarting is back by then.
 _RETURN_AFTER_S: Final = 60.0
+# Seconds for which the agent leaves it to the controller to move a pair off a dead backup.
+_OVERDUE_S: Final = 6.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +103,17 @@ def decide(
     else:
         return None
     return ReflexMove(peer, best.path, f"{describe_failure(current)}, {path_name(best.path)} answers, and {authority}")
+
+
+def overdue_return(peer: str, links: Sequence[LinkMonitor], path: str, now: float) -> ReflexMove | None:
+    """Return a move from the dead `path` to the primary path, if the controller should long have made it."""
+    primary, current = links[0], next((link for link in links[1:] if link.path == path), None)
+    if current is None or current.state is not LinkState.DOWN or primary.usability is not Usability.PROVEN:
+        return None
+    if not _answered_since(primary, current) or now - max(primary.since, current.since) < _OVERDUE_S:
+        return None
+    reason = f"{describe_failure(current)}, {path_name(primary.path)} answers, and the controller has not acted"
+    return ReflexMove(peer, primary.path, reason)
 
 
 def _without_peer_agent(

@@ -503,6 +503,9 @@ class PathSelector:
             assigned = self._assigned_path(peer)
             held, permitted = self._reflex_paths.get(peer), peer in self._permits and self._config.automatic
             move = reflex.decide(self._config.reflex, self._was_orphaned, peer, links, assigned, held, permitted)
+            # The controller allows copies unless the owner has forbidden automatic moves.
+            if move is None and peer in self.may_copy and self._config.reflex != "off":
+                move = reflex.overdue_return(peer, links, held or assigned, now)
             if move is None:
                 continue
             trial = self._trials.get(peer)
