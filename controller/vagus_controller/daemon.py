@@ -150,8 +150,9 @@ class Controller:
         self._settings = SettingsStore(
             config.http.accounts, config, self._apply_config, self._outbox.decision, self.clock, self._standby_reason
         )
-        # Holds the task that saves maintenance windows received from another controller.
+        # These tasks save the maintenance windows and the mutes received from another controller.
         self._follow_task: asyncio.Future[None] | None = None
+        self._mutes_task: asyncio.Future[None] | None = None
         session = secrets.token_hex(8)
         hooks = fleet_hooks(lambda: self._engine, self._snapshot)
         self._joiner = Joiner(config, fleet_key, hooks, self.clock, self._outbox.decision)
@@ -395,6 +396,8 @@ class Controller:
                 Commands(self._engine).scheduled_drill(started)
             if leader_windows := self._engine.handover.pop_windows():
                 self._follow_task = asyncio.ensure_future(self._settings.follow(*leader_windows))
+            if (mutes := self._engine.handover.pop_mutes()) is not None:
+                self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
             self._membership.tick(started)
             self._health.report()
             if started >= status_due:
@@ -429,6 +432,7 @@ class Controller:
         logs.set_level(config.log_level)
         self._engine.reconfigure(config)
         self._engine.handover.windows = self._settings.window_orders
+        self._engine.set_mutes(self._settings.mutes)
         self.notifications.dispatcher.reconfigure(config.notify.channel)
         self._heartbeat.reconfigure(config.heartbeat)
 

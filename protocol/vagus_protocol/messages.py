@@ -1132,6 +1132,16 @@ class WindowOrder(Message, frozen=True, kw_only=True):
     target: Text = ""
 
 
+class Mute(Message, frozen=True, kw_only=True):
+    """A period without notifications about the fleet, a site or a node. `since` and `until` are Unix times."""
+
+    scope: Literal["fleet", "site", "node"]
+    target: Text
+    who: Text
+    since: Count
+    until: Count
+
+
 class StepOrder(Struct, frozen=True, array_like=True, gc=False):
     """One step of a `PlanOrder`: a pair, and the path that the pair must move to.
 
@@ -1195,3 +1205,4 @@ class Orders(Payload, frozen=True, kw_only=True):
     members: tuple[Member, ...] = ()
     # The maintenance windows, or None if the sender's release does not support them.
     windows: tuple[WindowOrder, ...] | None = None
+    mutes: tuple[Mute, ...] = ()

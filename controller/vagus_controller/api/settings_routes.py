@@ -1,4 +1,4 @@
-"""Routes for settings that operators change at run time: /api/v1/windows, /thresholds, /health-rules and /settings."""
+"""Routes for settings that change at run time: /api/v1/windows, /mutes, /thresholds, /health-rules and /settings."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from litestar import delete, get, post, put
 from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
-from litestar.params import FromPath, RequestBody
+from litestar.params import FromPath, QueryParameter, RequestBody
 from msgspec import Meta
 from msgspec.structs import asdict, replace
 
@@ -15,14 +15,16 @@ from vagus_controller.api.auth import ApiRequest, require_manager
 from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
 from vagus_controller.config import HealthRule, Threshold, Window, with_limits
 from vagus_controller.models.hours import zones
-from vagus_controller.models.records import MAX_REASON_LENGTH, Refused, View
+from vagus_controller.models.records import MAX_PAUSE_S, MAX_REASON_LENGTH, Refused, View
 from vagus_controller.models.views import Operator, WindowView
 from vagus_controller.settings.loader import canonical_window, validation_errors
-from vagus_controller.settings.store import SettingsStore
+from vagus_controller.settings.store import Scope, SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
+from vagus_protocol.messages import Mute
 from vagus_runtime.config import Section
 
 Target = Annotated[str, Meta(max_length=200)]
+_MutedName = Annotated[str | None, QueryParameter(max_length=200, description="The name of the muted target.")]
 
 
 class WindowAsk(RequestModel, frozen=True, kw_only=True):
@@ -32,6 +34,14 @@ class WindowAsk(RequestModel, frozen=True, kw_only=True):
     reason: Annotated[str, Meta(min_length=1, max_length=MAX_REASON_LENGTH)]
     scope: Literal["fleet", "site", "node"] = "fleet"
     target: Target = ""
+
+
+class MuteAsk(RequestModel, frozen=True, kw_only=True):
+    """A request to hold back notifications for `for_s` seconds. It replaces the target's earlier mute."""
+
+    scope: Scope
+    target: Target = ""
+    for_s: Annotated[float, Meta(gt=0, le=MAX_PAUSE_S)]
 
 
 class _ScopeAsk(RequestModel, frozen=True, kw_only=True):
@@ -167,8 +177,31 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
     return (
         *(thresholds, set_threshold),
         *_health_routes(operator, settings),
+        *_mute_routes(operator, settings),
         *(windows, time_zones, add_window, remove_window, versions, warnings, toml, restore),
     )
+
+
+def _mute_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
+    @get("/mutes", sync_to_thread=False, summary="Active mutes")
+    def mutes() -> tuple[Mute, ...]:
+        return operator.snapshot().head.mutes
+
+    @post("/mutes", summary="Hold back notifications for a while, and leave failover on")
+    async def mute(request: ApiRequest, data: RequestBody[MuteAsk]) -> Mute:
+        if data.scope == "fleet" and data.target:
+            raise Refused("target: must be empty when the scope is the fleet")
+        target = find_target(operator.snapshot(), data.scope, data.target)
+        return await settings.mute(data.scope, target, data.for_s, who=get_actor(request))
+
+    @delete("/mutes", summary="End the mute of a node or a site, or else that of the whole fleet")
+    async def unmute(request: ApiRequest, node: _MutedName = None, site: _MutedName = None) -> None:
+        if node is not None and site is not None:
+            raise Refused("node: cannot be combined with site; omit one")
+        scope: Scope = "node" if node is not None else "site" if site is not None else "fleet"
+        await settings.unmute(scope, node or site or "", who=get_actor(request))
+
+    return mutes, mute, unmute
 
 
 def _health_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:

@@ -83,6 +83,7 @@ from vagus_protocol.messages import (
     Event,
     EventKind,
     LinkState,
+    Mute,
     Observed,
     ObservedState,
     Orders,
@@ -252,6 +253,9 @@ class Engine:
         if self._assignments.set_report(config.report) and self._settled and self.leadership.leads:
             for node in self.fleet.nodes:
                 self._publish_desired(node)
+
+    def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
+        self.incidents.policy.mutes = self.handover.mutes = mutes
 
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ from typing import Final
 
 COMMAND_GROUPS: Final = {
     "See what is happening": ("status", "watch", "nodes", "links", "quorum", "why", "events"),
-    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "health"),
+    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
     "Prepare for a failure": ("survival", "kubernetes", "drill", "drills"),
     "Set up and maintain": ("notify", "heartbeat", "windows", "thresholds", "settings", "users", "tokens", "upgrade"),
@@ -19,7 +19,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
         ("Why is the traffic between two nodes on the backup?", "why berlin--tokyo"),
         ("Add a node", "nodes add tokyo --site tokyo"),
         ("Test the failover of one pair", "drill berlin--tokyo"),
-        ("Stop automatic moves while you work on a router", "pause --site tokyo --for 1h"),
+        ("Get no alerts while you unplug a node", "mute tokyo --for 1h"),
     ),
     "why": (
         ("Why is this pair on the backup, and when does it move back?", "why berlin--tokyo"),
@@ -27,6 +27,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     ),
     "events": (("What happened to this node lately?", "events tokyo -n 10"),),
     "incidents": (("Which incidents has this node had?", "incidents tokyo --all"),),
+    "mute": (("Unplug a node", "mute tokyo --for 1h"), ("Replace a router", "mute --site tokyo --for 4h")),
     "note": (("Tell the others what you know", "note 12 'The provider is repairing the line'"),),
     "resolve": (("Close an incident that needs no more work", "resolve 12 --note 'The node is retired'"),),
     "switchover": (

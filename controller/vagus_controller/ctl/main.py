@@ -41,12 +41,13 @@ from vagus_controller.ctl.settings import (
     Sites,
     Wait,
     channel_body,
+    scope_body,
     settings,
     thresholds,
     warn_unmatched,
     windows,
 )
-from vagus_controller.ctl.status import print_guide, print_pause, print_status
+from vagus_controller.ctl.status import print_guide, print_mute, print_pause, print_status
 from vagus_controller.ctl.timeline import as_entry, print_timeline
 from vagus_controller.ctl.upgrade import upgrade
 from vagus_controller.ctl.why import print_why
@@ -74,6 +75,7 @@ from vagus_controller.models.views import (
     WhyView,
 )
 from vagus_protocol import __version__
+from vagus_protocol.messages import Mute
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
 
@@ -496,6 +498,7 @@ def pause(
     """Stop automatic moves for a while.
 
     This also stops a switchover of several pairs that is in progress. You can still move traffic yourself.
+    Notifications continue; to hold them back, use `vagusctl mute`.
     """
     scopes = {"fleet": "" if fleet else None, "site": site, "node": node}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
@@ -540,6 +543,51 @@ def resume(
         typer.echo(client.request("GET", "/pauses").decode())
     elif not ids:
         typer.echo("No pause is active.")
+
+
+MutedNode = Annotated[
+    str | None,
+    typer.Argument(metavar="NODE", help="A node's name.", callback=_check_not_empty, autocompletion=_completions.nodes),
+]
+MutedSite = Annotated[
+    str | None,
+    typer.Option(
+        "--site", help="All nodes at this site.", callback=_check_not_empty, autocompletion=_completions.sites
+    ),
+]
+MutedFleet = Annotated[bool, typer.Option("--fleet", help="The whole fleet.")]
+
+
+@app.command()
+def mute(
+    context: typer.Context,
+    node: MutedNode = None,
+    for_: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long, such as 30m, 2h or 1d.")] = "1h",
+    site: MutedSite = None,
+    fleet: MutedFleet = False,
+    json: Json = False,
+) -> None:
+    """Hold back the notifications about a node for a while.
+
+    Failover is not affected. When the mute ends, you are notified of whatever is still wrong. A lost etcd quorum and
+    an outage of other nodes are sent even before that, unless you mute the whole fleet.
+    """
+    _require_one_target(node, site, fleet)
+    body = {**scope_body(site, node), "for_s": parse_pause_duration(for_)}
+    show(json, _client(context).request("POST", "/mutes", body), Mute, print_mute)
+
+
+@app.command()
+def unmute(context: typer.Context, node: MutedNode = None, site: MutedSite = None, fleet: MutedFleet = False) -> None:
+    """End a mute early."""
+    _require_one_target(node, site, fleet)
+    _client(context).request("DELETE", "/mutes", node=node, site=site)
+    typer.echo(f"The mute of {node or site or 'the whole fleet'} has ended.")
+
+
+def _require_one_target(node: str | None, site: str | None, fleet: bool) -> None:
+    if (node is not None) + (site is not None) + fleet != 1:
+        raise CtlError("specify one of NODE, --site SITE and --fleet", 2)
 
 
 @app.command()

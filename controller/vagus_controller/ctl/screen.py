@@ -115,6 +115,9 @@ def _pause_lines(fleet: FleetView, age: float, height: int, symbols: Symbols) ->
         lines.append(text(label, Severity.WARNING))
     if hidden := len(fleet.pauses) - len(lines):
         lines.append(text(f"and {plural(hidden, 'more pause')}: vagusctl status"))
+    if fleet.mutes:
+        targets = ", ".join(f"{mute.scope} {mute.target}".strip() for mute in fleet.mutes)
+        lines.append(text(f"{symbols.severity[Severity.INFO]} MUTED  {targets}", Severity.INFO))
     for window in fleet.windows[:limit]:
         scope = " ".join(filter(None, (window.scope, window.target)))
         label = f"{symbols.severity[Severity.WARNING]} MAINTENANCE  {scope}, {with_zone(window.at)} ({window.reason})"

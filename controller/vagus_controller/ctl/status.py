@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from typing import Final
 
@@ -10,12 +11,13 @@ from rich.console import Console
 
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, with_stop
 from vagus_controller.ctl.ratings import is_stale, path_severity
-from vagus_controller.ctl.tables import duration, print_links, print_verdicts
+from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts
 from vagus_controller.models.guide import GuideView
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import PauseView, Severity
 from vagus_controller.models.views import FaultView, FleetView, VerdictView, WindowView
+from vagus_protocol.messages import Mute
 
 _URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
 
@@ -53,6 +55,9 @@ def print_overview(console: Console, fleet: FleetView) -> None:
     for pause in fleet.pauses:
         console.print()
         print_pause(console, pause)
+    for mute in fleet.mutes:
+        console.print()
+        print_mute(console, mute, fleet.at)
     for window in fleet.windows:
         console.print()
         headline = f"Automatic moves are off for {_scope(window)} during the maintenance window {with_zone(window.at)}."
@@ -79,6 +84,18 @@ def print_pause(console: Console, pause: PauseView) -> None:
     )
 
 
+def print_mute(console: Console, mute: Mute, now: float | None = None) -> None:
+    """Print a mute with its remaining time at the Unix time `now`, which defaults to the mute's start."""
+    target = {"fleet": ["--fleet"], "site": ["--site", mute.target], "node": [mute.target]}[mute.scope]
+    explain(
+        console,
+        f"Notifications about {_scope(mute)} are muted for {duration(mute.until - (now or mute.since))}.",
+        Severity.INFO,
+        f"Muted by {mute.who}. Whatever is still wrong at {format_time(mute.until)} UTC is sent then.",
+        f"To end the mute now, run `vagusctl unmute {shlex.join(target)}`.",
+    )
+
+
 def print_guide(console: Console, guide: GuideView) -> None:
     """Print the next step of setting up a new fleet, if there is one."""
     if guide.next is None:
@@ -90,7 +107,7 @@ def print_guide(console: Console, guide: GuideView) -> None:
     print_wrapped(console, "To stop showing these steps, run `vagusctl status --hide-guide`.")
 
 
-def _scope(view: PauseView | WindowView) -> str:
+def _scope(view: PauseView | WindowView | Mute) -> str:
     return "the whole fleet" if view.scope == "fleet" else f"{view.scope} {view.target}"
 
 

@@ -26,7 +26,7 @@ from vagus_controller.models.records import (
     View,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
-from vagus_protocol.messages import ActiveServices, Etcd, Link, Report, Verification
+from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Verification
 
 Pair = tuple[str, str]
 
@@ -545,6 +545,8 @@ class FleetView(View, frozen=True, kw_only=True):
     failover_severity: Severity | None = None
     # Whether every node only monitors, so that no traffic fails over.
     monitor_only: bool = False
+    # The mutes that apply now. They hold back notifications, but do not affect failover.
+    mutes: tuple[Mute, ...] = ()
 
 
 class FleetChange(View, frozen=True, kw_only=True):

@@ -21,7 +21,7 @@ from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
-from vagus_protocol.messages import WindowOrder
+from vagus_protocol.messages import Mute, WindowOrder
 
 _MAX_VERSIONS: Final = 50
 _MAX_WINDOWS: Final = 200
@@ -64,6 +64,8 @@ class SettingsHistory(Struct, frozen=True, kw_only=True):
 
     v: int = 1
     kept: tuple[SettingsVersion, ...] = ()
+    # Mutes belong to no version, so that restoring a version neither ends nor revives one.
+    mutes: tuple[Mute, ...] = ()
 
     @property
     def current(self) -> Additions:

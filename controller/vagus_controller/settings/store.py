@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import secrets
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Literal, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import covered
+from vagus_controller.models.durations import seconds
 from vagus_controller.models.hours import parse, with_zone
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
@@ -48,7 +50,7 @@ from vagus_controller.settings.additions import (
     set_threshold,
 )
 from vagus_controller.settings.toml_export import as_toml
-from vagus_protocol.messages import WindowOrder
+from vagus_protocol.messages import Mute, WindowOrder
 from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError
 from vagus_runtime.versioned_file import SaveError, compatible_path, read
@@ -60,7 +62,9 @@ URLS_DIRECTORY: Final = "channels"
 # The format version of settings.json. The file stores some of the tables that `config.py` defines. Increase the version
 # when you add a field to one of these tables, because older releases do not know the new field.
 VERSION: Final = 1
+_MAX_MUTES: Final = 200
 
+Scope = Literal["fleet", "site", "node"]
 WithUrl = TypeVar("WithUrl", Channel, HeartbeatConfig)
 
 
@@ -178,15 +182,20 @@ class SettingsStore:
         Raises KeyError, `Refused` and `SaveError`.
         """
         async with self._change_lock:
-            if self._load_error:
-                raise SaveError(self._load_error)
+            self._require_loaded()
             before = self._versions
             additions = change(before.current, before.number + 1)
-            versions = before.with_version(additions, at=self._clock(), who=who, what=description)
-            await self._write(self._path, msgspec.json.encode(versions))
-            self._versions = versions
-            self._apply(self.config)
+            await self._save(before.with_version(additions, at=self._clock(), who=who, what=description))
         self._audit(who, "settings", subject, description)
+
+    def _require_loaded(self) -> None:
+        if self._load_error:
+            raise SaveError(self._load_error)
+
+    async def _save(self, versions: SettingsHistory) -> None:
+        await self._write(self._path, msgspec.json.encode(versions))
+        self._versions = versions
+        self._apply(self.config)
 
     async def _write(self, path: Path, data: bytes) -> None:
         try:
@@ -310,6 +319,56 @@ class SettingsStore:
     def _require_editable_rule(self, rule: HealthRule) -> None:
         if rule_key(rule) in map(rule_key, self.file_config.health):
             raise Refused(f"the rule for {rule.name} is in the settings file: change it there")
+
+    # --- mutes ---------------------------------------------------------------------------------------------------
+
+    @property
+    def mutes(self) -> tuple[Mute, ...]:
+        """The stored mutes. Those that have ended stay until the next change."""
+        return self._versions.mutes
+
+    async def mute(self, scope: Scope, target: str, for_s: float, *, who: str) -> Mute:
+        """Mute the target from now on. This replaces the target's earlier mute."""
+        self._require_leader()
+        now = self._clock()
+        if not Windows.is_clock_set(now):
+            raise Refused("the controller's clock is not set, so a mute could not end on time: check `timedatectl`")
+        mute = Mute(scope=scope, target=target, who=who, since=int(now), until=int(now) + math.ceil(for_s))
+        async with self._change_lock:
+            _, others = self._find_mute(scope, target)
+            if len(others) >= _MAX_MUTES:
+                raise Refused(f"limit of {_MAX_MUTES} mutes reached: end some, and mute a site or the fleet instead")
+            await self._save_mutes((*others, mute))
+        self._audit(who, "settings", target or "fleet", f"{covered(mute)} muted for {seconds(for_s)}")
+        return mute
+
+    async def unmute(self, scope: Scope, target: str, *, who: str) -> None:
+        self._require_leader()
+        async with self._change_lock:
+            mute, others = self._find_mute(scope, target)
+            if mute is None:
+                muted = ", ".join(map(covered, others)) or "nothing"
+                raise Refused(f"{f'{scope} {target}' if target else f'the {scope}'} has no mute; muted now: {muted}")
+            await self._save_mutes(others)
+        self._audit(who, "settings", mute.target or "fleet", f"{covered(mute)} unmuted")
+
+    async def follow_mutes(self, mutes: tuple[Mute, ...]) -> None:
+        """Adopt the leader's mutes, so that they outlast a takeover."""
+        try:
+            async with self._change_lock:
+                if mutes != self.mutes:
+                    await self._save_mutes(mutes)
+        except SaveError as error:
+            log.error("%s", error)
+
+    def _find_mute(self, scope: Scope, target: str) -> tuple[Mute | None, tuple[Mute, ...]]:
+        """Return the target's mute and all other mutes, without those that have ended."""
+        mutes = {(mute.scope, name_key(mute.target)): mute for mute in self.mutes if mute.until > self._clock()}
+        return mutes.pop((scope, name_key(target)), None), tuple(mutes.values())
+
+    async def _save_mutes(self, mutes: tuple[Mute, ...]) -> None:
+        self._require_loaded()
+        await self._save(replace(self._versions, mutes=mutes))
 
     # --- maintenance windows: standby controllers copy them from the leader, to keep them after a takeover -----------
 

@@ -25,7 +25,7 @@ let needsReason = false;
 // `consequence`: sentences or elements, the last one as a warning with `warn`. `reason`: ask for one, 'required' or not.
 // `force`: what ticking the box means, "" for no box; then a reason is required. `choice`: { title, options: [[value, words], …], first } of a list.
 // `act({reason, force, choice})` does it and throws an error with words; the dialog closes when it is done.
-export function ask({ title: asked, consequence, warn = false, reason: asksReason = false, force: forced = '', choice: offered = null, confirm, act }) {
+export function ask({ title: asked, consequence, warn = false, reason: asksReason = false, force: forced = '', choice: offered = /** @type {{title: string, options: string[][], first: number} | null} */ (null), confirm, act }) {
   pending = act;
   title.textContent = asked;
   words.replaceChildren(...consequence.map((line) => (line instanceof Node ? line : h('p', {}, line))));

@@ -10,6 +10,7 @@ import { drawLinks, MANY_PAIRS } from './links.js';
 import { Nodes } from './nodes.js';
 import { drawVitals, incidentsBody } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
+import { muteList, onMuteClick } from './mutes.js';
 import { heldList, onPauseClick } from './pauses.js';
 import { drawQuorum, hasEtcd } from './quorum.js';
 import { page } from './shell.js';
@@ -101,7 +102,7 @@ function draw(fleet) {
   replaceChildren(place('incidents'), ...incidentsBody(fleet));
   drawQuorum(place('quorum'), fleet);
   drawLinks(place, fleet, ui);
-  const held = [heldList(fleet), blockedList(fleet)].flat().filter(Boolean);
+  const held = [heldList(fleet), blockedList(fleet), muteList(fleet.mutes ?? [])].flat().filter(Boolean);
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
   redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
@@ -133,6 +134,7 @@ document.addEventListener('click', (event) => {
 });
 
 document.addEventListener('click', onPauseClick);
+document.addEventListener('click', onMuteClick);
 document.addEventListener('click', onMoveClick);
 
 place('filter').addEventListener('input', (event) => {

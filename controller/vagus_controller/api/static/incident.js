@@ -6,6 +6,7 @@ import { h, icon, replaceChildren, withCode } from './dom.js';
 import { atMost, closed, duration, known, plural, sentence, subjectWords } from './format.js';
 import { entryBody, when } from './history.js';
 import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
+import { incidentTargets, muteButtons, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { MOODS, page } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
 import { labelled, whatIsNext, whatToDo } from './summary.js';
@@ -53,7 +54,7 @@ function draw(fleet) {
   place('known').hidden = incident === null;
   if (!incident) return;
   place('name').textContent = sentence(incident.title, incident.subject);
-  replaceChildren(place('actions'), ...actions());
+  replaceChildren(place('actions'), ...actions(fleet));
   replaceChildren(place('standing'), ...standingBody(fleet));
   drawCause(fleet);
   const groups = groupSteps(incident.timeline).reverse();
@@ -77,6 +78,7 @@ function standingBody(fleet) {
     whatToDo(open ? advice(faults) : ''),
     open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, withCode(closed(`vagus cannot tell ${doubt}`)))),
+    open && muteList(mutesOf(fleet, incidentTargets(incident, fleet))),
     ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, reason)),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
@@ -162,11 +164,11 @@ function stepLine(step, key, fleet) {
 
 // --- what a person may say -------------------------------------------------------------------------------------------------
 
-function actions() {
+function actions(fleet) {
   const button = (key, words, primary) => h(primary ? 'button.primary' : 'button', { type: 'button', 'data-key': key, 'data-action': key, 'data-command': key !== 'link' }, words);
   const link = button('link', 'Copy the link');
   if (incident.state !== 'open') return [link];
-  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), button('resolve', 'Resolve'), link].filter(Boolean);
+  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), ...muteButtons(fleet, incidentTargets(incident, fleet)), button('resolve', 'Resolve'), link].filter(Boolean);
 }
 
 const commands = {
@@ -198,6 +200,7 @@ const commands = {
 };
 
 document.addEventListener('click', (event) => commands[event.target.closest('button[data-action]')?.dataset.action]?.());
+document.addEventListener('click', onMuteClick);
 
 place('note-form').addEventListener('submit', async (event) => {
   event.preventDefault();

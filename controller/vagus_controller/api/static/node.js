@@ -9,6 +9,7 @@ import { covers, isLinkFault } from './faults.js';
 import { bytes, closed, duration, known, plural, text, worst } from './format.js';
 import { healthBody, onRuleClick, runningServices } from './health.js';
 import { incidentList } from './incidentlines.js';
+import { muteButtons, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { linksBody } from './nodelinks.js';
@@ -86,9 +87,10 @@ function draw(fleet) {
     time.refresh();
   }
   place('site').textContent = node.site || 'Node';
-  replaceChildren(place('actions'), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), removeButton(name));
+  const targets = [{ scope: 'node', target: name }];
+  replaceChildren(place('actions'), muteButtons(fleet, targets), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), removeButton(name));
   replaceChildren(place('standing'), ...standing(fleet, node, pairs));
-  replaceChildren(place('pauses'), heldList(fleet, node));
+  replaceChildren(place('pauses'), muteList(mutesOf(fleet, targets)), heldList(fleet, node));
   replaceChildren(place('who'), ...who(node));
   replaceChildren(place('links'), ...linksBody(node, pairs, agent));
   place('relay-card').hidden = !node.relaying.length;
@@ -204,6 +206,7 @@ function drawTime(node) {
 }
 
 document.addEventListener('click', onPauseClick);
+document.addEventListener('click', onMuteClick);
 place('health-card').addEventListener('click', (event) => onRuleClick(name, event));
 
 learn(drawSoon);

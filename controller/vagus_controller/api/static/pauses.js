@@ -70,11 +70,11 @@ function pauseList(fleet, pauses) {
   );
 }
 
-export const pauseButton = (node) => h('button', { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-command': true, 'data-key': 'pause' }, 'Pause');
+export const pauseButton = (node) => h('button', { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-command': true, 'data-key': 'pause' }, 'Pause failover');
 
 // What a pause of `place` means.
 export const pauseMeans = (place) =>
-  `automatic failover is off for ${place}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic.`;
+  `automatic failover is off for ${place}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic. You still get notifications; to hold them back, mute the node on its page.`;
 
 // Clicks on the buttons above.
 export function onPauseClick(event) {

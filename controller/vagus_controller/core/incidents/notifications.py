@@ -53,6 +53,7 @@ from vagus_controller.core.incidents import blips
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
+from vagus_controller.core.incidents.mutes import active_mutes, is_muted
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
@@ -64,6 +65,7 @@ from vagus_controller.core.incidents.suppression import (
 )
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
+from vagus_protocol.messages import Mute
 
 # When a standby controller becomes the leader, it sends the notifications of the last `_RESEND_WINDOW_S` seconds again.
 # The old leader may have died before sending them, and a duplicate is better than a lost notification.
@@ -182,6 +184,7 @@ class NotificationPolicy:
     ) -> None:
         self.reconfigure(settings)
         self._windows = windows
+        self.mutes: tuple[Mute, ...] = ()
         self._site_of = site_of
         self._fleet = fleet
         self._url = url.rstrip("/")
@@ -371,6 +374,7 @@ class NotificationPolicy:
             routine_spike=False,
             quiet_hours=self._quiet[channel.name],
             maintenance=self._windows,
+            mutes=active_mutes(self.mutes, wall),
             site_of=self._site_of,
             wall=wall,
         )
@@ -674,7 +678,8 @@ class NotificationPolicy:
             if now < self._summaries.get(channel.name, math.inf) or self.active_quiet_hours(channel.name, wall):
                 continue
             open_incidents = [view for view in self._incidents.values() if view.state == "open"]
-            if self._windows.covering("", "", wall) or any(view.cause.kind == "controller" for view in open_incidents):
+            is_silenced = self._windows.covering("", "", wall) or is_muted(active_mutes(self.mutes, wall))
+            if is_silenced or any(view.cause.kind == "controller" for view in open_incidents):
                 break
             del self._summaries[channel.name]
             if channel.recovery and (open_incidents or not self.skip_empty_summary):

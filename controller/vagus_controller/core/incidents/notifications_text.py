@@ -38,6 +38,7 @@ _SUPPRESSED: Final = {
     Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before",
     Suppression.QUIET_HOURS: "of its quiet hours",
     Suppression.MAINTENANCE: "of a maintenance window",
+    Suppression.MUTE: "of a mute",
 }
 _SUBJECTS: Final = {
     "link": "{path} between {pair}",

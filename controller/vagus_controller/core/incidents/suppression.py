@@ -17,14 +17,17 @@ from vagus_controller import config
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, nodes_of
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents import blips
+from vagus_controller.core.incidents.mutes import is_muted
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.models.records import Severity
+from vagus_protocol.messages import Mute
 
 
 class Suppression(StrEnum):
     ROUTINE_SPIKE = "routine spike"
     QUIET_HOURS = "quiet hours"
     MAINTENANCE = "maintenance"
+    MUTE = "mute"
     BLIP = "blip"
 
 
@@ -48,6 +51,8 @@ class DueNotification(Struct, frozen=True, kw_only=True):
     # True while the incident may still turn out to be a blip (see `blips.py`).
     may_be_blip: bool = False
     now: float = 0.0
+    # The mutes that apply now.
+    mutes: tuple[Mute, ...] = ()
 
 
 def _is_routine_spike(due: DueNotification) -> bool:
@@ -68,15 +73,37 @@ def _in_maintenance(due: DueNotification) -> bool:
     if incident.quorum_lost:
         # Only a fleet-wide maintenance window silences a lost quorum.
         return bool(due.maintenance.covering("", "", due.wall))
-    for fault in critical_consequences(incident):
-        # A window does not hide an outage of other nodes, such as those that the node under maintenance relayed.
-        nodes = nodes_of((fault.kind, fault.subject)) or ("",)
-        is_covered = any(due.maintenance.covering(node, due.site_of(node), due.wall) for node in nodes)
-        if not is_covered and blips.has_lasted(fault, due.channel.wait_s, due.now):
-            return False
+    if _harms_others(due, lambda node: bool(due.maintenance.covering(node, due.site_of(node), due.wall))):
+        return False
     ends = [(node, due.site_of(node)) for node in affected_nodes(incident)]
     site = incident.cause.target if incident.cause.scope == "site" else ""
     return any(due.maintenance.covering(*end, due.wall) for end in ends or [("", site)])
+
+
+def _is_muted(due: DueNotification) -> bool:
+    """Return whether the fleet is muted, or each of the incident's causes involves a muted node."""
+    incident = due.incident
+    if not due.mutes or is_muted(due.mutes) or incident.quorum_lost:
+        return is_muted(due.mutes)
+
+    def covers(node: str) -> bool:
+        return is_muted(due.mutes, node, due.site_of(node))
+
+    # A node's own failure is not excused because its links lead to a muted peer.
+    if _harms_others(due, covers) or (incident.cause.scope == "node" and not covers(incident.cause.target)):
+        return False
+    ongoing = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause]
+    causes = ongoing or [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
+    return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
+
+
+def _harms_others(due: DueNotification, covers: Callable[[str], bool]) -> bool:
+    """Return whether nodes that are not covered have a lasting outage, for example because they lost their relay."""
+    return any(
+        not any(map(covers, nodes_of((fault.kind, fault.subject)) or ("",)))
+        and blips.has_lasted(fault, due.channel.wait_s, due.now)
+        for fault in critical_consequences(due.incident)
+    )
 
 
 def _may_be_blip(due: DueNotification) -> bool:
@@ -87,6 +114,7 @@ RULES: Final[tuple[tuple[Suppression, Callable[[DueNotification], bool]], ...]] 
     (Suppression.ROUTINE_SPIKE, _is_routine_spike),
     (Suppression.QUIET_HOURS, _in_quiet_hours),
     (Suppression.MAINTENANCE, _in_maintenance),
+    (Suppression.MUTE, _is_muted),
     (Suppression.BLIP, _may_be_blip),
 )
 

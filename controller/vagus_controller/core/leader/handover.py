@@ -29,7 +29,7 @@ from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import DrillOrder, Orders, PlanOrder, WindowOrder
+from vagus_protocol.messages import DrillOrder, Mute, Orders, PlanOrder, WindowOrder
 
 
 class InheritedWork(Struct, frozen=True, kw_only=True):
@@ -80,6 +80,9 @@ class Handover:
         # `_inherited_windows` holds the previous leader's windows until `pop_windows` is called.
         self.windows: tuple[WindowOrder, ...] = ()
         self._inherited_windows: tuple[str, tuple[WindowOrder, ...]] | None = None
+        # Mutes are handed over in the same way.
+        self.mutes: tuple[Mute, ...] = ()
+        self._inherited_mutes: tuple[Mute, ...] | None = None
         # Pauses, plans and other state that another controller published while this one was leading. The state is newer
         # than ours, and is applied at the next change of leadership.
         self._newer: Orders | None = None
@@ -132,12 +135,19 @@ class Handover:
     @property
     def _content(self) -> OrdersContent:
         drill = self._drills.order or (self._inherited or _NO_WORK).drill
-        return OrdersContent(tuple(self._pauses.active), self.plan, drill, self._rosters.members, self.windows)
+        return OrdersContent(
+            tuple(self._pauses.active), self.plan, drill, self._rosters.members, self.windows, self.mutes
+        )
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
         """Return the previous leader's name and maintenance windows once. Later calls return None."""
         others, self._inherited_windows = self._inherited_windows, None
         return others
+
+    def pop_mutes(self) -> tuple[Mute, ...] | None:
+        """Return the mutes that another controller has published, once. Later calls return None."""
+        mutes, self._inherited_mutes = self._inherited_mutes, None
+        return mutes
 
     # --- receiving the state from another leader ---------------------------------------------------------------------
 
@@ -176,6 +186,7 @@ class Handover:
         self._order_log.adopt(orders)
         if orders.controller != self._order_log.controller:
             self.other_leader = orders.controller
+            self._inherited_mutes = orders.mutes
         self._newer = None
         self._pauses.restore(orders.pauses, now)
         if orders.members:  # release 0.1 does not publish the member list

@@ -1,7 +1,7 @@
 """Builds, signs and ranks the "orders": the state that a leader publishes for the next leader.
 
-The orders hold the pauses, the maintenance windows set on the web page, the running plan or drill, and the fleet's
-members.
+The orders hold the pauses, the mutes, the maintenance windows set on the web page, the running plan or drill, and the
+fleet's members.
 
 The leader publishes the orders as one retained MQTT message. The message is signed with a key that only controllers
 have, so an attacker who controls the broker cannot forge orders. The attacker can still withhold the message, or replay
@@ -31,7 +31,7 @@ from vagus_controller.core.failover.pauses import Pause, as_orders
 from vagus_controller.core.leader import text
 from vagus_controller.core.moves.assignments import Term
 from vagus_protocol.codec import MAX_ORDERS, Rejected
-from vagus_protocol.messages import DrillOrder, Member, Orders, PlanOrder, WindowOrder
+from vagus_protocol.messages import DrillOrder, Member, Mute, Orders, PlanOrder, WindowOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders
 
 REFRESH_S: Final = 30.0
@@ -46,11 +46,12 @@ class OrdersContent(NamedTuple):
     drill: DrillOrder | None = None
     members: tuple[Member, ...] = ()
     windows: tuple[WindowOrder, ...] = ()
+    mutes: tuple[Mute, ...] = ()
 
     def has_removals_since(self, previous: OrdersContent) -> bool:
-        """Return whether a plan, drill, maintenance window or pause in `previous` has ended."""
+        """Return whether a plan, drill, maintenance window, mute or pause in `previous` has ended."""
         plan, drill = previous.plan is not None and self.plan is None, previous.drill is not None and self.drill is None
-        if plan or drill or not set(previous.windows) <= set(self.windows):
+        if plan or drill or not {*previous.windows, *previous.mutes} <= {*self.windows, *self.mutes}:
             return True
         return not {pause.id for pause in previous.pauses} <= {pause.id for pause in self.pauses}
 
@@ -124,4 +125,5 @@ class OrderLog:
             drill=content.drill,
             members=content.members,
             windows=content.windows,
+            mutes=content.mutes,
         )

@@ -21,7 +21,7 @@ OPERATORS = {"operator token", "operator", "file"}
 MANAGERS = {"operator", "file"}
 EVERYBODY = {*PEOPLE, *OPERATORS, "viewer token"}
 COMMANDS = (
-    *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows"),
+    *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows", "mutes"),
     *("upgrades", "upgrades/rollout"),
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
     *("notifications/test", "heartbeat/test", "settings/restore"),
@@ -32,6 +32,7 @@ PERMISSIONS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
     **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
     "delete upgrades/rollout": (OPERATORS, None),
+    "delete mutes": (OPERATORS, None),
     "delete guide": (OPERATORS, None),
     "put thresholds": (OPERATORS, {}),
     "put health-rules": (OPERATORS, {}),

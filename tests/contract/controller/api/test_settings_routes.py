@@ -203,6 +203,24 @@ def test_health_rules_can_be_set_exported_and_removed(
     assert "in the settings file" in ctl("health", "reset", "k3s.service").stderr
 
 
+def test_mute_replaces_the_earlier_one_and_outlasts_a_restored_version(
+    api_server: ApiServer, ctl: Callable[..., subprocess.CompletedProcess[str]]
+) -> None:
+    assert "muted for 1 h" in ctl("mute", "PI-Osaka").stdout
+    for command in ("thresholds set --disk 80", "mute pi-osaka --for 3d", "settings restore 0"):
+        assert ctl(*command.split()).returncode == 0
+    assert [(mute.target, mute.until - mute.since) for mute in api_server.settings.mutes] == [("pi-osaka", 259_200)]
+    for command, error in (
+        ("mute", "specify one of"),
+        ("mute pi-osak", "did you mean pi-osaka"),
+        ("mute pi-osaka --for 31d", "30 days"),
+        ("unmute --fleet", "muted now: node pi-osaka"),
+    ):
+        assert error in ctl(*command.split()).stderr
+    assert ctl("unmute", "PI-Osaka").returncode == 0
+    assert not api_server.settings.mutes
+
+
 def test_thresholds_can_be_set_exported_and_removed(
     api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
@@ -259,7 +277,7 @@ def test_api_accepts_names_in_any_case_and_informally_written_times_and_numbers(
     )
 
 
-def test_added_windows_and_channels_survive_a_controller_restart(
+def test_added_windows_mutes_and_channels_survive_a_controller_restart(
     broker: Mosquitto, webhook: WebhookReceiver, tmp_path: Path
 ) -> None:
     controller = CtlController(broker, tmp_path)
@@ -269,9 +287,11 @@ def test_added_windows_and_channels_survive_a_controller_restart(
         controller.ctl("windows", "add", "* 00:00-24:00", "--reason", "of the page")
         controller.ctl("notify", "add", "ops", "--severity", "critical", stdin=webhook.url)
         controller.ctl("notify", "test", "ops")
+        controller.ctl("mute", "--fleet", "--for", "2h")
         controller.stop()
         controller.start()
         controller.ctl("notify", "test", "ops")
+        assert "vagusctl unmute --fleet" in controller.ctl("status")
         assert controller.windows() == [(None, "of the file"), (1, "of the page")]
         fleet = json.loads(controller.ctl("status", "--json"))
         assert [window["reason"] for window in fleet["windows"]] == ["of the page"]
@@ -281,7 +301,7 @@ def test_added_windows_and_channels_survive_a_controller_restart(
         controller.stop(crash=True)
 
 
-def test_maintenance_windows_are_replicated_between_controllers(broker: Mosquitto, tmp_path: Path) -> None:
+def test_maintenance_windows_and_mutes_are_replicated_between_controllers(broker: Mosquitto, tmp_path: Path) -> None:
     first, second = (CtlController(broker, tmp_path / name) for name in ("a", "b") if not (tmp_path / name).mkdir())
     first.write_settings("")
     second.write_settings("")
@@ -290,12 +310,16 @@ def test_maintenance_windows_are_replicated_between_controllers(broker: Mosquitt
     try:
         first.start()
         first.ctl("windows", "add", "* 00:00-24:00", "--reason", "new router")
+        first.ctl("mute", "--fleet")
         second.start()
+        until(lambda: "are muted" in second.ctl("status"), lambda: second.log, every_s=0.2)
         until(lambda: second.windows() == [(1, "new router")], lambda: second.log, every_s=0.2)
         first.stop(crash=True)
         second.ctl("windows", "remove", "1")
+        second.ctl("unmute", "--fleet")
         first.start()
         until(lambda: not first.windows(), lambda: first.log, every_s=0.2)
+        until(lambda: "are muted" not in first.ctl("status"), lambda: first.log, every_s=0.2)
         assert f"{wording.WINDOWS_OF} second" in first.ctl("settings", "versions")
         assert "Traceback" not in first.log + second.log
     finally:

@@ -13,6 +13,7 @@ from vagus_controller.core.incidents.suppression import RULES, DueNotification, 
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.incidents import IncidentHarness
 from vagus_lab.offline.notifications import FOUR_NODES, NOON, channel
+from vagus_protocol.messages import Mute
 
 AT_NOON = Windows((Window(at="sun 11:00-13:00", reason="test"),))
 
@@ -57,3 +58,10 @@ def test_first_matching_rule_is_reported_as_the_reason_for_suppression(
 
 def test_every_reason_to_suppress_a_notification_has_a_rule() -> None:
     assert [name for name, _ in RULES] == list(Suppression)
+
+
+@pytest.mark.parametrize(("scope", "target", "expected"), [("node", "austin-1", None), ("fleet", "", Suppression.MUTE)])
+def test_only_a_mute_of_the_fleet_hides_a_lost_quorum(due: DueNotification, scope, target, expected) -> None:
+    muted = replace(due, mutes=(Mute(scope=scope, target=target, who="ines", since=0, until=2**32),))
+    assert suppression_reason(muted) == Suppression.MUTE
+    assert suppression_reason(replace(muted, incident=replace(due.incident, quorum_lost=True))) == expected
