@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from litestar import delete, get, post, put
+from litestar import delete, get, patch, post, put
 from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, QueryParameter, RequestBody
@@ -20,7 +20,9 @@ from vagus_controller.models.views import Operator, WindowView
 from vagus_controller.settings.loader import canonical_window, validation_errors
 from vagus_controller.settings.store import Scope, SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
+from vagus_controller.views.limits import NodeLimitsView, node_limits
 from vagus_protocol.messages import Mute
+from vagus_protocol.metrics import LIMITS
 from vagus_runtime.config import Section
 
 Target = Annotated[str, Meta(max_length=200)]
@@ -54,6 +56,12 @@ class ThresholdAsk(with_limits(_ScopeAsk), frozen=True, kw_only=True):  # type: 
 
     If a value is omitted or null, a node inherits it from its site, and a site inherits it from the fleet.
     """
+
+
+class LimitsAsk(_ScopeAsk, frozen=True, kw_only=True):
+    """A request to change some thresholds. `limits` maps keys of `[[thresholds]]` to values, and null removes one."""
+
+    limits: Annotated[dict[str, float | None], Meta(min_length=1)]
 
 
 class _ScopeView(View, frozen=True, kw_only=True):
@@ -176,10 +184,35 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
 
     return (
         *(thresholds, set_threshold),
+        *_limit_routes(operator, settings),
         *_health_routes(operator, settings),
         *_mute_routes(operator, settings),
         *(windows, time_zones, add_window, remove_window, versions, warnings, toml, restore),
     )
+
+
+def _limit_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
+    @get("/nodes/{name:str}/thresholds", sync_to_thread=False, summary="A node's thresholds, with their defaults")
+    def node_thresholds(name: FromPath[str]) -> NodeLimitsView:
+        snapshot = operator.snapshot()
+        node = snapshot.node(find_target(snapshot, "node", name))
+        in_file = settings.has_file_threshold("node", node.name)
+        return NodeLimitsView(limits=node_limits(settings.config, node), in_file=in_file)
+
+    @patch("/thresholds", status_code=204, summary="Change some thresholds of a target, and keep its others")
+    async def change_thresholds(request: ApiRequest, data: RequestBody[LimitsAsk]) -> None:
+        keys = [limit.key for limit in LIMITS]
+        if unknown := data.limits.keys() - keys:
+            raise Refused(f"limits: unknown key {min(unknown)[:60]!r}; the keys are {', '.join(keys)}")
+        if data.scope == "fleet" and data.target:
+            raise Refused("target: must be empty when the scope is the fleet")
+        target = find_target(operator.snapshot(), data.scope, data.target)
+        threshold = Threshold(scope=data.scope, target=target, **data.limits)
+        if threshold.limits:
+            validate_section(threshold)
+        await settings.change_limits(data.scope, target, data.limits, who=get_actor(request))
+
+    return node_thresholds, change_thresholds
 
 
 def _mute_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:

@@ -57,7 +57,11 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     ),
     "health ignore": (("Ignore a disk that is often unplugged", "health ignore /mnt/usb --node tokyo"),),
     "health require": (("Report k3s even if it was stopped on purpose", "health require k3s.service"),),
-    "thresholds set": (("Let one node run hotter", "thresholds set --node tokyo --temperature 85"),),
+    "thresholds change": (
+        ("Let one node run hotter", "thresholds change --node tokyo --temperature 85"),
+        ("Undo that", "thresholds change --node tokyo --temperature default"),
+    ),
+    "thresholds set": (("Remove all thresholds of one node", "thresholds set --node tokyo"),),
     "users add": (("Add a user who can give commands", "users add ines --role operator"),),
     "tokens create": (("Create a read-only token for Prometheus", "tokens create prometheus --expires 90d"),),
     "upgrade": (("See which nodes would be upgraded", "upgrade --dry-run"), ("Upgrade one node", "upgrade tokyo")),

@@ -17,6 +17,7 @@ from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, new_console, parse_duration, parse_number, show
 from vagus_controller.ctl.prose import print_wrapped
+from vagus_controller.models.names import same_name
 from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
 
@@ -201,20 +202,55 @@ def _flag(limit: Limit) -> str:
 def thresholds_set(
     context: typer.Context, site: SiteOption = None, node: NodeOption = None, **typed: str | None
 ) -> None:
-    """Set thresholds for the fleet, a site or a node.
+    """Replace all thresholds of the fleet, a site or a node.
 
-    This replaces all thresholds of that fleet, site or node. Give no values to remove them. A node's thresholds
-    override its site's, which override the fleet's.
+    The thresholds that you omit are removed. To keep them, use `vagusctl thresholds change`.
     """
-    body: dict[str, Any] = scope_body(site, node)
-    for limit in LIMITS:
-        units = {"": 1, limit.symbol.lower(): 1, **limit.units}
-        body[limit.key] = parse_number(
-            typed[limit.key], _flag(limit), {unit: limit.factor / divisor for unit, divisor in units.items()}
-        )
-    client = _client(context)
-    client.request("PUT", "/thresholds", body)
+    scope, client = scope_body(site, node), _client(context)
+    values = {limit.key: _parse_limit(limit, typed[limit.key]) for limit in LIMITS}
+    before = decode(client.request("GET", "/thresholds"), list[ThresholdRow])
+    client.request("PUT", "/thresholds", {**scope, **values})
     show(False, client.request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
+    removed = [
+        f"{limit.name} {_format_limit(limit, getattr(row, limit.key))}"
+        for row in before
+        if row.scope == scope["scope"] and same_name(row.target, scope["target"])
+        for limit in LIMITS
+        if values[limit.key] is None and getattr(row, limit.key) is not None
+    ]
+    if removed:
+        advice = "To change one value and keep the others, use `vagusctl thresholds change`."
+        print_wrapped(new_console(stderr=True), f"Removed: {', '.join(removed)}. {advice}")
+
+
+@thresholds.command("change")
+@_option_per_limit
+def thresholds_change(
+    context: typer.Context, site: SiteOption = None, node: NodeOption = None, **typed: str | None
+) -> None:
+    """Change some thresholds, and keep the others.
+
+    The value `default` removes a threshold. A node's thresholds override its site's, which override the fleet's.
+    """
+    limits = {
+        limit.key: None if text.strip().lower() == "default" else _parse_limit(limit, text)
+        for limit in LIMITS
+        if (text := typed[limit.key]) is not None
+    }
+    if not limits:
+        raise CtlError("specify a threshold to change, such as --disk 90 or --disk default", 2)
+    client = _client(context)
+    client.request("PATCH", "/thresholds", {**scope_body(site, node), "limits": limits})
+    show(False, client.request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
+
+
+def _parse_limit(limit: Limit, text: str | None) -> float | None:
+    units = {"": 1, limit.symbol.lower(): 1, **limit.units}
+    return parse_number(text, _flag(limit), {unit: limit.factor / divisor for unit, divisor in units.items()})
+
+
+def _format_limit(limit: Limit, value: float | None) -> str:
+    return "" if value is None else f"{value * limit.factor:g} {limit.symbol}".strip()
 
 
 @settings.command("versions")
@@ -256,14 +292,10 @@ def scope_body(site: str | None, node: str | None) -> dict[str, str]:
 def _print_thresholds(console: Console, entries: list[ThresholdRow]) -> None:
     used = [limit for limit in LIMITS if any(getattr(threshold, limit.key) is not None for threshold in entries)]
     columns = (TableColumn("scope"), *(TableColumn(limit.name) for limit in used), TableColumn("set in", 1))
-
-    def cell(limit: Limit, value: float | None) -> str:
-        return "" if value is None else f"{value * limit.factor:g} {limit.symbol}".strip()
-
     rows = [
         (
             f"{threshold.scope} {threshold.target}".strip(),
-            *(cell(limit, getattr(threshold, limit.key)) for limit in used),
+            *(_format_limit(limit, getattr(threshold, limit.key)) for limit in used),
             "settings file" if threshold.in_file else "page or vagusctl",
         )
         for threshold in entries
@@ -272,7 +304,7 @@ def _print_thresholds(console: Console, entries: list[ThresholdRow]) -> None:
         console,
         columns,
         rows,
-        "There are no thresholds besides the defaults. To set one, run `vagusctl thresholds set`.",
+        "There are no thresholds besides the defaults. To set one, see `vagusctl thresholds change --help`.",
     )
 
 

@@ -203,6 +203,17 @@ def set_threshold(threshold: Threshold) -> SettingsChange:
     return change
 
 
+def change_limits(target: Threshold, values: dict[str, float | None]) -> SettingsChange:
+    """Return a change that sets `values` for the scope of `target`, and keeps its other limits. None removes one."""
+
+    def change(current: Additions, _number: int) -> Additions:
+        entries = {scope_key(entry): entry for entry in current.thresholds}
+        entries[scope_key(target)] = replace(entries.get(scope_key(target), target), **values)
+        return replace(current, thresholds=tuple(entry for entry in entries.values() if entry.limits))
+
+    return change
+
+
 def remove_threshold(scope: str, target: str) -> SettingsChange:
     def change(current: Additions, _number: int) -> Additions:
         others = tuple(

@@ -39,6 +39,7 @@ from vagus_controller.settings.additions import (
     adopt_windows,
     as_orders,
     change_channel,
+    change_limits,
     merge,
     remove_channel,
     remove_health_rule,
@@ -291,6 +292,14 @@ class SettingsStore:
         values = ", ".join(f"{key} {value:g}" for key, value in limits.items())
         description = f"thresholds for {covered(threshold)} set: {values}"
         await self._commit(set_threshold(threshold), description, threshold.target or "fleet", who)
+
+    async def change_limits(self, scope: Scope, target: str, values: dict[str, float | None], *, who: str) -> None:
+        """Set some thresholds of a target and keep its others. A value of None removes that threshold."""
+        self._require_editable(scope, target)
+        entry = Threshold(scope=scope, target=target)
+        changes = ", ".join(f"{key} removed" if value is None else f"{key} {value:g}" for key, value in values.items())
+        description = f"thresholds for {covered(entry)} changed: {changes}"
+        await self._commit(change_limits(entry, values), description, target or "fleet", who)
 
     async def remove_threshold(self, scope: str, target: str, *, who: str) -> None:
         self._require_editable(scope, target)

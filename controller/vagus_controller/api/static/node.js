@@ -12,6 +12,7 @@ import { incidentList } from './incidentlines.js';
 import { muteButtons, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
+import { NodeLimits } from './nodelimits.js';
 import { linksBody } from './nodelinks.js';
 import { OverTime, beside, ofNode } from './overtime.js';
 import { moved, needsAttention, sitesOf } from './pairs.js';
@@ -37,6 +38,7 @@ let watching = false;
 
 const time = new OverTime(place('range'), { load, subject: () => name, file: api.nodeFile(name) });
 const charts = new NodeCharts({ main: place('main-charts'), more: place('more-charts'), compared: place('compared') }, time);
+const limits = new NodeLimits(place('limits'), name);
 const timeline = new Timeline(place('past'), () => ({ subject: name, limit: TIMELINE_ENTRIES, since: time.shown[0], until: time.zoomed ? time.shown[1] : undefined }));
 // The charts' history when the timeline was last loaded. Both cover the same period, and change together.
 let timelineFor = time.past;
@@ -62,6 +64,7 @@ async function ask() {
 
 const concerns = (entry) => entry.subject.split('/')[0].split('--').includes(name);
 for (const topic of ['event', 'ledger']) listen(topic, (entry) => concerns(entry) && time.again());
+listen('ledger', ({ action }) => watching && action === 'settings' && limits.load());
 listen('incident', (incident) => (!incident.subject || [incident, ...incident.troubles].some(concerns)) && time.again());
 
 function draw(fleet) {
@@ -85,6 +88,7 @@ function draw(fleet) {
   if (!watching) {
     watching = true;
     time.refresh();
+    limits.load();
   }
   place('site').textContent = node.site || 'Node';
   const targets = [{ scope: 'node', target: name }];

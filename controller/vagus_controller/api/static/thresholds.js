@@ -4,6 +4,7 @@ import * as api from './api.js';
 import { h } from './dom.js';
 import { sentence } from './format.js';
 import { asked, complain, drawTargets, sameName, saved, where } from './forms.js';
+import { fieldText, valueOf } from './limitfields.js';
 import { LIMITS, withUnit } from './metrics.js';
 import { store } from './store.js';
 import { Table } from './table.js';
@@ -15,7 +16,6 @@ const inputs = LIMITS.map(({ key, title, symbol, factor, default: usual }) =>
 );
 form.querySelector('.trouble').before(...inputs);
 const fields = [...form.querySelectorAll('input')];
-const limitOf = (field) => LIMITS.find((limit) => limit.key === field.name);
 
 let thresholds = [];
 // Whether somebody has typed what is not saved yet.
@@ -54,10 +54,7 @@ function fill() {
   typed = false;
   const { scope, target } = asked(form);
   const found = thresholds.find((one) => one.scope === scope && sameName(one.target, target));
-  for (const field of fields) {
-    const value = found?.[field.name] ?? null;
-    field.value = value === null ? '' : Number((value * limitOf(field).factor).toPrecision(6));
-  }
+  for (const field of fields) field.value = fieldText(field.name, found?.[field.name] ?? null);
 }
 
 for (const name of ['scope', 'target']) form.elements[name].addEventListener('change', fill);
@@ -77,24 +74,6 @@ async function save(values, done) {
   } catch (error) {
     complain(form, sentence(error.message));
   }
-}
-
-// The API's value; throws what to correct. The fields are text, since a number field drops the comma of "1,5" unseen.
-function valueOf(field) {
-  const { lowest, highest, factor, symbol, units } = limitOf(field);
-  const [min, max] = [lowest * factor, highest * factor];
-  const refuse = (why) => {
-    field.focus();
-    throw new Error(`${field.labels[0].textContent.trim()}: ${why}.`);
-  };
-  const [, digits, unit] = /^(\d+[.,]?\d*|[.,]\d+)\s*(\D*)$/.exec(field.value.normalize('NFKC').trim().toLowerCase()) ?? [];
-  const scale = unit === '' || unit === symbol.toLowerCase() ? 1 : units[unit];
-  if (typeof scale !== 'number') refuse(`expected a number such as 90 or 1.5, not “${field.value}”`);
-  const decimal = Number(digits.replace(',', '.'));
-  const grouped = Number(digits.replace(/[.,]/, ''));
-  if (/^[1-9]\d{0,2}[.,]\d{3}$/.test(digits) && (digits.includes(',') || grouped * scale <= max)) refuse(`${digits} is ambiguous; write ${grouped} or ${Number(decimal.toFixed(2))}`);
-  if (decimal * scale < min || decimal * scale > max) refuse(`must be between ${min} and ${max}`);
-  return (decimal * scale) / factor;
 }
 
 form.addEventListener('submit', (event) => {

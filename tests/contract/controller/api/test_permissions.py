@@ -35,6 +35,7 @@ PERMISSIONS = {
     "delete mutes": (OPERATORS, None),
     "delete guide": (OPERATORS, None),
     "put thresholds": (OPERATORS, {}),
+    "patch thresholds": (OPERATORS, {}),
     "put health-rules": (OPERATORS, {}),
     "get users": (OPERATORS, None),
     "post users": (MANAGERS, {"name": "ines", "role": "viewer", "password": PASSWORD}),

@@ -249,6 +249,21 @@ def test_thresholds_can_be_set_exported_and_removed(
     assert "the thresholds for the fleet" in api.put("/thresholds", json={"disk_used": 0.8}).text
 
 
+def test_change_keeps_the_other_thresholds_and_set_names_those_it_removes(
+    api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+) -> None:
+    for options in ("--disk 80 --memory 70", "--load 14", "--memory default"):
+        assert ctl("thresholds", "change", "--node", "PI-Osaka", *options.split()).returncode == 0
+    assert [entry.limits for entry in api_server.settings.config.thresholds] == [
+        {"load_per_core": 14, "disk_used": 0.8}
+    ]
+    assert "Removed: disk 80 %." in ctl("thresholds", "set", "--node", "PI-Osaka", "--load", "12").stderr
+    for limits, status in (({}, 400), ({"scope": 1}, 409), ({"disk_used": 90}, 409)):
+        assert api.patch("/thresholds", json={"limits": limits}).status_code == status
+    assert ctl("thresholds", "change", "--node", "pi-osaka", "--load", "default").returncode == 0
+    assert not api_server.settings.config.thresholds
+
+
 def test_api_accepts_names_in_any_case_and_informally_written_times_and_numbers(
     api_server: ApiServer,
     api: httpx.Client,

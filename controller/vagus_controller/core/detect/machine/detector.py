@@ -65,7 +65,7 @@ _WARM_S: Final = 60.0
 _LOW_MEMORY_S: Final = 30.0
 # Temperature limit in °C if none is configured. A Raspberry Pi's firmware starts to throttle the CPU at this
 # temperature. The temperature itself must be checked, because a Pi 5 does not report throttling.
-_DEFAULT_LIMIT_C: Final = 80.0
+DEFAULT_LIMIT_C: Final = 80.0
 
 _UNWRITABLE: Final = (HealthCode.FULL_DISK, HealthCode.READ_ONLY)
 _NOTHING_KNOWN: Final = Surroundings()
@@ -106,7 +106,7 @@ class MachineDetector:
 
         A configured threshold takes precedence over the hardware's own limit.
         """
-        return self._thresholds.for_node(node).get("temperature_c", system.temperature_limit_c or _DEFAULT_LIMIT_C)
+        return self._thresholds.for_node(node).get("temperature_c", system.temperature_limit_c or DEFAULT_LIMIT_C)
 
     def on_report(self, node: str, report: Report, now: float, around: Surroundings = _NOTHING_KNOWN) -> None:
         self._stopped.discard(node)

@@ -19,8 +19,9 @@ from vagus_controller.core.detect.machine.symptoms import HOLD_S, Symptom, Sympt
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Disk, System
 
+DEFAULT_DISK_USED: Final = 0.9
 # A disk is nearly full, or full, from this used share, unless it still has this many bytes free.
-_LOW: Final = 0.9, 20 << 30
+_LOW: Final = DEFAULT_DISK_USED, 20 << 30
 _FULL: Final = 0.99, 256 << 20
 _NO_INODES: Final = 0.999
 # To end a fault, the used share must fall this far below its limit, or the free space must rise by this factor.
