@@ -19,7 +19,8 @@ def make_settings_store(
     file_config: Config = FILE_CONFIG,
     apply: Callable[[Config], None] = no_audit,
     standby_reason: Callable[[], str] = str,
+    clock: Callable[[], float] = time.time,
 ) -> SettingsStore:
-    store = SettingsStore(directory, file_config, apply, audit, time.time, standby_reason)
+    store = SettingsStore(directory, file_config, apply, audit, clock, standby_reason)
     store.read()
     return store

@@ -449,19 +449,20 @@ class SystemProbe:
         """Discover physical disks, physical interfaces and sensors.
 
         Virtual devices (loop, zram, dm, md, veth, bridges) are recognized by their lack of a `device` link in sysfs.
+        The interface of a default route always counts, because the LAN of a container is a virtual device.
         """
         self._disks = self._with_device("block")
-        self._interfaces = self._paths | self._with_device("class/net")
+        uplinks = self._find_uplinks()
+        self._interfaces = self._paths | self._with_device("class/net") | frozenset(uplinks)
         self._sensors.discover()
         self._file_systems.rescan()
         stat = f"{self._proc}/stat"
         self._has_own_task_counts = self._hang_guard.call(stat, partial(_same_device, stat, self._proc)) is not False
-        self._wifi = self._find_wifi()
+        self._wifi = next((name for name in uplinks if glob.glob(f"{self._sys}/class/net/{name}/phy80211")), "")
 
-    def _find_wifi(self) -> str:
+    def _find_uplinks(self) -> list[str]:
         routes = [line.split() for line in (self._read_text(f"{self._proc}/net/route") or "").splitlines()]
-        devices = [fields[0] for fields in routes if fields[1:2] == ["00000000"]]
-        return next((name for name in devices if glob.glob(f"{self._sys}/class/net/{name}/phy80211")), "")
+        return [fields[0] for fields in routes if fields[1:2] == ["00000000"]]
 
     def _with_device(self, kind: str) -> frozenset[str]:
         return frozenset(path.split("/")[-2] for path in glob.glob(f"{self._sys}/{kind}/*/device"))

@@ -93,6 +93,7 @@ _MAX_PLAN_BYTES: Final = 2 * _MAX_PAIRS * 140
 Reason = Annotated[str, Meta(max_length=MAX_REASON_LENGTH)]
 PairName = Annotated[str, Meta(min_length=1, max_length=130)]
 IncidentId = Annotated[int, PathParameter(ge=0, le=2**53)]
+Overlapping = Annotated[bool, QueryParameter(description="Also list earlier incidents that lasted until `since`.")]
 IncidentSelection = Annotated[
     Literal["open", "all"], QueryParameter(description="Open incidents only, or closed ones too.")
 ]
@@ -326,8 +327,12 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         summary="Incidents, newest first; open ones with their current state",
     )
     async def incidents(
-        request: ApiRequest, wanted: HistoryFilterParam, show: IncidentSelection = "open"
+        request: ApiRequest,
+        wanted: HistoryFilterParam,
+        show: IncidentSelection = "open",
+        overlapping: Overlapping = False,
     ) -> Response[list[IncidentView]]:
+        wanted = wanted._replace(overlapping=overlapping)
         live = {item.id: item for item in operator.incidents()}
         by_id = dict(live)
         if show == "all":

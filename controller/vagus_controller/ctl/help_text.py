@@ -25,8 +25,14 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
         ("Why is this pair on the backup, and when does it move back?", "why berlin--tokyo"),
         ("What is wrong with this node?", "why tokyo"),
     ),
-    "events": (("What happened to this node lately?", "events tokyo -n 10"),),
-    "incidents": (("Which incidents has this node had?", "incidents tokyo --all"),),
+    "events": (
+        ("What happened to this node lately?", "events tokyo -n 10"),
+        ("What happened last night?", "events --since 12h"),
+    ),
+    "incidents": (
+        ("Which incidents has this node had?", "incidents tokyo --all"),
+        ("What went wrong last night?", "incidents --since 22:00 --until 07:00"),
+    ),
     "mute": (("Unplug a node", "mute tokyo --for 1h"), ("Replace a router", "mute --site tokyo --for 4h")),
     "note": (("Tell the others what you know", "note 12 'The provider is repairing the line'"),),
     "resolve": (("Close an incident that needs no more work", "resolve 12 --note 'The node is retired'"),),

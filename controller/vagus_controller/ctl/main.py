@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, NoReturn, TypeVar
@@ -30,7 +31,8 @@ from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.nodes import nodes
 from vagus_controller.ctl.output import Json, Verbose, new_console, parse_duration, show
 from vagus_controller.ctl.pairs import print_pairs
-from vagus_controller.ctl.prose import print_wrapped
+from vagus_controller.ctl.period import Since, Until, parse_period
+from vagus_controller.ctl.prose import hint, print_wrapped
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.settings import (
     Kinds,
@@ -336,6 +338,8 @@ def events(
             help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
         ),
     ] = None,
+    since: Since = None,
+    until: Until = None,
     limit: Limit = 30,
     verbose: Verbose = False,
     json: Json = False,
@@ -345,16 +349,22 @@ def events(
     A failover is one entry, however many pairs it moved. --verbose expands each entry into its events and decisions.
     --json prints the individual events.
     """
+    period = parse_period(since, until, datetime.now(UTC))
     client = _client(context)
     if json:
-        typer.echo(client.request("GET", "/events", limit=limit, subject=subject).decode())
+        typer.echo(client.request("GET", "/events", None, limit=limit, subject=subject, **period).decode())
         return
     try:
-        entries = decode(client.request("GET", "/timeline", limit=limit, subject=subject), list[TimelineEntry])
+        entries = decode(
+            client.request("GET", "/timeline", None, limit=limit, subject=subject, **period), list[TimelineEntry]
+        )
     except UnknownRoute:
-        data = client.request("GET", "/events", limit=limit, subject=subject)
+        data = client.request("GET", "/events", None, limit=limit, subject=subject, **period)
         entries = [as_entry(event) for event in decode(data, list[EventEntry])]
-    print_timeline(new_console(), entries, subject, verbose=verbose)
+    if entries or not period:
+        print_timeline(new_console(), entries, subject, verbose=verbose)
+    if period:
+        _describe_period(new_console(), "events", len(entries), limit, subject)
 
 
 @app.command()
@@ -600,12 +610,34 @@ def incidents(
             help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
         ),
     ] = None,
+    since: Since = None,
+    until: Until = None,
     limit: Limit = 30,
     json: Json = False,
 ) -> None:
-    """List open incidents, one line per cause."""
-    data = _client(context).request("GET", "/incidents", show="all" if every else "open", limit=limit, subject=subject)
-    show(json, data, list[IncidentView], partial(incident_tables.print_incidents, about=subject, every=every))
+    """List open incidents, one line per cause.
+
+    With --since or --until, this lists every incident that was open at some time in that period.
+    """
+    period = parse_period(since, until, datetime.now(UTC))
+    query = {"show": "all" if every or period else "open", "overlapping": bool(period) or None, **period}
+
+    def render(console: Console, views: list[IncidentView]) -> None:
+        if views or not period:
+            incident_tables.print_incidents(console, views, subject, every=every)
+        if period:
+            _describe_period(console, "incidents", len(views), limit, subject)
+
+    data = _client(context).request("GET", "/incidents", None, limit=limit, subject=subject, **query)
+    show(json, data, list[IncidentView], render)
+
+
+def _describe_period(console: Console, kind: str, found: int, limit: int, subject: str | None) -> None:
+    """Say if the period is empty, or may hold more than the list shows."""
+    if not found:
+        print_wrapped(console, tables.empty_message(f"This period has no {kind}", subject))
+    elif found >= limit:
+        hint(console, f"This period may have older {kind}. To see them, use --limit or --until.")
 
 
 IncidentArgument = Annotated[

@@ -93,6 +93,14 @@ def _is_about(table: sa.Table, name: str) -> sa.ColumnElement[bool]:
     return sa.or_(condition, table.c.subject == "", *(body.contains(part, autoescape=True) for part in parts))
 
 
+def _lasted_until(moment: float) -> sa.ColumnElement[bool]:
+    """Return an SQL condition that matches the incidents that had not ended before the Unix time `moment`."""
+    # PostgreSQL refuses to look into JSON that contains a NUL character, as a note may. SQLite reads JSON from text.
+    text = sa.func.replace(sa.cast(incidents.c.body, sa.Text), r"\u0000", r"\ufffd")
+    body = sa.type_coerce(sa.cast(text, sa.Text().with_variant(sa.JSON(), "postgresql")), sa.JSON)
+    return sa.or_(incidents.c.at >= moment, incidents.c.state == "open", body["ended_at"].as_float() >= moment)
+
+
 def to_row(entry: EventEntry | LedgerEntry | IncidentView) -> dict[str, Any]:
     row: dict[str, Any] = msgspec.to_builtins(entry)
     # PostgreSQL cannot store NUL characters in text.
@@ -159,7 +167,9 @@ class Journal(Generic[E]):
             query = query.where(_is_about(self.table, wanted.subject))
         if not wanted.accounts and "action" in columns:
             query = query.where(columns.action.not_in(ACCOUNT_ACTIONS))
-        if wanted.since is not None:
+        if wanted.since is not None and wanted.overlapping and self.table is incidents:
+            query = query.where(_lasted_until(wanted.since))
+        elif wanted.since is not None:
             query = query.where(columns.at >= wanted.since)
         if wanted.until is not None:
             query = query.where(columns.at < wanted.until)

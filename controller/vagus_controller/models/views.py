@@ -6,6 +6,7 @@ the moment when the view was built. Fields named `at` are Unix timestamps, used 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
@@ -755,7 +756,8 @@ class HistoryQuery(NamedTuple):
 
     The query selects at most `limit` entries. Each entry must have an ID below `before`, and must be relevant to
     `subject` (see `is_about`). `since` (inclusive) and `until` (exclusive) are Unix timestamps. If `accounts` is false,
-    entries with an action in `ACCOUNT_ACTIONS` are left out.
+    entries with an action in `ACCOUNT_ACTIONS` are left out. With `overlapping`, an incident that began before `since`
+    also matches if it had not ended by then.
     """
 
     limit: int
@@ -764,13 +766,17 @@ class HistoryQuery(NamedTuple):
     since: float | None = None
     until: float | None = None
     accounts: bool = True
+    overlapping: bool = False
 
     def matches(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
         """Return whether `entry` matches this query, ignoring `limit`."""
+        last_at = entry.at
+        if self.overlapping and isinstance(entry, IncidentView):
+            last_at = math.inf if entry.state == "open" else max(entry.at, entry.ended_at or 0.0)
         return (
             (self.before is None or entry.id < self.before)
             and (self.subject is None or is_about(entry, self.subject))
-            and (self.since is None or entry.at >= self.since)
+            and (self.since is None or last_at >= self.since)
             and (self.until is None or entry.at < self.until)
             and (self.accounts or not is_about_accounts(entry))
         )

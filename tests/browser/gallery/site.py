@@ -25,6 +25,7 @@ from settings_under_test import make_settings_store
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.operator import LiveOperator
 from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.config import Config
 from vagus_controller.ctl import main as vagusctl
 from vagus_controller.notify.service import NotificationService
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
@@ -74,13 +75,28 @@ class GallerySite:
         )
         self.session = SimpleNamespace(broker="127.0.0.1:8883")
         self.operator = LiveOperator(controller.engine, notifications, self.session, lambda: fleet.at)
+        self.settings = make_settings_store(
+            directory, controller.event_log.decision, fleet.config, self._apply_config, clock=lambda: fleet.at
+        )
+
+    def _apply_config(self, config: Config) -> None:
+        self.fleet.controller.engine.reconfigure(config)
+        self.fleet.controller.engine.set_mutes(self.settings.mutes)
+
+    def advance(self, seconds: float) -> None:
+        """Run the simulation in the server's thread, which is safe while web pages are open."""
+
+        async def run() -> None:
+            self.fleet.run(seconds)
+
+        asyncio.run_coroutine_threadsafe(run(), self._loop).result()
 
     def type(self, command: str) -> None:
         """Run `vagusctl COMMAND`."""
         self.transcript.append((command, run_vagusctl(command, self.url)))
 
     def stream(self) -> None:
-        """Start sending the fleet's state to web pages. The simulation must not run afterwards."""
+        """Start sending the fleet's state to web pages. Afterwards, only `advance` may run the simulation."""
         self._streaming = True
 
     @contextmanager
@@ -97,6 +113,7 @@ class GallerySite:
                 thread.join(DEFAULT_TIMEOUT_S)
 
     async def _serve(self) -> None:
+        self._loop = asyncio.get_running_loop()
         fleet, feed = self.fleet, ChangeFeed()
         access, http = make_access(self._directory, TOKEN, host="127.0.0.1", port=self._port)
         app = create_app(
@@ -108,7 +125,7 @@ class GallerySite:
             FakeCharts(cache(self.operator.fleet)),
             http,
             clock=lambda: fleet.at,
-            settings=make_settings_store(self._directory, file_config=fleet.config),
+            settings=self.settings,
             availability=fleet.availability,
         )
         server = asyncio.create_task(serve(app, http))

@@ -2,8 +2,8 @@
 
 import * as api from './api.js';
 import { replaceChildren } from './dom.js';
-import { subjectWords } from './format.js';
-import { eventsList, ledgerList, merged } from './history.js';
+import { emptyText, eventsList, ledgerList, merged } from './history.js';
+import { Period } from './period.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen } from './store.js';
 import { Timeline } from './timeline.js';
@@ -14,6 +14,7 @@ const MAX_ENTRIES = 1000;
 
 const place = (id) => document.getElementById(id);
 const subject = place('subject');
+const period = new Period(place('subjects'), search);
 
 class Column {
   entries = [];
@@ -35,7 +36,7 @@ class Column {
     this.#asked += 1;
     const asked = this.#asked;
     try {
-      const found = await this.read({ limit: PAGE, before, subject: subject.value.trim() });
+      const found = await this.read({ limit: PAGE, before, subject: subject.value.trim(), ...period.query });
       if (asked !== this.#asked) return;
       this.entries = merged(this.entries, found);
       if (before !== undefined || this.entries.length <= PAGE) this.more = found.length === PAGE;
@@ -50,7 +51,7 @@ class Column {
     const trouble = place(`${this.id}-trouble`);
     trouble.textContent = this.trouble;
     trouble.hidden = this.trouble === '';
-    replaceChildren(place(this.id), this.list(this.entries, subject.value.trim()));
+    replaceChildren(place(this.id), this.list(this.entries, subject.value.trim(), period.suffix));
     place(`${this.id}-older`).hidden = !this.more;
   }
 }
@@ -58,7 +59,7 @@ class Column {
 const columns = [new Column('events', api.events, eventsList), new Column('ledger', api.ledger, ledgerList)];
 
 let limit = PAGE;
-const timeline = new Timeline(place('timeline'), () => ({ subject: subject.value.trim(), limit }));
+const timeline = new Timeline(place('timeline'), () => ({ subject: subject.value.trim(), limit, ...period.query }));
 place('timeline-older').addEventListener('click', () => {
   limit = Math.min(limit + PAGE, MAX_ENTRIES);
   timeline.load();
@@ -73,15 +74,14 @@ function concerns(entry) {
 
 ['event', 'ledger'].forEach((topic, index) =>
   listen(topic, (entry) => {
-    if (!concerns(entry)) return;
+    if (!concerns(entry) || !period.contains(entry.at)) return;
     columns[index].entries = merged(columns[index].entries, [entry]);
     timeline.loadSoon();
   }),
 );
 
 function search() {
-  const wanted = subject.value.trim();
-  history.replaceState(null, '', wanted ? `?${new URLSearchParams({ subject: wanted })}` : location.pathname);
+  period.remember(subject.value.trim());
   limit = PAGE;
   timeline.load();
   for (const column of columns) {
@@ -102,7 +102,7 @@ function draw(fleet) {
   const options = place('subjects');
   if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(name)));
   const wanted = subject.value.trim();
-  timeline.draw(wanted ? `No events about ${subjectWords(wanted)}.` : 'No events yet.');
+  timeline.draw(emptyText('events', wanted, period.suffix));
   place('timeline-older').hidden = timeline.length < limit || limit === MAX_ENTRIES;
   for (const column of columns) column.draw();
 }

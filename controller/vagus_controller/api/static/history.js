@@ -12,9 +12,11 @@ export function merged(entries, more, most = Infinity) {
 // A decision about the fleet; the ledger also says who came and went, and what became of users and tokens.
 export const aboutFleet = (entry) => !['sign-in', 'sign-out', 'accounts'].includes(entry.action);
 
+export const emptyText = (kind, about, period) => `No ${kind}${about ? ` about ${subjectWords(about)}${period}` : period || ' yet'}.`;
+
 // `about`: whom the list was filtered for, "" for all. An empty list of one name says nothing of the others.
-export function eventsList(entries, about = '') {
-  if (!entries.length) return h('p.empty', {}, about ? `No events about ${subjectWords(about)}.` : 'No events yet.');
+export function eventsList(entries, about = '', period = '') {
+  if (!entries.length) return h('p.empty', {}, emptyText('events', about, period));
   return h('ol.history', { 'data-key': 'list' }, entries.map(eventLine));
 }
 
@@ -35,8 +37,8 @@ function eventLine(entry) {
   );
 }
 
-export function ledgerList(entries, about = '') {
-  if (!entries.length) return h('p.empty', {}, about ? `No decisions about ${subjectWords(about)}.` : 'No decisions yet.');
+export function ledgerList(entries, about = '', period = '') {
+  if (!entries.length) return h('p.empty', {}, emptyText('decisions', about, period));
   return h('ol.history.decisions', { 'data-key': 'list' }, entries.map((entry) => ledgerLine(entry)));
 }
 

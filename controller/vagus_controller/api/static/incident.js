@@ -1,9 +1,10 @@
 // One incident: its cause with what comes of it, its timeline, and what people write about it.
 
 import * as api from './api.js';
+import { CauseChart } from './causechart.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
-import { atMost, closed, duration, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, closed, known, plural, sentence, subjectWords } from './format.js';
 import { entryBody, when } from './history.js';
 import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { incidentTargets, muteButtons, muteList, mutesOf, onMuteClick } from './mutes.js';
@@ -15,9 +16,11 @@ import { toast } from './toast.js';
 // Steps about pairs that follow each other within this many seconds belong to one failover.
 const SAME_MOVE_S = 20;
 const CAUSES_SHOWN = 3;
+const DAY_S = 86400;
 
 const place = (id) => document.getElementById(id);
 const id = Number(location.pathname.split('/')[2]);
+const chart = new CauseChart(place('cause-chart'));
 
 let incident = null;
 let heard = 0;
@@ -57,6 +60,7 @@ function draw(fleet) {
   replaceChildren(place('actions'), ...actions(fleet));
   replaceChildren(place('standing'), ...standingBody(fleet));
   drawCause(fleet);
+  chart.draw(incident, fleet);
   const groups = groupSteps(incident.timeline).reverse();
   replaceChildren(place('timeline'), groups.length ? h('ol.history', {}, groups.map((steps, index) => groupLine(steps, groups.length - index, fleet))) : h('p.empty', {}, 'Nothing was recorded.'));
   replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No notes yet.'));
@@ -73,7 +77,7 @@ function standingBody(fleet) {
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
-    incident.why && h('p', {}, withCode(closed(sentence(incident.why, incident.subject)))),
+    incident.why && h('p', {}, withCode(closed(sentence(inLocalTime(incident), incident.subject)))),
     h('p', { 'data-key': 'did' }, !incident.why?.includes(did) && did, incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
     whatToDo(open ? advice(faults) : ''),
     open && whatIsNext(pairs, faults),
@@ -82,7 +86,7 @@ function standingBody(fleet) {
     ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, reason)),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
-    h('p.muted', { 'data-key': 'times' }, 'The incident was opened at ', when(incident.at), incident.ended_at ? [', and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`, incident.why && ownClock(incident.at)),
+    h('p.muted', { 'data-key': 'times' }, 'The incident was opened at ', when(incident.at), incident.ended_at ? [', and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`),
   ].filter(Boolean);
 }
 
@@ -216,8 +220,11 @@ place('note-form').addEventListener('submit', async (event) => {
 
 page({ draw, opened: load, title: () => (incident ? `#${id} ${incident.title}` : `#${id}`) });
 
-// The controller writes times of day in UTC, and the page shows all others on the viewer's clock.
-function ownClock(at) {
-  const ahead = -new Date(at * 1000).getTimezoneOffset();
-  return ahead !== 0 && ` Your clock is ${duration(60 * Math.abs(ahead))} ${ahead > 0 ? 'ahead of' : 'behind'} UTC.`;
+// The stored explanation gives the start in UTC, for notifications. Show it in the viewer's zone, like all other times.
+function inLocalTime({ why, at }) {
+  return why.replace(/\b(\d\d:\d\d:\d\d) UTC\b/g, (_match, time) => {
+    const sinceMidnight = Date.parse(`1970-01-01T${time}Z`) / 1000;
+    const nearest = sinceMidnight + DAY_S * Math.round((at - sinceMidnight) / DAY_S);
+    return new Date(nearest * 1000).toLocaleTimeString('en-GB');
+  });
 }

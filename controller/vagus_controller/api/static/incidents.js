@@ -5,6 +5,7 @@ import { replaceChildren } from './dom.js';
 import { rank } from './format.js';
 import { merged } from './history.js';
 import { incidentList } from './incidentlines.js';
+import { Period } from './period.js';
 import { page } from './shell.js';
 import { drawSoon, listen } from './store.js';
 
@@ -12,6 +13,7 @@ const PAGE = 30;
 
 const place = (id) => document.getElementById(id);
 const subject = place('subject');
+const period = new Period(place('subjects'), search);
 
 let all = [];
 let heard = performance.now();
@@ -24,7 +26,7 @@ let asked = 0;
 async function load(before) {
   asked += 1;
   const mine = asked;
-  const words = { subject: subject.value.trim() };
+  const words = { subject: subject.value.trim(), ...period.query, overlapping: true };
   try {
     const [open, found] = await Promise.all([before ? [] : api.incidents({ ...words, show: 'open', limit: 500 }), api.incidents({ ...words, show: 'all', limit: PAGE, before })]);
     if (mine !== asked) return;
@@ -44,8 +46,7 @@ async function load(before) {
 listen('incident', () => load());
 
 function search() {
-  const wanted = subject.value.trim();
-  history.replaceState(null, '', wanted ? `?${new URLSearchParams({ subject: wanted })}` : location.pathname);
+  period.remember(subject.value.trim());
   load();
 }
 
@@ -64,8 +65,8 @@ function draw(fleet) {
   place('trouble').hidden = trouble === '';
   const about = subject.value.trim() && ` about ${subject.value.trim()}`;
   const open = all.filter((one) => one.state === 'open').sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
-  replaceChildren(place('open'), incidentList(open, `No open incidents${about}.`, heard));
-  replaceChildren(place('past'), incidentList(all.filter((one) => one.state !== 'open'), `No past incidents${about}.`, heard));
+  replaceChildren(place('open'), incidentList(open, `No open incidents${about}${period.suffix}.`, heard));
+  replaceChildren(place('past'), incidentList(all.filter((one) => one.state !== 'open'), `No past incidents${about}${period.suffix}.`, heard));
   place('older').hidden = !more;
 }
 

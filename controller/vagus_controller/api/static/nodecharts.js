@@ -13,7 +13,7 @@ const ALL_UP_TO = 12;
 const SHARE = { unit: 'share', format: share };
 
 // [title, how, [[column, name]…], words where the machine has none]. A column "disk_used" means each of its kind.
-const MACHINE = [
+export const MACHINE = [
   ['Load per core', { format: (value) => number(value, 2) }, [['load', 'load, 1 min']], 'The agent reports no load.'],
   ['Pressure (PSI)', { ...SHARE }, [['psi_cpu', 'CPU'], ['psi_io', 'I/O'], ['psi_memory', 'memory']], 'This kernel does not report pressure. On a Raspberry Pi, psi=1 on the kernel’s command line turns it on.'],
   ['CPU by state', { ...SHARE, stack: true }, [['cpu', 'user and system'], ['iowait', 'I/O wait'], ['steal', 'steal']], 'The agent reports no CPU states.'],
@@ -107,7 +107,7 @@ export class NodeCharts {
     const common = { at: data.at, step: data.step, from, until, marks: past.marks, spans: past.spans };
     for (const [title, how, wanted, absent] of MACHINE) {
       const alone = this.others.length === 0;
-      const series = alone ? wanted.flatMap(([metric, name], index) => this.#kind(data, metric, name, index)) : this.#side(data, ...wanted[0]);
+      const series = alone ? wanted.flatMap(([metric, name], index) => seriesOf(data, metric, name, index)) : this.#side(data, ...wanted[0]);
       const strips = title === 'Temperature' && alone ? throttling(data, series.length) : [];
       const chart = this.#charts.get(title);
       chart.stack = alone && Boolean(how.stack);
@@ -115,15 +115,6 @@ export class NodeCharts {
       chart.show({ ...common, series, strips });
     }
     this.#drawLinks(data, common);
-  }
-
-  // All columns of a metric: one, or one of each disk or program.
-  #kind(data, metric, name, dash) {
-    const found = [...data.columns.values()].filter((column) => column.metric === metric && column.peer === undefined);
-    return found.map((column, index) => ({
-      ...column,
-      ...(column.of ? { name: metric === 'process' ? column.of : `${column.of} ${name}`, colour: index + (metric === 'disk_busy' ? 4 : 0), dash } : { name, colour: dash, dash }),
-    }));
   }
 
   // Of this node and the others, one figure: a colour each.
@@ -160,6 +151,15 @@ export class NodeCharts {
     const options = [['', `the ${MOST_PEERS} peers with the worst links${this.#known ? ' now' : ''}`], ...peers.map((peer) => [peer, peer])];
     replaceChildren(this.choice, h('label', { for: 'peer' }, 'Links to'), h('select', { id: 'peer' }, options.map(([value, words]) => h('option', { value, selected: value === this.#peer }, words))));
   }
+}
+
+// All columns of a metric: one, or one of each disk or program.
+export function seriesOf(data, metric, name, dash) {
+  const found = [...data.columns.values()].filter((column) => column.metric === metric && column.peer === undefined);
+  return found.map((column, index) => ({
+    ...column,
+    ...(column.of ? { name: metric === 'process' ? column.of : `${column.of} ${name}`, colour: index + (metric === 'disk_busy' ? 4 : 0), dash } : { name, colour: dash, dash }),
+  }));
 }
 
 const rung = (node, path) => {

@@ -159,6 +159,15 @@ def test_traffic_is_reported_only_for_physical_interfaces_and_interfaces_that_va
     assert probe.read(104.0).net_io == (), "recreated interfaces and decreasing counters must be skipped"
 
 
+def test_traffic_of_a_virtual_lan_interface_is_reported(host: FakeHost) -> None:
+    host.write("proc/net/route", "Iface\tDestination\tGateway\nhost0\t00000000\t0101A8C0\n")
+    probe = host.make_probe()
+    for now, count in ((100.0, 0), (102.0, 500)):
+        host.write("proc/net/dev", f"{NET_DEV} host0: {count} 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0\n")
+        rates = probe.read(now).net_io
+    assert rates == (NetIo(interface="host0", received_bps=250.0, sent_bps=0.0),)
+
+
 def stat_with_tasks(running: int, blocked: int) -> str:
     return PI_STAT.replace("procs_running 26", f"procs_running {running}").replace(
         "procs_blocked 3", f"procs_blocked {blocked}"

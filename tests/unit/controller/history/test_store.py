@@ -15,7 +15,7 @@ import wording
 from browser import incident_samples
 from unit.controller.history.store_harness import DatabaseFile, StoreOpener, event, opened, save_state
 from vagus_controller.history.store import SCHEMA_VERSION, HistoryStore
-from vagus_controller.models.records import LedgerEntry
+from vagus_controller.models.records import LedgerEntry, NoteView
 from vagus_controller.models.views import HistoryQuery, concerns
 from vagus_lab.polling import until
 
@@ -139,6 +139,20 @@ def test_incident_is_found_by_any_of_its_subjects(opened: StoreOpener, database:
     assert search() == expected
     until(lambda: not store._incidents.waiting, "the rows are written")
     assert search() == expected
+
+
+def test_period_can_include_the_incidents_that_began_earlier(opened: StoreOpener, database: DatabaseFile) -> None:
+    store, now = opened(database), time.time()
+    sample = incident_samples.overlay_incident("osaka", ("osaka--vps",), 1)
+    sample = replace(sample, at=now - 900, notes=(NoteView(at=now, who="ines", text="a\0b \\u0000"),))
+    store.record_incident(sample)
+    for number, ended_at in ((2, now - 501), (3, now - 499)):
+        store.record_incident(replace(sample, id=number, state="over", ended_at=ended_at))
+    query = HistoryQuery(10, since=now - 500, overlapping=True)
+    assert [incident.id for incident in store.incidents(query)] == [3, 1]
+    until(lambda: not store._incidents.waiting, "the rows are written")
+    assert [incident.id for incident in store.incidents(query)] == [3, 1]
+    assert not store.incidents(query._replace(overlapping=False))
 
 
 def test_store_keeps_any_text_and_replaces_nul_bytes(opened: StoreOpener, database: DatabaseFile) -> None:
