@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
@@ -42,3 +44,24 @@ def test_missing_backup_is_no_fault(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#guide li")).to_have_count(3)
     expect(page.locator("#vitals .icon.ok")).to_have_count(3)
     expect(page.locator("main")).not_to_contain_text("backup", use_inner_text=True)
+
+    for path in ("/nodes/pi-1", "/pairs/pi-1--pi-2", "/failover"):
+        site.open(page, path)
+        expect(page.get_by_role("button", name=re.compile("pause|drill|switch|dry run", re.IGNORECASE))).to_have_count(
+            0
+        )
+        expect(page.get_by_role("link", name="Failover")).to_have_count(0)
+        expect(page.locator("main")).not_to_contain_text("drill", use_inner_text=True)
+
+
+def test_column_appears_only_when_a_node_has_a_value(page: Page, site: SiteHarness) -> None:
+    fleet = site.operator.view
+    bare = tuple(
+        replace(node, site="", report=replace(node.report, system=replace(node.report.system, temperature_c=None)))
+        for node in fleet.nodes
+    )
+    site.publish("fleet", replace(fleet, nodes=bare))
+    site.open(page, "/")
+    expect(page.locator("#nodes thead th")).to_have_text(["Node", "State", "Load per core", "Memory", "Disk"])
+    site.publish("fleet", fleet)
+    expect(page.locator("#nodes thead th")).to_contain_text(["Site", "Temperature"])

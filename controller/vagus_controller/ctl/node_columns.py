@@ -29,8 +29,8 @@ class NodeColumn(NamedTuple):
     """A column of the node tables.
 
     The column appears in `vagusctl nodes` if `drop_order` is set. In a narrow terminal, the column with the highest
-    `drop_order` is dropped first. A column with `drop_order` 0 is never dropped. An `optional` column is left out if no
-    node has a value for the column.
+    `drop_order` is dropped first. A column with `drop_order` 0 is never dropped. A column is left out if no
+    node has a value for it.
 
     The column appears in `vagusctl watch` if `watch_width` is set and the terminal is at least `watch_from` characters
     wide. If `with_symbol` is true, each cell in `vagusctl watch` starts with the symbol for the node's severity.
@@ -39,10 +39,12 @@ class NodeColumn(NamedTuple):
     title: str
     cell: Callable[[NodeView], Cell]
     drop_order: int | None = None
-    optional: bool = False
     watch_width: int | None = None
     watch_from: int = 0
     with_symbol: bool = False
+
+    def is_used_by(self, nodes: Sequence[NodeView]) -> bool:
+        return any(str(self.cell(node)) not in (ABSENT, "") for node in nodes)
 
 
 def _figure(render: Callable[[NodeView, System], Cell]) -> Callable[[NodeView], Cell]:
@@ -94,7 +96,7 @@ def _sensor_column(sensor: Sensor) -> NodeColumn:
     def reading(_node: NodeView, system: System) -> Cell:
         return sensor.show(system.sensors[sensor.name]) if sensor.name in system.sensors else ABSENT
 
-    return NodeColumn(sensor.name.replace("_", " "), _figure(reading), drop_order=6, optional=True)
+    return NodeColumn(sensor.name.replace("_", " "), _figure(reading), drop_order=6)
 
 
 COLUMNS: Final = (
@@ -133,12 +135,7 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
         return
     _print_summary(console, nodes)
     console.print()
-    columns = [
-        column
-        for column in COLUMNS
-        if column.drop_order is not None
-        and not (column.optional and all(column.cell(node) == ABSENT for node in nodes))
-    ]
+    columns = [column for column in COLUMNS if column.drop_order is not None and column.is_used_by(nodes)]
     headings = (
         TableColumn("node"),
         *(TableColumn(column.title, column.drop_order or 0) for column in columns),

@@ -25,7 +25,11 @@ def render_nodes(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
     `ages` holds the age of each node's data in seconds.
     """
     severities = {node.name: node_severity(node) for node in fleet.nodes}
-    columns = [column for column in COLUMNS if column.watch_width is not None and width >= column.watch_from]
+    columns = [
+        column
+        for column in COLUMNS
+        if column.watch_width is not None and width >= column.watch_from and column.is_used_by(fleet.nodes)
+    ]
     title = section_title("NODES", list(severities.values()))
     longest = max((len(node.name) for node in fleet.nodes), default=0)
     name_width = min(max(longest, len(title)), _MAX_NAME_WIDTH, max(width // 3, 8))

@@ -106,7 +106,7 @@ const restless = (pair) => moved(pair) || pair.observed.includes('') || pair.sta
 function draw(fleet) {
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
-  const held = [...fleet.pauses, ...(fleet.windows ?? [])].some(({ scope }) => scope === 'fleet');
+  const held = !fleet.monitor_only && [...fleet.pauses, ...(fleet.windows ?? [])].some(({ scope }) => scope === 'fleet');
   place('mode').textContent = held ? 'Automatic failover is paused. You can still move any pair yourself.' : MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? fleet.mode;
   replaceChildren(place('standing'), ...standingBody(fleet));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');

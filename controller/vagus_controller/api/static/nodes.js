@@ -45,27 +45,37 @@ let sparks = {};
 export class Nodes {
   #root;
   #table;
+  #all = false;
+  #titles = '';
   // What rows show besides their nodes.
   #marks = '';
 
   constructor(root) {
     this.#root = root;
-    this.showAll(false);
   }
 
   showAll(all) {
-    const columns = all ? [...COLUMNS, ...MORE_COLUMNS] : COLUMNS;
-    this.#table = new Table(this.#root, { label: 'Nodes', className: 'nodes', columns, key: (node) => node.name, below: all ? below : null });
+    this.#all = all;
+  }
+
+  // Leave out the columns in which no node has a value. A silent node's last report counts, so an outage removes none.
+  #chooseColumns(nodes) {
+    const isUsed = ({ value }) => !value || nodes.some((node) => (value(node.stale ? { ...node, stale: false } : node) ?? '') !== '');
+    const columns = (this.#all ? [...COLUMNS, ...MORE_COLUMNS] : COLUMNS).filter((column) => !nodes.length || isUsed(column));
+    const titles = columns.map(({ title }) => title).join();
+    if (titles !== this.#titles) this.#table = new Table(this.#root, { label: 'Nodes', className: 'nodes', columns, key: (node) => node.name, below: this.#all ? below : null });
+    this.#titles = titles;
   }
 
   // `nodes` of /sparklines.
   lines(nodes) {
     sparks = nodes;
-    this.#table.again();
+    this.#table?.again();
   }
 
   draw(fleet, filter) {
     const all = [...fleet.nodes, ...unreportedNodes(fleet)];
+    this.#chooseColumns(all);
     const found = all.filter((node) => matches(filter, node.name, node.site));
     const places = placesOf(all);
     const ranks = new Map(found.map((node) => [node, all.length > FEW_NODES ? rank(node.severity) : 0]));

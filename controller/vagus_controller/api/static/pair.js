@@ -103,7 +103,7 @@ function standingBody(fleet, pair) {
     // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
     whatToDo(summary.advice || fault?.advice),
     whatIsNext([pair], fault && !summary.advice ? [fault] : []),
-    h(`p.${pair.drill?.ok === false ? 'warn-text' : 'muted'}`, { 'data-key': 'drill' }, lastDrill(pair.drill)),
+    h(`p.${pair.drill?.ok === false ? 'warn-text' : 'muted'}`, { 'data-key': 'drill', 'data-failover': true }, lastDrill(pair.drill)),
   ];
 }
 

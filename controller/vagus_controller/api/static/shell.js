@@ -94,13 +94,14 @@ function drawTop() {
   place('live').textContent = stream.stale ? 'no data' : fleet ? 'live' : 'connecting';
   document.body.classList.toggle('stale', stream.stale);
   if (!fleet) return;
+  document.body.classList.toggle('monitor-only', Boolean(fleet.monitor_only));
   drawBadges(fleet);
   redraw(place('identity'), [fleet.fleet, fleet.mode, fleet.monitor_only, fleet.severity, fleet.summary, fleet.pauses.length, fleet.windows], () => identity(fleet));
 }
 
 function identity(fleet) {
   const severity = known(fleet.severity);
-  const held = [...fleet.pauses, ...(fleet.windows ?? [])].some((one) => one.scope === 'fleet');
+  const held = !fleet.monitor_only && [...fleet.pauses, ...(fleet.windows ?? [])].some((one) => one.scope === 'fleet');
   const [mode, meaning] = held ? ['failover paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off'] : MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? [fleet.mode, ''];
   return [
     h('span.fleet-name', {}, fleet.fleet),
