@@ -119,7 +119,9 @@ def page_routes(tunnel: SshTunnel) -> tuple[HTTPRouteHandler, ...]:
 
 def _metrics_json() -> str:
     """Return the definitions of all sensors and thresholds as HTML-escaped JSON, which `static/metrics.js` reads."""
-    sensors = [{"name": entry.name, "title": entry.title, **entry.unit._asdict()} for entry in SENSORS]
+    sensors = [
+        {"name": entry.name, "title": entry.title, "state": entry.state, **entry.unit._asdict()} for entry in SENSORS
+    ]
     return html.escape(json.dumps({"sensors": sensors, "limits": [entry._asdict() for entry in LIMITS]}))
 
 

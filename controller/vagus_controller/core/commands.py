@@ -44,6 +44,8 @@ class _Selection(Struct):
     steps: list[Decision]
     unfit: dict[Pair, Candidate]
     skipped: list[str]
+    # Whether a pair was skipped although it is not on the requested path.
+    has_blocked: bool = False
 
 
 class Commands:
@@ -108,6 +110,10 @@ class Commands:
         if not ask.dry_run:
             self._interrupt_drill(who, now)
         selection = self._select_pairs(ask, now)
+        if not (selection.steps or ask.path or selection.has_blocked or self._engine.plans.executor.busy):
+            # Failing back is a precaution, for example before uninstalling, so it succeeds if nothing has to move.
+            skipped = tuple(selection.skipped)
+            return PlanView(id=0, who=who, what="failback", reason=ask.reason, state="done", stages=(), skipped=skipped)
         if not selection.steps:
             raise Refused(text.nothing_to_move(ask.path, selection.skipped))
         refusal = None
@@ -156,6 +162,7 @@ class Commands:
                 if named and not isinstance(refused, _AlreadyOnPath):
                     raise
                 selection.skipped.append(str(refused))
+                selection.has_blocked |= not isinstance(refused, _AlreadyOnPath)
                 continue
             selection.steps.append(step)
             limitation = self._engine.failover.limitation(self._engine.fleet, pair, step.path, now)

@@ -49,6 +49,9 @@ def print_move(console: Console, entry: LedgerEntry, held_on: str = "") -> None:
 
 
 def print_plan(console: Console, view: PlanView) -> None:
+    if view.state == "done" and not view.stages:
+        print_wrapped(console, "Nothing has to move, because none of these pairs is on a backup.", Severity.OK)
+        return
     _print_plan_state(console, view)
     columns = (
         *(TableColumn("stage", 2), TableColumn("pair"), TableColumn("from", 1), TableColumn("to")),

@@ -205,7 +205,7 @@ def print_windows(console: Console, views: Sequence[WindowView]) -> None:
         )
         for window in views
     ]
-    table(console, columns, rows, "There are no maintenance windows. To add one, run `vagusctl windows add`.")
+    table(console, columns, rows, "There are no maintenance windows. To add one, see `vagusctl windows add --help`.")
 
 
 def event_line(entry: EventEntry) -> Text:

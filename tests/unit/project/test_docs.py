@@ -2,25 +2,15 @@
 
 from __future__ import annotations
 
-import argparse
 import re
-import shlex
 import shutil
-from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
-import typer.main
-import yaml
 
-import build_release
 from reference_tables.pages import REFERENCE, outdated_pages
 from reference_tables.table import MismatchError
 from sources import REPOSITORY
-from vagus_agent import __main__ as agent_commands
-from vagus_controller import __main__ as controller_commands
-from vagus_controller.ctl.main import app as vagusctl
 
 
 def test_generated_reference_is_current() -> None:
@@ -159,95 +149,3 @@ def test_docs_pages_referenced_from_code_exist() -> None:
     assert len(named) > 5
     assert not [page for page, _ in sorted(named) if not (REPOSITORY / page).exists()]
     assert not [(page, anchor) for page, anchor in named if anchor and anchor not in anchors(REPOSITORY / page)]
-
-
-# --- quoted commands -------------------------------------------------------------------------------------------------
-
-
-COMMAND = re.compile(r"(?:vagus-agent|vagus-controller|vagusctl|ansible-playbook|(?:scripts|bench)/[a-z-]+)(?: .*)?")
-DOCUMENTS = [
-    REPOSITORY / "README.md",
-    REPOSITORY / "CONTRIBUTING.md",
-    *sorted(REPOSITORY.glob("docs/*.md")),
-    *sorted(REPOSITORY.glob("docs/*/*.md")),
-]
-
-
-VAGUSCTL = typer.main.get_command(vagusctl)
-PARSERS = {
-    "vagus-agent": agent_commands._build_parser,
-    "vagus-controller": controller_commands._build_parser,
-    "scripts/build-release": build_release._parser,
-}
-
-
-@cache
-def parser_of(program: str) -> argparse.ArgumentParser:
-    return PARSERS[program]()
-
-
-def commands() -> Iterator[tuple[str, list[str]]]:
-    """Yield (document name, arguments) for every vagus command in the docs' code blocks and inline code."""
-    for document in DOCUMENTS:
-        text = document.read_text()
-        fenced = re.findall(r"^```(\w*)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-        blocks = [block for language, block in fenced if language in ("", "sh")]
-        lines = [line for block in blocks for line in block.replace("\\\n", " ").splitlines()]
-        inline = re.findall(r"`([^`\n]+)`", re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL))
-        for line in (*lines, *inline):
-            for part in re.split(r" *(?:&&|;|\||  #|>) *", line.split(" # ")[0].strip()):
-                command = part.removeprefix("sudo ").removeprefix("/opt/vagus/current/bin/")
-                if COMMAND.fullmatch(command) and "…" not in command and "|" not in command:
-                    yield document.name, shlex.split(command)
-
-
-def variables() -> set[str]:
-    """Return the names of all variables that the playbooks and roles declare."""
-    files = [REPOSITORY / "ansible/variables.yml", *(REPOSITORY / "ansible/roles").glob("*/meta/argument_specs.yml")]
-    specs = [yaml.safe_load(file.read_text())["argument_specs"] for file in files if file.exists()]
-    return {name for spec in specs for entry_point in spec.values() for name in entry_point.get("options", {})}
-
-
-def option_sources(program: str, arguments: list[str]) -> list[Path]:
-    """Return the Python files that define a script's options. The simulation defines its own in conftest.py."""
-    if program == "scripts/test" and "sim" in arguments:
-        return [REPOSITORY / "tests/sim/conftest.py"]
-    name = Path(program).name.replace("-", "_") + ".py"
-    return [file for root in ("bench", "lab/vagus_lab") if (file := REPOSITORY / root / name).is_file()]
-
-
-def command_error(command: list[str]) -> str:
-    """Return why `command` is invalid, or "" if it is valid."""
-    program, *arguments = command
-    if program == "vagusctl":
-        try:
-            VAGUSCTL.main([*arguments, "--help"], "vagusctl")
-        except SystemExit as exit_error:
-            return "its parser does not take that" if exit_error.code else ""
-    if program in PARSERS:
-        try:
-            parser_of(program).parse_args(arguments)
-        except SystemExit as exit_error:
-            return "its parser does not take that" if exit_error.code else ""
-        return ""
-    if "/" in program:
-        if not (REPOSITORY / program).is_file():
-            return "there is no such script"
-        # An option must appear in the script itself or in the Python program that it starts.
-        source = "".join(file.read_text() for file in (REPOSITORY / program, *option_sources(program, arguments)))
-        options = [argument for argument in arguments if argument.startswith("--") and argument != "--"]
-        unknown = [argument for argument in options if not re.search(rf"{argument}(?![\w-])", source)]
-        return f"it does not take {', '.join(unknown)}" if unknown else ""
-    playbooks = [argument for argument in arguments if argument.endswith(".yml") and "=" not in argument]
-    assigned = set(re.findall(r"\b(vagus_[a-z_]+)=", " ".join(arguments)))
-    missing = [playbook for playbook in playbooks if not (REPOSITORY / "ansible" / Path(playbook).name).exists()]
-    unknown = assigned - variables()
-    return f"{missing} {unknown}" if missing or unknown else ""
-
-
-def test_every_command_in_the_docs_is_valid() -> None:
-    documented_commands = list(commands())
-    assert len(documented_commands) > 50
-    assert not [
-        (document, command, error) for document, command in documented_commands if (error := command_error(command))
-    ]

@@ -169,7 +169,7 @@ place('move').addEventListener('submit', async (event) => {
   complain(form, '');
   try {
     const plan = await api.plan({ ...wanted, dry_run: true });
-    replaceChildren(place('rehearsal'), ...rehearsal(plan, wanted));
+    replaceChildren(place('rehearsal'), plan.stages.length ? rehearsal(plan, wanted) : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'));
     place('rehearsal').querySelector('[data-action="carry-out"]')?.addEventListener('click', () => carryOut(plan, wanted));
     place('rehearsal').querySelector('[data-action="forget"]')?.addEventListener('click', forget);
   } catch (error) {

@@ -223,5 +223,5 @@ def uncontrolled(*, broker: bool, has_heartbeat: bool) -> Advice:
     text = "There would be no controller: no page, notifications or failback."
     if has_heartbeat:
         text += " The heartbeat would stop, so that its monitor can notify you."
-    heartbeat = "Set a heartbeat with `vagusctl heartbeat set URL`, so that you are notified from outside."
+    heartbeat = "Set a heartbeat with `vagusctl heartbeat set`, so that you are notified from outside."
     return Advice(text, heartbeat if broker and not has_heartbeat else "Run a standby controller in another site.")

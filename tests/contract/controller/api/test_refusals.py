@@ -122,6 +122,15 @@ def test_move_to_an_unavailable_path_or_to_the_current_path_is_refused(harness: 
     assert harness.client.post("/switchover", json=body).status_code in (202, 409)
 
 
+def test_first_step_of_uninstalling_succeeds_on_a_healthy_fleet(harness: RefusalHarness) -> None:
+    result = harness.ctl("switchover", "--fleet", "--home")
+    assert (result.returncode, harness.ledger("failback")) == (0, [])
+    assert "Nothing has to move" in result.stdout
+    # A pair whose move is still being verified may end up on the backup.
+    assert harness.ctl("switchover", "a--b", "--to", "backup").returncode == 0
+    assert harness.ctl("switchover", "--fleet", "--home").returncode == 1
+
+
 def test_request_to_move_many_pairs_is_refused_if_the_selection_is_empty_or_ambiguous(harness: RefusalHarness) -> None:
     body = {"path": "overlay", "scope": "fleet"}
     harness.assert_refused(

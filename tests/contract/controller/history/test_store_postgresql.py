@@ -26,6 +26,7 @@ SUITE: tuple[Callable[..., None], ...] = (
     suite.test_ledger_entries_left_open_by_previous_run_can_be_closed,
     suite.test_event_paging_spans_rows_on_disk_and_in_memory,
     suite.test_subject_filter_includes_related_pairs_and_links,
+    suite.test_period_can_include_the_incidents_that_began_earlier,
     suite.test_store_keeps_any_text_and_replaces_nul_bytes,
     suite.test_latest_saved_state_is_written_and_loaded_after_restart,
     suite.test_concurrent_writes_from_many_threads_lose_no_events,

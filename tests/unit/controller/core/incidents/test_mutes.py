@@ -24,9 +24,11 @@ def muted_fleet(scope="node", *, for_s=300, starts_in_s=0) -> OwnerHarness:
 def test_unplugged_node_is_reported_only_when_the_mute_ends(scope: str) -> None:
     harness = muted_fleet(scope)
     harness.off.add(MUTED)
-    assert not harness.collect_notifications(290)
+    harness.run(290)
+    assert not harness.notifications
     assert harness.page.severity == "critical"
-    (notification,) = harness.collect_notifications(20)
+    harness.run(20)
+    (notification,) = harness.notifications
     assert (notification.what, notification.severity, notification.cause.target) == ("began", "critical", MUTED)
 
 
@@ -42,14 +44,16 @@ def test_node_that_returns_during_the_mute_sends_nothing() -> None:
 def test_muted_node_still_fails_over() -> None:
     harness = muted_fleet()
     harness.cut("overlay", f"{FIRST}--{MUTED}")
-    assert not harness.collect_notifications(120)
+    harness.run(120)
+    assert not harness.notifications
     assert harness.pair(f"{FIRST}--{MUTED}").assigned == "backup"
 
 
 def test_other_nodes_are_still_reported() -> None:
     harness = muted_fleet()
     harness.off.add(FIRST)
-    assert [each.cause.target for each in harness.collect_notifications(120)] == [FIRST]
+    harness.run(120)
+    assert [each.cause.target for each in harness.notifications] == [FIRST]
 
 
 def test_failure_between_other_nodes_is_reported_while_the_muted_node_is_off() -> None:
@@ -58,10 +62,12 @@ def test_failure_between_other_nodes_is_reported_while_the_muted_node_is_off() -
     harness.run(100)
     for path in ("overlay", "backup"):
         harness.cut(path, f"{FIRST}--{SECOND}")
-    assert "critical" in [each.severity for each in harness.collect_notifications(120)]
+    harness.run(120)
+    assert "critical" in [each.severity for each in harness.notifications]
 
 
 def test_clock_that_jumps_back_does_not_prolong_the_silence() -> None:
     harness = muted_fleet(starts_in_s=86_400)
     harness.off.add(MUTED)
-    assert harness.collect_notifications(120)
+    harness.run(120)
+    assert harness.notifications
