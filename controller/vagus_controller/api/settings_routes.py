@@ -16,11 +16,11 @@ from vagus_controller.api.routes import RequestModel, find_target, get_actor, no
 from vagus_controller.config import HealthRule, Threshold, Window, with_limits
 from vagus_controller.models.hours import zones
 from vagus_controller.models.records import MAX_PAUSE_S, MAX_REASON_LENGTH, Refused, View
-from vagus_controller.models.views import Operator, WindowView
+from vagus_controller.models.views import NodeLimitsView, Operator, WindowView
 from vagus_controller.settings.loader import canonical_window, validation_errors
 from vagus_controller.settings.store import Scope, SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
-from vagus_controller.views.limits import NodeLimitsView, node_limits
+from vagus_controller.views.limits import node_limits
 from vagus_protocol.messages import Mute
 from vagus_protocol.metrics import LIMITS
 from vagus_runtime.config import Section

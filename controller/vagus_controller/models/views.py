@@ -375,6 +375,25 @@ class WindowView(View, frozen=True, kw_only=True):
     zone: str = ""
 
 
+class LimitView(View, frozen=True, kw_only=True):
+    """One threshold of a node. `key` is its key in `[[thresholds]]`, and `value` is the node's own value, if any.
+
+    Without such a value, `inherited` applies, which comes from `source`. If that is None too, there is no threshold.
+    """
+
+    key: str
+    value: float | None
+    inherited: float | None
+    source: Literal["site", "fleet", "default"]
+
+
+class NodeLimitsView(View, frozen=True, kw_only=True):
+    """A node's thresholds. If `in_file` is true, they can only be changed in the settings file."""
+
+    limits: tuple[LimitView, ...]
+    in_file: bool
+
+
 class ChannelView(View, frozen=True, kw_only=True):
     """A notification channel, without its URL.
 

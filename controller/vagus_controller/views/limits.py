@@ -2,34 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
 from vagus_controller.config import Config, Threshold
 from vagus_controller.core.detect.machine.detector import DEFAULT_LIMIT_C
 from vagus_controller.core.detect.machine.disks import DEFAULT_DISK_USED
 from vagus_controller.models.names import name_key
-from vagus_controller.models.records import View
-from vagus_controller.models.views import NodeView
+from vagus_controller.models.views import LimitView, NodeView
 from vagus_protocol.metrics import LIMITS, SENSORS
-
-
-class LimitView(View, frozen=True, kw_only=True):
-    """One threshold of a node. `key` is its key in `[[thresholds]]`, and `value` is the node's own value, if any.
-
-    Without such a value, `inherited` applies, which comes from `source`. If that is None too, there is no threshold.
-    """
-
-    key: str
-    value: float | None
-    inherited: float | None
-    source: Literal["site", "fleet", "default"]
-
-
-class NodeLimitsView(View, frozen=True, kw_only=True):
-    """A node's thresholds. If `in_file` is true, they can only be changed in the settings file."""
-
-    limits: tuple[LimitView, ...]
-    in_file: bool
 
 
 def node_limits(config: Config, node: NodeView) -> tuple[LimitView, ...]:

@@ -29,7 +29,8 @@ COMMAND = re.compile(rf"(?:sudo )?(?:/opt/vagus/(?:current/bin/)?)?({PROGRAM}(?:
 # Without backticks, a command follows "sudo", "run" or a colon, or starts its line. It ends with its clause.
 # The listed verbs make the program's name the subject of a sentence.
 UNQUOTED = re.compile(
-    rf"(?:^ *|sudo |[Rr]un |: )({PROGRAM} (?!does|ended|builds).*?)(?=[.,:;](?: |$)| \(|\)|  | (?:on|to|and|or|as|again|there|first)\b|$)",
+    rf"(?:^ *|sudo |[Rr]un |: )({PROGRAM} (?!does|ended|builds).*?)"
+    r"(?=[.,:;](?: |$)| \(|\)|  | (?:on|to|and|or|as|again|there|first)\b|$)",
     re.MULTILINE,
 )
 # Stands for a value that the program or the user fills in. It is valid both as a name and as a number.
