@@ -92,6 +92,7 @@ def test_every_page_is_in_a_table_of_contents() -> None:
 
 def test_pages_of_the_guide_and_recipes_are_short() -> None:
     assert not [page for page in guide_and_recipes() if len(page.read_text().split()) > 1500]
+    assert sum(len(page.read_text().split()) for page in guide_and_recipes()) < 17_000
 
 
 # The pages and anchors that released programs name in their messages and example files.
