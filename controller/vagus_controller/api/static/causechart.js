@@ -91,7 +91,7 @@ export class CauseChart {
     }
   }
 
-  /** @param {{title: string}} options */
+  /** @param {{title: string, format: (value: number) => string}} options */
   #chart(options) {
     const chart = this.#charts.get(options.title) ?? new Chart(options);
     if (!this.#charts.has(options.title)) this.#grid.append(chart.element);
