@@ -56,12 +56,12 @@ export class NodeLimits {
 /** @param {Api.LimitView} limit @param {boolean} readonly */
 function limitField({ key, value, inherited, source }, readonly) {
   const { title, symbol } = limitOf(key);
-  const fallback = fieldText(key, inherited);
+  const usual = fieldText(key, inherited);
   return h(
     'label',
     { 'data-key': key },
     symbol ? `${title}, ${symbol} ` : `${title} `,
-    h('input', { name: key, value: fieldText(key, value), placeholder: fallback, readonly, autocomplete: 'off', inputmode: 'decimal' }),
-    h('span.muted', {}, `${SOURCES[source]}: ${fallback ? `${fallback} ${symbol}`.trim() : 'none'}`),
+    h('input', { name: key, value: fieldText(key, value), placeholder: usual, readonly, autocomplete: 'off', inputmode: 'decimal' }),
+    h('span.muted', {}, `${SOURCES[source]}: ${usual ? `${usual} ${symbol}`.trim() : 'none'}`),
   );
 }

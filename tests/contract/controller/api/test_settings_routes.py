@@ -99,7 +99,7 @@ def test_viewer_can_read_settings_but_not_change_them(api_server: ApiServer) -> 
 def test_vagusctl_adds_removes_and_restores_maintenance_windows(
     ctl: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
-    assert "no maintenance windows. To add one, run `vagusctl windows add`" in ctl("windows").stdout
+    assert "no maintenance windows. To add one, see `vagusctl windows add --help`" in ctl("windows").stdout
     day = str(date.today() + timedelta(days=7))
     created = ctl("windows", "add", f"{day} 22:00-02:00", "--node", "pi-osaka", "--reason", "new disk")
     assert created.returncode == 0, created.stderr
