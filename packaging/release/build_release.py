@@ -62,6 +62,7 @@ def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Bui
         target: read_lock_file(target.lock)
         for target in sorted(wanted, key=lambda candidate: PYTHONS.index(candidate.python))
     }
+    wheelhouse.prefetch(requirement for lock in locks.values() for requirement in lock)
     files = {target: wheelhouse.fetch(target, lock) for target, lock in locks.items()}
     wheels = {
         target: _collect_wheels(wheelhouse, target, target_files, may_compile=may_compile)

@@ -12,9 +12,11 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -33,6 +35,9 @@ _MANYLINUX: Final = re.compile(r"manylinux(?:_2_(\d+)|(2014|2010|1))_")
 _GLIBC_BY_PYTHON: Final = {"3.11": 36, "3.13": 41}
 _LEGACY: Final = {"2014": 17, "2010": 12, "1": 5}
 _ZIP_EPOCH: Final = 315532800
+# pip's own cache would hold a second copy of every file.
+_PIP_OPTIONS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir")
+_FILES_PER_PROGRESS_LINE: Final = 20
 
 
 class BuildTarget(NamedTuple):
@@ -103,7 +108,20 @@ def run(command: Sequence[object], description: str, **environment: str) -> str:
 
 
 def sha256_of(path: Path) -> str:
+    """Return the file's hash. An unchanged file is read only once, although every target of a build asks for it."""
+    status = path.stat()
+    return _hash_file(path, (status.st_ino, status.st_size, status.st_ctime_ns))
+
+
+@cache
+def _hash_file(path: Path, _version: tuple[int, int, int]) -> str:
     return hashlib.sha256(path.read_bytes()).hexdigest()
+
+
+def _bundled_pip() -> Path | None:
+    """Return the wheel from which this Python installs pip into new environments, if it is in a usual place."""
+    folders = (sysconfig.get_config_var("WHEEL_PKG_DIR"), f"{sysconfig.get_path('stdlib')}/ensurepip/_bundled")
+    return next((wheel for folder in folders if folder for wheel in Path(folder).glob("pip-*.whl")), None)
 
 
 class Wheelhouse:
@@ -127,14 +145,16 @@ class Wheelhouse:
     def _install_tools(self, folder: Path) -> None:
         """Create the environment. It is renamed afterwards, so its programs work only through `python -m`."""
         self.echo("preparing pip and the wheel build tools")
-        run([sys.executable, "-m", "venv", folder], "creating an environment for the build tools")
-        install = ("install", "-q", "--no-cache-dir", "--no-compile", "--require-hashes", "-r", LOCKS / "build.txt")
-        run([folder / "bin/python", "-m", "pip", *install], "preparing the build tools")
+        # Run Python's own pip from its wheel. Installing it takes long, and the locked pip would replace it at once.
+        wheel = _bundled_pip()
+        venv = [sys.executable, "-m", "venv", *(["--without-pip"] if wheel else []), folder]
+        run(venv, "creating an environment for the build tools")
+        pip = [folder / "bin/python", *([wheel / "pip"] if wheel else ["-m", "pip"])]
+        install = ("install", "-q", "--no-compile", "--require-hashes", "-r", LOCKS / "build.txt", *_PIP_OPTIONS)
+        run([*pip, *install], "preparing the build tools")
 
     def pip(self, *arguments: object, description: str, **environment: str) -> str:
-        # pip's own cache would hold a second copy of every file.
-        options = ("--disable-pip-version-check", "--no-input", "--no-cache-dir")
-        return run([self.tools, "-m", "pip", *arguments, *options], description, **environment)
+        return run([self.tools, "-m", "pip", *arguments, *_PIP_OPTIONS], description, **environment)
 
     def path(self, sha256: str) -> Path | None:
         """Return the cached file with this hash, or None if it is missing or corrupt."""
@@ -154,6 +174,27 @@ class Wheelhouse:
             shutil.copyfile(path, scratch / path.name)
             (scratch / path.name).replace(folder / path.name)
         return sha256
+
+    def prefetch(self, wanted: Iterable[Requirement]) -> None:
+        """Download the missing files of several locks at once. `fetch` retries any that fail, and reports the error."""
+        names = {requirement.sha256: f"{requirement.name}/{requirement.file}" for requirement in wanted}
+        missing = [name for sha256, name in names.items() if self.path(sha256) is None]
+        if not missing:
+            return
+        script = [str(self.tools), "-u", str(Path(__file__).with_name("fetch_locked.py")), "-qqq", *_PIP_OPTIONS]
+        self.echo(f"fetching {len(missing)} files")
+        with (
+            self.scratch() as folder,
+            subprocess.Popen(
+                [*script, str(folder), *missing], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+            ) as process,
+        ):
+            files = {name.partition("/")[2] for name in missing}
+            for count, name in enumerate((line.strip() for line in process.stdout or () if line.strip() in files), 1):
+                self.store(folder / name)
+                (folder / name).unlink()
+                if count % _FILES_PER_PROGRESS_LINE == 0:
+                    self.echo(f"fetched {count} of {len(missing)}")
 
     def fetch(self, target: BuildTarget, wanted: Sequence[Requirement]) -> dict[Requirement, Path]:
         """Return the path of every file in a lock. Files that are not cached are downloaded and verified by pip."""
