@@ -95,12 +95,21 @@ def test_two_percent_loss_at_most_doubles_the_packet_rate_and_does_not_delay_a_f
     assert fleet.seconds_until(lambda: fleet.moved() == _PAIRS, 5) < 3
 
 
-def test_fleet_behind_a_narrow_line_is_calm_a_minute_after_an_outage(fleet: MeteredFleet) -> None:
+def test_busy_pairs_move_within_two_seconds_after_heavy_loss_has_drained_the_budget(fleet: MeteredFleet) -> None:
+    fleet.lose(0.2)
+    fleet.packets_per_s(40)
+    assert not fleet.moved()
+    fleet.lose(0.0)
+    fleet.cut_everywhere(_OVERLAY)
+    assert fleet.seconds_until(lambda: fleet.moved() >= _BUSY, 5) < 2
+
+
+def test_fleet_behind_a_narrow_line_moves_within_two_seconds_and_is_calm_a_minute_later(fleet: MeteredFleet) -> None:
     fleet.line_per_s = 600
     assert fleet.packets_per_s(18) <= 1.25 * fleet.calm_per_s
     assert not fleet.moved()
     fleet.cut_everywhere(_OVERLAY)
-    assert fleet.seconds_until(lambda: fleet.moved() >= _BUSY, 20) < 20
+    assert fleet.seconds_until(lambda: fleet.moved() >= _BUSY, 20) < 2
     fleet.restore_everywhere(_OVERLAY)
     fleet.packets_per_s(60)
     assert fleet.packets_per_s(54) <= 1.25 * fleet.calm_per_s

@@ -82,6 +82,9 @@ class ProbeBudget:
     def is_congested(self, now: float) -> bool:
         return now < self._congested_until
 
+    def is_tight(self, now: float) -> bool:
+        return self.is_congested(now) or self._tokens.level(now) < Priority.LOW
+
     def allows(self, priority: Priority, now: float) -> bool:
         too_soon = self.is_congested(now) and now < self._spent_at + 1 / self._tokens.per_s
         if too_soon and priority is not Priority.URGENT:

@@ -166,6 +166,7 @@ class LinkMonitor:
         "_buckets",
         "_burst_deadline",
         "_burst_left",
+        "_burst_skipped",
         "_burst_started_at",
         "_counts_from",
         "_endpoint",
@@ -204,6 +205,7 @@ class LinkMonitor:
         "last_reply",
         "last_sent",
         "listing",
+        "misses",
         "next_send",
         "own_lag",
         "path",
@@ -307,9 +309,10 @@ class LinkMonitor:
         self._previous_state = UP
         self._previous_reason = ""
         self._alarmed = False
-        self._streak = 0
+        # How many probes in a row were answered, and how many were missed.
+        self._streak = self.misses = 0
         self._settle_paid_at = start
-        self._burst_left = 0
+        self._burst_left = self._burst_skipped = 0
         self._burst_started_at = start
         self._burst_deadline: float | None = None
         # A suspect link cannot go down for missing replies before this time. The value is None until the peer has
@@ -370,7 +373,10 @@ class LinkMonitor:
             if self.all_silent and self.early.lost_at == inf:
                 self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
             elif self.state in (SUSPECT, UNKNOWN):
-                unanswered = f"{self._settings.burst} of {self._settings.burst} burst probes lost"
+                sent = self._settings.burst - self._burst_skipped
+                unanswered = f"{sent} of {sent} burst probes lost"
+                if self._burst_skipped:
+                    unanswered += ", and most other peers do not answer either"
                 detail = (
                     f" ({self.reason}){self._lag_allowance_text()}"
                     if self.state is SUSPECT or not self._sendable
@@ -570,9 +576,21 @@ class LinkMonitor:
 
     def may_retry(self, now: float) -> bool:
         """Return whether a missed routine probe can be repeated before a burst, without delaying a failover."""
-        guards_traffic = self.in_use and self.carries and self.calm_interval == self.plain_interval
-        rare = self.calm_interval > _SETTLE_S
-        return rare and self.state in ALIVE and not guards_traffic and now - self.doubted_at >= _DOUBT_S
+        return self.calm_interval > _SETTLE_S and self.state in ALIVE and not self.guards_traffic(now)
+
+    def guards_traffic(self, now: float) -> bool:
+        """Return whether traffic may be waiting for the result of this link's probes."""
+        unprotected = self.in_use and self.carries and self.calm_interval == self.plain_interval
+        return unprotected or now - self.doubted_at < _DOUBT_S
+
+    @property
+    def is_mid_burst(self) -> bool:
+        return self.state is SUSPECT and 0 < self._burst_left < self._settings.burst
+
+    def shorten_burst(self, now: float) -> None:
+        """Let the probes that were already sent decide the burst."""
+        self._burst_skipped = self._burst_left
+        self._burst_left, self.next_send = 0, self._next_idle(now)
 
     def retune(
         self, idle_interval: float, settings: ProbeConfig, now: float, *, plain_interval: float | None = None
@@ -613,7 +631,7 @@ class LinkMonitor:
             self._count_probe(sent, lost=False)
             self._score_loss(-1)
         self.early.end(now, needless=True)
-        self._streak += 1
+        self._streak, self.misses = self._streak + 1, 0
         if self._silent:
             self._apply(LinkSignal.BACK, now, f"{self.peer} answers again")
         if self.state is SUSPECT:
@@ -641,6 +659,8 @@ class LinkMonitor:
         """Record that traffic gets no answer. The probe that this causes replaces a scheduled one that copies save."""
         self.doubted_at, self.in_use, self._scheduled_slot = now, True, None
         self.probe_after(gap_s, now)
+        if self._burst_left and self.next_send > (free_at := max(self.last_sent + gap_s, now)):
+            self.postpone(free_at, now)
 
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> None:
         """Record that a probe got no reply in time.
@@ -651,7 +671,7 @@ class LinkMonitor:
         A missed burst probe never starts a new burst. With a long round trip, a burst probe may time out after its
         burst has ended. On a lossy link, each burst would then cause several more bursts.
         """
-        self._streak = 0
+        self._streak, self.misses = 0, self.misses + 1
         if self.state in (UP, DEGRADED) and (idle or alarm):
             self._suspect(LinkSignal.MISS, now, f"no reply within {_format_ms(self.timeout)}")
         elif self.state is UNKNOWN and self._burst_deadline is None:
@@ -896,7 +916,7 @@ class LinkMonitor:
         self._start_burst(now)
 
     def _start_burst(self, now: float) -> None:
-        self._burst_left = self._settings.burst
+        self._burst_left, self._burst_skipped = self._settings.burst, 0
         self._burst_started_at, self._counts_from = now, None
         self._burst_deadline = now + self._settings.burst * self._settings.burst_interval_s + self._confirm_wait
         self.next_send = now

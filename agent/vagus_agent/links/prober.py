@@ -33,6 +33,7 @@ from vagus_agent.links.budget import Priority, ProbeBudget
 from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, AnswerDelay, LoopLag
 from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.move_checks import MoveChecks, SentProbes, TrafficGap, VerificationResult
+from vagus_agent.links.outage import is_part_of_outage
 from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.links.stalls import StallLog
 from vagus_agent.overlay.peer_list import Listing
@@ -452,6 +453,8 @@ class Prober:
         return sends
 
     def _pay_or_postpone(self, link: LinkMonitor, now: float) -> None:
+        if link.is_mid_burst and self._must_save(link, now) and self._save_burst_probe(link, now):
+            return
         if link.claim_scheduled_probe(now):
             if link.calm_interval <= pace.BUSY_S:
                 # A pair without copies misses more probes because it sends more, and none of its bursts can wait.
@@ -460,6 +463,24 @@ class Prober:
             self.budget.spend(now, on_slight_loss=link.slight_loss and link.idle_interval < link.calm_interval)
         else:
             link.postpone(self.budget.next_turn(priority, now), now)
+
+    def _must_save(self, link: LinkMonitor, now: float) -> bool:
+        # In an outage all pairs test their standby paths at once, which fills a narrow line before any echo shows it.
+        siblings = () if link.carries else self._peers[link.peer].links.values()
+        return self.budget.is_tight(now) or any(
+            other.carries and is_part_of_outage(other, self.links, 1, now) for other in siblings
+        )
+
+    def _save_burst_probe(self, link: LinkMonitor, now: float) -> bool:
+        """Delay or cancel the next probe of a burst if it will probably not be needed, and return whether it was."""
+        # The margin lets the probes that were sent together with the previous one time out first.
+        missed_at = link.last_sent + link.timeout
+        if now >= missed_at:
+            if is_part_of_outage(link, self.links, 2, now):
+                link.shorten_burst(now)
+        elif not link.guards_traffic(now) or is_part_of_outage(link, self.links, 1, now):
+            link.postpone(missed_at + 2 * _COALESCE_S, now)
+        return not link.is_due(now, _COALESCE_S)
 
     def _expire(self, seq: int, now: float) -> None:
         probe = self._outstanding[seq]

@@ -1,0 +1,45 @@
+"""Tests how nodes that have spent their whole budget judge a path on which several peers fall silent."""
+
+from __future__ import annotations
+
+from unit.agent.links.network_harness import ProbeNetwork
+from vagus_agent.links.budget import Priority
+
+NODES = tuple("abcdefghij")
+
+
+def cut_without_tokens(peers: tuple[str, ...]) -> ProbeNetwork:
+    """Cut the overlay between node "a" and `peers`, and run for a second."""
+    network = ProbeNetwork(NODES, delay=lambda *_: 0.02)
+    for name, prober in network.probers.items():
+        others = [node for node in NODES if node != name]
+        prober.set_pace((), dict.fromkeys(others, "overlay"), network.now, others, protected=others)
+    network.run(15)
+    for prober in network.probers.values():
+        while prober.budget.allows(Priority.URGENT, network.now):
+            prober.budget.spend(network.now)
+    pairs = [{"a", peer} for peer in peers]
+    network.lost = lambda sender, to, path: path == "overlay" and {sender, to} in pairs
+    for _ in range(2):
+        for peer in peers:
+            network.doubt("a", peer, "overlay")
+        network.run(0.5)
+    return network
+
+
+def failures(network: ProbeNetwork) -> dict[str, str]:
+    return {change.link.peer: change.reason for node, change in network.down_changes() if node == "a"}
+
+
+def test_outage_is_confirmed_within_a_second_and_spares_the_peers_that_answer() -> None:
+    network = cut_without_tokens(NODES[1:8])
+    assert failures(network).keys() == set(NODES[1:8])
+    network.run(5)
+    assert failures(network).keys() == set(NODES[1:8])
+    assert not network.down_changes("backup")
+
+
+def test_minority_of_silent_peers_gets_whole_bursts() -> None:
+    network = cut_without_tokens(NODES[1:5])
+    network.run(10)
+    assert [reason.startswith("5 of 5 ") for reason in failures(network).values()] == [True] * 4
