@@ -21,19 +21,22 @@ answer; see `Prober.on_doubt` and `early_burst.py`. `budget.py` limits the numbe
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from math import inf
 from typing import Final
 
 import msgspec
-from msgspec import Struct
 
-from vagus_agent.config import IDLE_INTERVAL_S, Config, PathConfig, Peer
-from vagus_agent.links import pace
+from vagus_agent.config import Config, PathConfig, Peer
+from vagus_agent.links import pace, rationing
 from vagus_agent.links.budget import Priority, ProbeBudget
-from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, AnswerDelay, LoopLag
-from vagus_agent.links.link import DEGRADED, DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
+from vagus_agent.links.in_flight import ProbesInFlight
+from vagus_agent.links.intervals import IntervalTuner
+from vagus_agent.links.lag import LAG_CAP_S, ORDINARY_LAG_S, LoopLag
+from vagus_agent.links.link import DOWN, FIRST_PROBE_WITHIN_S, SUSPECT, UP, LinkChange, LinkMonitor
 from vagus_agent.links.move_checks import MoveChecks, SentProbes, TrafficGap, VerificationResult
-from vagus_agent.links.outage import is_part_of_outage
+from vagus_agent.links.packets import PacketWriter
+from vagus_agent.links.packets import ProbeDatagram as ProbeDatagram
+from vagus_agent.links.probe_schedule import COALESCE_S
+from vagus_agent.links.probed_peer import ProbedPeer, is_newer
 from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.links.stalls import StallLog
 from vagus_agent.overlay.peer_list import Listing
@@ -45,26 +48,18 @@ from vagus_protocol.probe import (
     MAX_WIDE,
     Kind,
     Packet,
-    Views,
     accepts_copies,
     enclose,
     make_boot,
     name_hash,
-    pack,
     path_hash,
     unpack,
 )
 from vagus_protocol.usability import ALIVE
 
-# Routine probes that are due within this many seconds are sent early with the others, because waking up the process
-# costs more CPU than sending a probe.
-_COALESCE_S: Final = 0.002
 # Peers are probed in groups of this size, this many seconds apart. Probing all at once would fill the queue of a narrow
 # line, and probing each by itself would wake the process more often.
 _GROUP_PEERS, _GROUP_GAP_S = 6, 1.5
-# A routine probe on which no failover waits gets this many extra seconds for its echo, and is repeated once before a
-# burst starts. The first value is for a link with traffic, where a rise of the round trip must be noticed.
-_PATIENCE_S, _IDLE_PATIENCE_S = 0.05, 0.3
 # After a link has lost this many full-size probes, related links get a full-size probe too. The other peers on the same
 # path are tested, because they may have the same problem. The other paths to the same peer are tested, because one of
 # them may have to take over.
@@ -73,57 +68,11 @@ _WIDE_LOSSES_BEFORE_SPREAD: Final = 3
 _IPV4_EXTRA_BYTES: Final = 20
 # An echo that takes this many seconds longer than the link's shortest round trip has probably waited in a queue.
 _QUEUED_S: Final = 0.04
-# Seconds after which an unanswered probe is forgotten and counted as lost.
-_FORGET_S: Final = 3.0
 # The echo of a forgotten probe is ignored completely after this many seconds, because it may be a replay.
 _OLDEST_ECHO_S: Final = 30.0
 # Each link's loss and probe interval are reviewed at most every `_REVIEW_S` seconds. While nothing changes, the review
 # waits for the next probe, or for `_CALM_REVIEW_S`, so that it does not wake the process.
 _REVIEW_S, _CALM_REVIEW_S = 1.0, 60.0
-
-
-class _Outstanding(Struct):
-    """A probe whose echo this node is waiting for."""
-
-    link: LinkMonitor
-    sent: float
-    sent_us: int
-    deadline: float
-    idle: bool
-    alarm: bool
-    # True if this probe is repeated once before its loss starts a burst.
-    patient: bool
-    missed: bool = False
-    # True once the timeout has been extended because this node's event loop was late, or its line was congested.
-    extended: bool = False
-
-
-class ProbeDatagram(Struct, frozen=True):
-    """A datagram to send to `peer` over `path`.
-
-    If `pinned` is True, the datagram is forced through the path's interface. Otherwise the kernel routes the datagram
-    like application traffic.
-    """
-
-    peer: str
-    path: str
-    data: bytes
-    pinned: bool = True
-    # The IP version (4 or 6) of a datagram that the kernel routes. 0 means the version that probes normally use.
-    family: int = 0
-
-
-class _ProbedPeer(Struct):
-    name: str
-    hash: int
-    links: dict[str, LinkMonitor]
-    # The random ID of the peer's agent process. The ID is taken only from echoes. An echo must match a probe that this
-    # node has just sent, so it cannot be a replay.
-    boot: int | None = None
-    last_seq: int | None = None
-    views: Views = ()
-    answers_wide: bool = False
-    delay: AnswerDelay = msgspec.field(default_factory=AnswerDelay)
 
 
 class Prober:
@@ -150,45 +99,34 @@ class Prober:
         # Set when an event has changed the schedule, so that `poll` must recompute `due`.
         self.stale = False
         self._key = key
-        self._boot = make_boot(boot)
         self._own_hash = name_hash(config.node)
         self._settings = config.probe
-        self._peers: dict[str, _ProbedPeer] = {}
-        self._by_hash: dict[int, _ProbedPeer] = {}
-        # The unanswered probes, by sequence number.
-        self._outstanding: dict[int, _Outstanding] = {}
+        self._peers: dict[str, ProbedPeer] = {}
+        self._by_hash: dict[int, ProbedPeer] = {}
         # `wide_bytes` maps each path to the payload size of a full-size probe over IPv6. The peers in `ipv4_peers` are
         # probed over IPv4. Their probes need a larger payload, because the IPv4 header is shorter.
         self.wide_bytes: dict[str, int] = {}
         self.ipv4_peers: Collection[str] = ()
-        # Maps each (peer, path) to the sequence number and send time of the full-size probe that is in flight.
-        self._wide: dict[tuple[str, str], tuple[int, int]] = {}
         # All links share one schedule. It differs between nodes, even if they start together, so that a failure of many
         # rarely probed links is noticed by some node soon.
         self._phase = now + phase * pace.QUIET_STANDBY_FACTOR * config.probe.quiet_interval_s
-        self._seq = 0
         self._lag = LoopLag(now)
         self._due = now
         self._reviewed_at, self._review_due = now, now + _REVIEW_S
-        # The arguments of the last call of `set_pace`.
-        self._watched: Collection[str] | None = None
-        self._carriers: Mapping[str, str] = {}
-        self._busy: Collection[str] = ()
-        self._protected: Collection[str] = ()
         self.budget = ProbeBudget(len(config.peers))
         self._moves = MoveChecks(self.proofs, self.gaps, self.budget)
-        # Maps each path to its configured `idle_interval_s`.
-        self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
-        self._path_hashes = {path.name: path_hash(path.name) for path in config.paths}
-        self._path_names = {digest: name for name, digest in self._path_hashes.items()}
+        self._packets = PacketWriter(config, key, boot, self._lag)
+        self._in_flight = ProbesInFlight(self._peers, self.budget)
+        self._intervals = IntervalTuner(config, self._peers, self.budget)
+        self._path_names = {path_hash(path.name): path.name for path in config.paths}
         for peer in config.peers:
             self.add_peer(peer, config.paths_to(peer), now, phase)
 
     def add_peer(
-        self, peer: Peer, paths: Sequence[PathConfig], now: float, phase: float, previous: _ProbedPeer | None = None
+        self, peer: Peer, paths: Sequence[PathConfig], now: float, phase: float, previous: ProbedPeer | None = None
     ) -> None:
         """Add a peer and its links. `previous` is the peer's previous entry, whose state is carried over."""
-        entry = _ProbedPeer(peer.name, name_hash(peer.name), {})
+        entry = ProbedPeer(peer.name, name_hash(peer.name), {})
         if previous is not None:
             # Keep only these fields, and forget which link states the peer has reported. The peer's next report is then
             # processed in full, even if it is unchanged, so newly added links get their state too.
@@ -199,7 +137,7 @@ class Prober:
                 start = now + phase * min(path.idle_interval_s, FIRST_PROBE_WITHIN_S)
                 link = LinkMonitor(peer.name, path.name, path.idle_interval_s, self._settings, start, self.changes)
                 link.carries = path is paths[0]
-                link.phase = self._phase + len(self._peers) // _GROUP_PEERS * _GROUP_GAP_S
+                link.schedule.phase = self._phase + len(self._peers) // _GROUP_PEERS * _GROUP_GAP_S
             else:
                 link.retune(path.idle_interval_s, self._settings, now)
             entry.links[path.name] = link
@@ -212,18 +150,17 @@ class Prober:
         A link that remains keeps its state and its probes in flight. `phase` applies to new links.
         """
         self._settings = config.probe
-        self._base_intervals = {path.name: path.idle_interval_s for path in config.paths}
+        self._intervals.reconfigure(config)
         self.budget.resize(len(config.peers))
-        previous_peers, self._peers, self._by_hash = self._peers, {}, {}
-        old = set(self.links)
+        previous_peers, old, self._by_hash = dict(self._peers), set(self.links), {}
+        self._peers.clear()
         self.links.clear()
         for peer in config.peers:
             self.add_peer(peer, config.paths_to(peer), now, phase, previous_peers.get(peer.name))
         self.mark_new([link for link in self.links if link not in old], now)
         self._apply_lag_allowance()
-        self._outstanding = {seq: probe for seq, probe in self._outstanding.items() if self._has_link(probe.link)}
+        self._in_flight.keep_only(self._has_link)
         self._moves.keep_only(self._has_link)
-        self._wide = {key: entry for key, entry in self._wide.items() if self._has_path(*key)}
         self.changes[:] = [change for change in self.changes if self._has_link(change.link)]
         self.stale = True
 
@@ -238,7 +175,7 @@ class Prober:
 
     def announce_copies(self, accepted: bool) -> None:
         """Announce in every packet whether the peers may send copies of their traffic to this node."""
-        self._boot = make_boot(self._boot, accepts_copies=accepted)
+        self._packets.boot = make_boot(self._packets.boot, accepts_copies=accepted)
 
     def peer_accepts_copies(self, peer: str) -> bool:
         return accepts_copies(self._peers[peer].boot)
@@ -273,52 +210,14 @@ class Prober:
         all links are probed at full rate, as they are before the first call. `carriers` maps each peer to its current
         path. `protected` names the peers whose packets are copied while that path does not answer.
         """
-        self._watched, self._carriers, self._busy, self._protected = watched, carriers, busy, protected
+        self._intervals.set_groups(watched, carriers, busy, protected)
         for link in self.links:
             if link.peer in carriers and link.carries != (carriers[link.peer] == link.path):
                 link.carries = not link.carries
                 if link.carries:
                     link.probe_wide_soon(now)
                 self.stale = True
-            self._retune(link, now)
-
-    def _retune(self, link: LinkMonitor, now: float) -> None:
-        watched, quiet = self._watched, self._settings.quiet_interval_s
-        busy, doubted = link.peer in self._busy, now - link.doubted_at < pace.IN_USE_S
-        link.in_use = watched is None or link.peer in watched or busy or doubted
-        interval = calm = plain = self._base_intervals[link.path]
-        link.wants_s, link.slight_loss = None, False
-        if watched is not None:
-            carrier = self._peers[link.peer].links.get(self._carriers.get(link.peer, ""), link)
-            plain = link.wants_s = self._interval(link, carrier, link.peer in watched, busy)
-            if link.peer in watched and pace.is_busy_at_peer(carrier, self._base_intervals[carrier.path], quiet):
-                plain = self._interval(link, carrier, watched=False, busy=True)
-            # Fast probes are scheduled only where they speed up a failover. All others depend on the budget.
-            stranded = self._has_only_dead_standbys(carrier)
-            optional = stranded or link.peer in self._protected or (link is not carrier and carrier.state is DEGRADED)
-            interval = calm = pace.protected_interval(plain, quiet) if optional else plain
-            if plain < calm and (stranded or not (link.is_steady(now) and carrier.is_steady(now))):
-                link.slight_loss = not (stranded or link.is_troubled(now) or carrier.is_troubled(now))
-                interval = min(self._measuring_interval(link, plain, now), calm)
-        link.calm_interval = calm
-        if interval != link.idle_interval or plain != link.plain_interval:
-            link.retune(interval, self._settings, now, plain_interval=plain)
-            self.stale = True
-
-    def _has_only_dead_standbys(self, carrier: LinkMonitor) -> bool:
-        return {link.state for link in self._peers[carrier.peer].links.values() if link is not carrier} == {DOWN}
-
-    def _measuring_interval(self, link: LinkMonitor, plain: float, now: float) -> float:
-        """Return the probe interval for measuring an unsteady link, or `inf` if it may get no extra probes."""
-        if self._peers[link.peer].delay.is_overloaded(now):
-            link.rationed_at = now
-            return inf
-        if link.state is SUSPECT:
-            return plain
-        factor = self.budget.slowdown(now, slight=link.slight_loss, running=link.idle_interval < link.calm_interval)
-        if factor > 1:
-            link.rationed_at = now
-        return factor * plain
+            self.stale |= self._intervals.retune(link, now)
 
     def on_doubt(self, peer: str, path: str, now: float, *, needs_answer: bool = True) -> None:
         """Probe a link ahead of its schedule, because the kernel reports that traffic over it gets no answer.
@@ -329,28 +228,14 @@ class Prober:
         """
         if self._has_path(peer, path):
             link = self._peers[peer].links[path]
-            if needs_answer and link.early.note_report(now):
+            if needs_answer and link.burst.early.note_report(now):
                 self._start_early_burst(link, now, asked=False)
-            link.on_doubt(self._base_intervals[path], now)
+            link.on_doubt(self._intervals.base[path], now)
             self.stale = True
 
     def _start_early_burst(self, link: LinkMonitor, now: float, *, asked: bool) -> None:
-        if link.carries and self._is_cheap(link) and self.budget.allows(Priority.NORMAL, now):
+        if link.carries and self._intervals.is_cheap(link) and self.budget.allows(Priority.NORMAL, now):
             self.stale |= link.start_early_burst(now, asked=asked)
-
-    def _is_cheap(self, link: LinkMonitor) -> bool:
-        """Return False if the link's path is metered, or the user has asked for fewer probes on it."""
-        return self._base_intervals[link.path] <= IDLE_INTERVAL_S
-
-    def _interval(self, link: LinkMonitor, carrier: LinkMonitor, watched: bool, busy: bool) -> float:
-        return pace.probe_interval(
-            self._base_intervals[link.path],
-            self._settings.quiet_interval_s,
-            watched=watched,
-            carries=carrier is link or (watched and pace.needs_comparison(link, carrier)),
-            down=link.state is DOWN,
-            busy=busy,
-        )
 
     def _has_link(self, link: LinkMonitor) -> bool:
         return self._has_path(link.peer, link.path)
@@ -366,7 +251,7 @@ class Prober:
 
         If so, read the sockets before calling `poll`. Otherwise a reply that has already arrived could count as lost.
         """
-        return bool(self._outstanding) or self._moves.running
+        return bool(self._in_flight.by_seq) or self._moves.running
 
     @property
     def due(self) -> float:
@@ -381,11 +266,14 @@ class Prober:
         """
         self.stale = False
         earliest = min(self._review_due, self._moves.deadline)
-        for waiting in (self.links, self._outstanding.values()):
-            for timer in waiting:
-                due = timer.deadline
-                if due < earliest:
-                    earliest = due
+        for link in self.links:
+            # This is the agent's hottest loop, so it skips the call of `link.deadline` in the usual case.
+            due = link.deadline if link.burst.running else link.schedule.next_send
+            if due < earliest:
+                earliest = due
+        for probe in self._in_flight.by_seq.values():
+            if probe.deadline < earliest:
+                earliest = probe.deadline
         self._due = earliest
         return earliest
 
@@ -402,14 +290,13 @@ class Prober:
         sends: list[ProbeDatagram] = []
         if self._lag.recent_s or self.changes:
             self._review_soon(now)
-        if self.deadline > now + _COALESCE_S:
+        if self.deadline > now + COALESCE_S:
             return sends
-        for seq in [seq for seq, probe in self._outstanding.items() if probe.deadline <= now]:
-            self._expire(seq, now)
+        self._in_flight.expire(now)
         if now >= min(self._reviewed_at + _REVIEW_S, self._review_due):
             self._review(now)
         for link in self.links:
-            if link.deadline <= now + _COALESCE_S:
+            if link.deadline <= now + COALESCE_S:
                 sends += self._poll_link(link, now)
         sends += [self._unpinned_probe(link.peer, link.path, sent, now) for link, sent in self._moves.poll(now)]
         for change in self.changes:
@@ -426,9 +313,9 @@ class Prober:
         for link in self.links:
             link.evaluate_loss(now)
             # Most links of a large fleet are quiet and up, and only `set_pace` changes their intervals.
-            quiet = not link.in_use and link.plain_interval > max(pace.STANDBY_S, self._base_intervals[link.path])
+            quiet = not link.in_use and link.plain_interval > max(pace.STANDBY_S, self._intervals.base[link.path])
             if not (quiet and link.state is UP):
-                self._retune(link, now)
+                self.stale |= self._intervals.retune(link, now)
             if self._lag.recent_s or link.state is SUSPECT:
                 self._review_soon(now)
 
@@ -436,10 +323,10 @@ class Prober:
         self._review_due = min(self._review_due, now + _REVIEW_S)
 
     def _poll_link(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
-        if link.is_due(now, _COALESCE_S):
-            self._pay_or_postpone(link, now)
-        hurried, early_left = link.hurried, link.early.probes_left
-        if not link.poll(now, _COALESCE_S):
+        if link.is_due(now, COALESCE_S):
+            rationing.pay_or_postpone(link, self.links, self.budget, now)
+        hurried, early_left = link.schedule.hurried, link.burst.early.probes_left
+        if not link.poll(now, COALESCE_S):
             return []
         # Only the first probe of an early burst counts as a routine probe.
         starts_early = early_left == self._settings.burst
@@ -448,57 +335,9 @@ class Prober:
             sends += self._notify_peer(link, now)
         elif starts_early:
             sends += self._announce_early_burst(link, now)
-        if now >= link.wide_due and link.state in ALIVE:
+        if now >= link.wide.due and link.state in ALIVE:
             sends += self._wide_probe(link, now)
         return sends
-
-    def _pay_or_postpone(self, link: LinkMonitor, now: float) -> None:
-        if link.is_mid_burst and self._must_save(link, now) and self._save_burst_probe(link, now):
-            return
-        if link.claim_scheduled_probe(now):
-            if link.calm_interval <= pace.BUSY_S:
-                # A pair without copies misses more probes because it sends more, and none of its bursts can wait.
-                self.budget.earn(now)
-        elif self.budget.allows(priority := link.priority(now), now):
-            self.budget.spend(now, on_slight_loss=link.slight_loss and link.idle_interval < link.calm_interval)
-        else:
-            link.postpone(self.budget.next_turn(priority, now), now)
-
-    def _must_save(self, link: LinkMonitor, now: float) -> bool:
-        # In an outage all pairs test their standby paths at once, which fills a narrow line before any echo shows it.
-        siblings = () if link.carries else self._peers[link.peer].links.values()
-        return self.budget.is_tight(now) or any(
-            other.carries and is_part_of_outage(other, self.links, 1, now) for other in siblings
-        )
-
-    def _save_burst_probe(self, link: LinkMonitor, now: float) -> bool:
-        """Delay or cancel the next probe of a burst if it will probably not be needed, and return whether it was."""
-        # The margin lets the probes that were sent together with the previous one time out first.
-        missed_at = link.last_sent + link.timeout
-        if now >= missed_at:
-            if is_part_of_outage(link, self.links, 2, now):
-                link.shorten_burst(now)
-        elif not link.guards_traffic(now) or is_part_of_outage(link, self.links, 1, now):
-            link.postpone(missed_at + 2 * _COALESCE_S, now)
-        return not link.is_due(now, _COALESCE_S)
-
-    def _expire(self, seq: int, now: float) -> None:
-        probe = self._outstanding[seq]
-        behind_s = self._peers[probe.link.peer].delay.allowance_s(now)
-        if probe.missed:
-            del self._outstanding[seq]
-            if probe.idle:
-                probe.link.on_lost(probe.sent)
-        elif behind_s and (until := probe.sent + probe.link.timeout + behind_s) > now:
-            probe.deadline = until
-        elif self.budget.is_congested(now) and not probe.extended and not (probe.link.in_use and probe.link.carries):
-            probe.deadline, probe.extended = now + _IDLE_PATIENCE_S, True
-        else:
-            probe.missed, probe.deadline = True, probe.sent + _FORGET_S
-            if probe.patient and probe.link.may_retry(now):
-                probe.link.probe_after(0.0, now)
-            else:
-                probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm)
 
     def _track_lag(self, now: float) -> None:
         # Measure how late the event loop is. The timer was set for `_due`, but `deadline` may have become earlier since
@@ -507,13 +346,9 @@ class Prober:
         late = now - max(self._due, self.deadline)
         self._lag.record(late, now)
         self._apply_lag_allowance()
-        if late <= ORDINARY_LAG_S:
-            return
-        for probe in self._outstanding.values():
-            # Extend each timeout only once, so that an event loop that is always late cannot hide a dead path forever.
-            if not (probe.missed or probe.extended):
-                probe.deadline, probe.extended = max(probe.deadline, now + probe.link.timeout), True
-        self._moves.extend(min(late, LAG_CAP_S))
+        if late > ORDINARY_LAG_S:
+            self._in_flight.extend(now)
+            self._moves.extend(min(late, LAG_CAP_S))
 
     def set_starved(self, starved: bool) -> None:
         """Record whether this machine is starved of CPU. If it is, both this node and its peers extend timeouts."""
@@ -524,7 +359,7 @@ class Prober:
     def _apply_lag_allowance(self) -> None:
         allowance = self._lag.allowance_s
         for link in self.links:
-            link.own_lag = allowance
+            link.round_trip.own_lag = allowance
 
     def pop_worst_lag(self) -> float:
         """Return the longest event loop lag in seconds since the last call, and reset it."""
@@ -540,12 +375,9 @@ class Prober:
         self._moves.verify(self._peers[peer].links[path], now)
 
     def _unpinned_probe(self, peer: str, path: str, sent: SentProbes, now: float) -> ProbeDatagram:
-        self._seq = (self._seq + 1) & 0xFFFFFFFF
-        sent_us = int(now * 1e6)
-        sent[self._seq] = now, sent_us
-        # Send an interval of 0, so that the peer does not count these probes for the link.
-        data = self._packet(Kind.PROBE, peer, path, self._seq, sent_us, 0, 0.0)
-        return msgspec.structs.replace(data, pinned=False)
+        seq, sent_us = self._packets.next_id(now)
+        sent[seq] = now, sent_us
+        return msgspec.structs.replace(self._packets.probe(self._peers[peer], path, (seq, sent_us)), pinned=False)
 
     def measure(self, peer: str, path: str, now: float) -> None:
         """Start measuring how long the move of `peer` to `path` interrupts traffic. The result appears in `gaps`.
@@ -560,16 +392,15 @@ class Prober:
 
         These probes do not affect the links' statistics.
         """
-        sends, sent_us = [], int(now * 1e6)
+        sends = []
         checks = list(self.routes.poll(carriers, now))
         # Send all or none, because a pinned probe without its unpinned twin would make the route look broken.
         if not self.budget.allows(Priority.NORMAL, now):
             return []
         self.budget.spend(now, len(checks))
         for check in checks:
-            self._seq = (self._seq + 1) & 0xFFFFFFFF
-            self.routes.record_sent(check, (self._seq, sent_us))
-            send = self._packet(Kind.PROBE, check.link.peer, check.link.path, self._seq, sent_us, ANSWERS_WIDE, 0.0)
+            self.routes.record_sent(check, probe_id := self._packets.next_id(now))
+            send = self._packets.probe(self._peers[check.link.peer], check.link.path, probe_id, ANSWERS_WIDE)
             sends.append(msgspec.structs.replace(send, pinned=check.pinned, family=check.family))
         return sends
 
@@ -588,7 +419,9 @@ class Prober:
         ):
             self.rejected += 1
             return []
-        return [self._echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in ALIVE][:1]
+        return [
+            self._packets.echo(peer, path, packet, 0.0) for path, link in peer.links.items() if link.state in ALIVE
+        ][:1]
 
     def on_unroutable(self, peer: str, reason: str) -> None:
         """Record why the kernel refused to route a probe to `peer` like application traffic."""
@@ -617,48 +450,33 @@ class Prober:
             return []
         if packet.kind is Kind.WIDE:
             peer.links[path].wide_bytes += len(data)
-            return [self._echo(peer, path, packet, hold)]
+            return [self._packets.echo(peer, path, packet, hold)]
         if packet.kind is not Kind.ECHO:
-            sends = [self._echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
-            # The peer's sequence numbers start over when its agent restarts. Compare sequence numbers only if the
-            # packet has the process ID (`boot`) that we already know for this peer.
-            same_boot = packet.boot == peer.boot
-            if packet.interval_ms:
-                # Only the probes that monitor a link carry an interval. Probes that test the kernel's route carry 0,
-                # and must not change the link's state.
-                link = peer.links[path]
-                late = same_boot and not _is_newer(packet.seq, link.heard_seq)
-                link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
-                if same_boot and not late:
-                    link.peer_every_s = packet.interval_ms / 1000
-                if link.state in (DOWN, UNKNOWN):
-                    # If only this direction works, each of the peer's probes arrives here. Do not match its rate.
-                    if link.state is UNKNOWN or now - link.last_sent >= _REVIEW_S:
-                        link.probe_soon(now)
-                        self.stale = True
-                elif not same_boot:
-                    # The peer has restarted, or now announces something else about copies. Its probes are ignored
-                    # until an echo confirms the new `boot`, so do not wait for the next routine probe.
-                    link.probe_after(self._base_intervals[path], now)
-                    self.stale = True
-            answers_wide = packet.hold_us >= ANSWERS_WIDE
-            if answers_wide and not peer.answers_wide:
-                peer.answers_wide = self.stale = True
-                for link in peer.links.values():
-                    link.probe_soon(now)
-            if same_boot and _is_newer(packet.seq, peer.last_seq):
-                peer.answers_wide, peer.last_seq = answers_wide, packet.seq
-                self._apply_peer_views(peer, packet, now)
-                self._on_fresh_probe(peer, peer.links[path], packet, now)
+            sends = [self._packets.echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
+            self._on_probe(peer, path, packet, now)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
         # Avoid recomputing the next deadline for every echo. If this echo changed nothing and more echoes are expected,
         # `due` is still correct, because the remaining probes were sent at the same time as this one.
-        settled = self._outstanding and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
+        settled = self._in_flight.by_seq and peer.links[path].state in ALIVE and not (self.changes or self.proofs)
         self.stale |= not settled
         return []
 
-    def _on_fresh_probe(self, peer: _ProbedPeer, link: LinkMonitor, packet: Packet, now: float) -> None:
+    def _on_probe(self, peer: ProbedPeer, path: str, packet: Packet, now: float) -> None:
+        # Probes that test the kernel's route carry no interval, and must not change the link's state.
+        if packet.interval_ms:
+            self.stale |= peer.on_link_probe(peer.links[path], packet, self._intervals.base[path], now)
+        answers_wide = packet.hold_us >= ANSWERS_WIDE
+        if answers_wide and not peer.answers_wide:
+            peer.answers_wide = self.stale = True
+            for link in peer.links.values():
+                link.probe_soon(now)
+        if packet.boot == peer.boot and is_newer(packet.seq, peer.last_seq):
+            peer.answers_wide, peer.last_seq = answers_wide, packet.seq
+            self._apply_peer_views(peer, packet, now)
+            self._on_fresh_probe(peer, peer.links[path], packet, now)
+
+    def _on_fresh_probe(self, peer: ProbedPeer, link: LinkMonitor, packet: Packet, now: float) -> None:
         """Act on a probe from the peer that cannot be a replay."""
         if packet.hold_us == ASKS_FOR_BURST:
             for other in peer.links.values():
@@ -703,7 +521,7 @@ class Prober:
         self._probe_same_path(link, now)
         return self._notify_peer(link, now)
 
-    def _on_echo(self, peer: _ProbedPeer, path: str, packet: Packet, arrived: float, now: float) -> None:
+    def _on_echo(self, peer: ProbedPeer, path: str, packet: Packet, arrived: float, now: float) -> None:
         if self.routes.record_echo(peer.name, (packet.seq, packet.sent_us)):
             return
         if self._moves.on_verification_echo(peer.name, path, packet, arrived):
@@ -711,27 +529,22 @@ class Prober:
             return
         if self._moves.on_measurement_echo(peer.name, packet, arrived):
             return
-        if self._wide.get((peer.name, path)) == (packet.seq, packet.sent_us):
-            del self._wide[peer.name, path]
+        if peer.links[path].wide.in_flight == (packet.seq, packet.sent_us):
             peer.links[path].on_wide_reply(now)
             return
-        probe = self._outstanding.get(packet.seq)
-        if probe is None or probe.link is not peer.links[path] or probe.sent_us != packet.sent_us:
+        if (probe := self._in_flight.pop_answered(peer.links[path], packet)) is None:
             # This echo is too late or arrived on another path. Use it only to learn how slowly the agents read packets.
             if packet.boot == peer.boot and 0 < now - packet.sent_us / 1e6 < _OLDEST_ECHO_S:
                 peer.delay.record(packet.hold_us / 1e6 + now - arrived, now)
             return
-        del self._outstanding[packet.seq]
         if packet.boot != peer.boot:
-            peer.boot, peer.last_seq = packet.boot, None
-            for link in peer.links.values():
-                link.heard_seq = None
+            peer.set_boot(packet.boot)
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
         peer.delay.record(now - probe.sent - rtt, now)
         self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
-        probe.link.peer_wants_s = packet.interval_ms / 1000
+        probe.link.schedule.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
-        late_s = max(rtt - probe.link.rtt_floor, 0.0)
+        late_s = max(rtt - probe.link.round_trip.floor, 0.0)
         if late_s > _QUEUED_S:
             self.budget.on_late_echo(peer.name, now)
         for link in peer.links.values():
@@ -742,24 +555,8 @@ class Prober:
     def stalls(self, now: float) -> tuple[Stalls, ...]:
         return self._stalls.recent(now)
 
-    def _apply_peer_views(self, peer: _ProbedPeer, packet: Packet, now: float) -> None:
-        """Record the link states that the peer reports in `packet`.
-
-        If the peer newly reports a link as suspect or down, this node starts a burst of probes on that link.
-        """
-        lag = min(packet.lag_ms / 1000, LAG_CAP_S)
-        for link in peer.links.values():
-            link.peer_lag = lag
-        if packet.views == peer.views:
-            return
-        peer.views = packet.views
-        for digest, state in packet.views:
-            viewed_link = peer.links.get(self._path_names.get(digest, ""))
-            if viewed_link is None or viewed_link.peer_state is state:
-                continue
-            if state in (SUSPECT, DOWN) and viewed_link.peer_state not in (SUSPECT, DOWN):
-                viewed_link.on_alarm(now)
-            viewed_link.peer_state = state
+    def _apply_peer_views(self, peer: ProbedPeer, packet: Packet, now: float) -> None:
+        if peer.apply_views(packet, self._path_names, now):
             self.peer_changed = self.stale = True
 
     def _probe(
@@ -772,63 +569,29 @@ class Prober:
         routine: bool = True,
         flags: int = ANSWERS_WIDE,
     ) -> ProbeDatagram:
-        self._seq = (self._seq + 1) & 0xFFFFFFFF
-        sent_us, idle = int(now * 1e6), routine and not link.in_burst
-        deadline = now + link.timeout
-        if patient := idle and not (alarm or hurried) and link.may_retry(now):
-            deadline += _PATIENCE_S if link.in_use and link.carries else _IDLE_PATIENCE_S
-        self._outstanding[self._seq] = _Outstanding(link, now, sent_us, deadline, idle, alarm, patient)
+        probe_id, idle = self._packets.next_id(now), routine and not link.burst.running
+        self._in_flight.add(link, probe_id[0], now, idle=idle, alarm=alarm, hurried=hurried)
         link.sent += 1
-        return self._packet(Kind.PROBE, link.peer, link.path, self._seq, sent_us, flags, link.idle_interval)
+        return self._packets.probe(self._peers[link.peer], link.path, probe_id, flags, link.schedule.idle_interval)
 
     def _wide_probe(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a full-size probe to send along with an ordinary probe.
 
         Sending them together avoids an extra wake-up. A lost full-size probe does not count towards the link's loss.
         """
-        size, key = self.wide_bytes.get(link.path, 0), (link.peer, link.path)
-        if not size or not self._peers[link.peer].answers_wide:
+        size, peer = self.wide_bytes.get(link.path, 0), self._peers[link.peer]
+        if not size or not peer.answers_wide:
             return []
         size = min(size + (_IPV4_EXTRA_BYTES if link.peer in self.ipv4_peers else 0), MAX_WIDE)
-        link.on_wide_sent(now, previous_lost=self._wide.pop(key, None) is not None)
+        link.on_wide_sent(now, previous_lost=link.wide.in_flight is not None)
         if link.wide_lost == _WIDE_LOSSES_BEFORE_SPREAD:
             for other in self.links:
                 if other.path == link.path or other.peer == link.peer:
                     other.probe_wide_soon(now)
-        self._seq = (self._seq + 1) & 0xFFFFFFFF
-        sent_us = int(now * 1e6)
-        self._wide[key] = self._seq, sent_us
-        link.wide_bytes += size
+        link.wide.in_flight = self._packets.next_id(now)
+        link.wide.total_bytes += size
         self.budget.spend(now)
-        return [self._packet(Kind.WIDE, link.peer, link.path, self._seq, sent_us, 0, link.idle_interval, 8, size)]
-
-    def _echo(self, peer: _ProbedPeer, path: str, probe: Packet, hold: float) -> ProbeDatagram:
-        hold_us = min(int(max(hold, 0.0) * 1e6), 0xFFFFFFFF)
-        views = len(probe.views)
-        interval = peer.links[path].wants_s or peer.links[path].idle_interval
-        return self._packet(Kind.ECHO, peer.name, path, probe.seq, probe.sent_us, hold_us, interval, views)
-
-    def _packet(
-        self,
-        kind: Kind,
-        peer: str,
-        path: str,
-        seq: int,
-        sent_us: int,
-        hold_us: int,
-        interval: float,
-        views: int = 8,
-        size: int = 0,
-    ) -> ProbeDatagram:
-        entry = self._peers[peer]
-        link_states = tuple([(self._path_hashes[name], link.reported_state) for name, link in entry.links.items()])[
-            :views
-        ]
-        lag_ms, interval_ms = int(self._lag.allowance_s * 1000), min(round(interval * 1000), 0xFFFF)
-        packet = Packet(
-            kind, self._own_hash, entry.hash, self._boot, seq, sent_us, hold_us, lag_ms, interval_ms, link_states
-        )
-        return ProbeDatagram(peer, path, pack(packet, self._key, size))
+        return [self._packets.probe(peer, link.path, link.wide.in_flight, 0, link.idle_interval, size)]
 
     def _probe_same_path(self, link: LinkMonitor, now: float) -> None:
         """Probe all other links on the path of the failed `link` at once. The path may have failed for every peer."""
@@ -844,14 +607,8 @@ class Prober:
 
     def _announce_early_burst(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return probes that test the other paths, and ask the peer for an early burst unless it has asked first."""
-        flags = ANSWERS_WIDE if link.early.head_start else ASKS_FOR_BURST
-        others = [
-            other for other in self._peers[link.peer].links.values() if other is not link and self._is_cheap(other)
-        ]
+        flags = ANSWERS_WIDE if link.burst.early.head_start else ASKS_FOR_BURST
+        siblings = self._peers[link.peer].links.values()
+        others = [other for other in siblings if other is not link and self._intervals.is_cheap(other)]
         self.budget.spend(now, len(others))
         return [self._probe(other, now, flags=flags) for other in others]
-
-
-def _is_newer(seq: int, last: int | None) -> bool:
-    """Return whether `seq` comes after `last` in 32-bit serial arithmetic (RFC 1982)."""
-    return last is None or 0 < (seq - last) & 0xFFFFFFFF < 2**31

@@ -335,9 +335,10 @@ PURE_MODULES = (
     *within(f"{AGENT}.collectors", "mounts restarts"),
     *within(f"{AGENT}.schedule", "job periods"),
     f"{AGENT}.core",
+    *within(f"{AGENT}.links", "burst loss probe_schedule round_trip wide"),
+    *within(f"{AGENT}.links", "in_flight intervals packets probed_peer rationing"),
     *within(
-        f"{AGENT}.links",
-        "budget early_burst lag link move_checks outage prober pace pings route_check obstacle stalls table",
+        f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"
     ),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),
