@@ -35,6 +35,8 @@ class Priority(IntEnum):
 
     # Confirms the failure of a link that carries traffic.
     URGENT = 0
+    # Tests a link of a pair whose traffic shows no sign of a failure. It leaves enough tokens for a whole outage.
+    HIGH = 110
     # Confirms any other failure or a recovery.
     NORMAL = 150
     # Refines a measurement, or searches for an idle peer that has stopped answering.

@@ -30,6 +30,8 @@ _STARTUP_S: Final = 25.0
 # If all paths to a peer go silent together, they count as down after this many seconds. The wait is long because Wi-Fi
 # can delay packets by up to 2 s.
 _SILENCE_S: Final = 3.0
+# A lossy link loses a whole burst by chance now and then, so its burst may get this many more probes.
+_MAX_EXTRA: Final = 3
 
 
 @dataclass(slots=True)
@@ -38,9 +40,9 @@ class Burst:
     started_at: float
     early: EarlyBurst = field(default_factory=EarlyBurst)
     running: bool = False
-    # The probes that are still to be sent, and those that were cancelled; see `rationing.py`.
+    # The probes that are still to be sent, and how many `rationing.py` has added or, if negative, cancelled.
     left: int = 0
-    skipped: int = 0
+    extra: int = 0
     # True if the link last became suspect because of the peer's report.
     alarmed: bool = False
     # A suspect link cannot go down for missing replies before this time. The value is None until the peer has answered
@@ -53,7 +55,11 @@ class Burst:
     _deadline: float = inf
 
     def start(self, probes: int, now: float) -> None:
-        self.running, self.left, self.skipped, self.started_at, self.counts_from = True, probes, 0, now, None
+        self.running, self.left, self.extra, self.started_at, self.counts_from = True, probes, 0, now, None
+
+    def prolong(self) -> None:
+        if self.left == 1 and self.extra < _MAX_EXTRA:
+            self.left, self.extra = 2, self.extra + 1
 
     def on_sent(self, now: float) -> None:
         self.left -= 1

@@ -237,8 +237,13 @@ class LinkMonitor:
     def probe_after(self, gap_s: float, now: float) -> None:
         """Send the next routine probe of a working link as soon as the previous probe is `gap_s` seconds old."""
         if self.state in ALIVE:
-            self.schedule.send_by(self.schedule.after_gap(gap_s, now))
-            self.schedule.hurried = True
+            self.hurry(gap_s, now)
+
+    def hurry(self, gap_s: float, now: float) -> None:
+        """Do the same as `probe_after` in any state, even if the budget has postponed the probe."""
+        self.schedule.send_by(self.schedule.after_gap(gap_s, now))
+        self.schedule.hurried = True
+        self.burst.started_at = min(self.burst.started_at, self.schedule.next_send)
 
     def start_early_burst(self, now: float, *, asked: bool) -> bool:
         """Start an early burst if it is worthwhile, and return whether it is. `asked` means that the peer began."""
@@ -252,7 +257,7 @@ class LinkMonitor:
 
     def shorten_burst(self, now: float) -> None:
         """Let the probes that were already sent decide the burst."""
-        self.burst.skipped, self.burst.left = self.burst.left, 0
+        self.burst.extra, self.burst.left = self.burst.extra - self.burst.left, 0
         self.schedule.resume(now)
 
     def listen(self, now: float) -> None:
@@ -272,10 +277,13 @@ class LinkMonitor:
 
     def priority(self, now: float) -> Priority:
         """Return the importance of the next probe."""
+        if self.in_use and self.is_recovering:
+            return Priority.HIGH
         if self.in_use and (self.burst.left or self.schedule.hurried):
             # A lossy link needs bursts all the time, and must not use up the tokens that other pairs rely on.
-            urgent = not self.losses.is_heavy or now - self.doubted_at < _DOUBT_S
-            return Priority.URGENT if urgent else Priority.NORMAL
+            if self.losses.is_heavy and not self.is_doubted(now):
+                return Priority.NORMAL
+            return Priority.URGENT if self.guards_traffic(now) else Priority.HIGH
         only_refines = self.state in ALIVE and self.idle_interval == self.calm_interval and now < self.wide.due
         return Priority.LOW if only_refines and not self.schedule.hurried else Priority.NORMAL
 
@@ -286,7 +294,10 @@ class LinkMonitor:
     def guards_traffic(self, now: float) -> bool:
         """Return whether traffic may be waiting for the result of this link's probes."""
         unprotected = self.in_use and self.carries and self.schedule.calm_interval == self.schedule.plain_interval
-        return unprotected or now - self.doubted_at < _DOUBT_S
+        return unprotected or self.is_doubted(now)
+
+    def is_doubted(self, now: float) -> bool:
+        return now - self.doubted_at < _DOUBT_S
 
     def retune(
         self, idle_interval: float, settings: ProbeConfig, now: float, *, plain_interval: float | None = None
@@ -345,8 +356,8 @@ class LinkMonitor:
         self.doubted_at, self.in_use = now, True
         self.schedule.grant_scheduled_probe()
         self.probe_after(gap_s, now)
-        if self.burst.left and self.schedule.next_send > (free_at := self.schedule.after_gap(gap_s, now)):
-            self.postpone(free_at, now)
+        if self.burst.left:
+            self.hurry(gap_s, now)
 
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> None:
         """Record that a probe got no reply in time.
@@ -492,6 +503,10 @@ class LinkMonitor:
         return self.state is SUSPECT and self.burst.counts_from is None
 
     @property
+    def is_recovering(self) -> bool:
+        return self.state is DOWN and self._streak > 0
+
+    @property
     def proven_at(self) -> float | None:
         """Return when the link was last known to work, or None if it has never answered."""
         return None if self.last_reply is None else max(self.last_reply, self.schedule.vouched_at)
@@ -594,9 +609,9 @@ class LinkMonitor:
         if self.all_silent and self.burst.early.lost_at == inf:
             self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
             return
-        sent = self._settings.burst - self.burst.skipped
+        sent = self._settings.burst + self.burst.extra
         reason = f"{sent} of {sent} burst probes lost"
-        if self.burst.skipped:
+        if self.burst.extra < 0:
             reason += ", and most other peers do not answer either"
         if self.state is SUSPECT or not self._sendable:
             reason += f" ({self.reason})"

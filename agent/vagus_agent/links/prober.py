@@ -231,7 +231,11 @@ class Prober:
             if needs_answer and link.burst.early.note_report(now):
                 self._start_early_burst(link, now, asked=False)
             link.on_doubt(self._intervals.base[path], now)
+            self._hurry_failover(link, now)
             self.stale = True
+
+    def _hurry_failover(self, link: LinkMonitor, now: float) -> None:
+        rationing.hurry_failover(link, self._peers[link.peer].links.values(), self._intervals.base, now)
 
     def _start_early_burst(self, link: LinkMonitor, now: float, *, asked: bool) -> None:
         if link.carries and self._intervals.is_cheap(link) and self.budget.allows(Priority.NORMAL, now):
@@ -558,6 +562,8 @@ class Prober:
     def _apply_peer_views(self, peer: ProbedPeer, packet: Packet, now: float) -> None:
         if peer.apply_views(packet, self._path_names, now):
             self.peer_changed = self.stale = True
+            for link in peer.links.values():
+                self._hurry_failover(link, now)
 
     def _probe(
         self,

@@ -6,13 +6,14 @@ missed probes on each of three links are already more evidence than the five of 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from vagus_agent.links import pace
-from vagus_agent.links.budget import ProbeBudget
-from vagus_agent.links.link import DOWN, UNKNOWN, LinkMonitor
+from vagus_agent.links.budget import Priority, ProbeBudget
+from vagus_agent.links.link import DOWN, SUSPECT, UNKNOWN, LinkMonitor
 from vagus_agent.links.probe_schedule import COALESCE_S
+from vagus_protocol.usability import ALIVE
 
 _MIN_LINKS: Final = 3
 # A link that went down more than this many seconds ago is no evidence of a new failure.
@@ -27,10 +28,35 @@ def pay_or_postpone(link: LinkMonitor, links: Sequence[LinkMonitor], budget: Pro
         if link.schedule.calm_interval <= pace.BUSY_S:
             # A pair without copies misses more probes because it sends more, and none of its bursts can wait.
             budget.earn(now)
-    elif budget.allows(priority := link.priority(now), now):
+    elif budget.allows(priority := _priority(link, links, now), now):
         budget.spend(now, on_slight_loss=link.losses.slight_loss and link.idle_interval < link.schedule.calm_interval)
     else:
         link.postpone(budget.next_turn(priority, now), now)
+
+
+def hurry_failover(carrier: LinkMonitor, pair: Iterable[LinkMonitor], gaps_s: Mapping[str, float], now: float) -> None:
+    """If `carrier` seems to have failed, bring forward the probes that its traffic needs before it can move."""
+    if not _awaits_failover(carrier, now):
+        return
+    for link in pair:
+        # A standby path must have answered more recently than the failed one.
+        outdated = carrier.state is DOWN and (link.last_reply or 0.0) <= (carrier.last_reply or 0.0)
+        undecided = link.state is SUSPECT and (link.burst.left or link is not carrier)
+        if undecided or link.is_recovering or (outdated and link.state in ALIVE):
+            link.hurry(gaps_s[link.path], now)
+
+
+def _awaits_failover(link: LinkMonitor, now: float) -> bool:
+    failing = link.carries and link.in_use and link.state in (SUSPECT, DOWN)
+    return failing and (link.peer_state is DOWN or link.is_doubted(now))
+
+
+def _priority(link: LinkMonitor, links: Sequence[LinkMonitor], now: float) -> Priority:
+    if link.state is SUSPECT or link.is_recovering or (link.hurried and link.state in ALIVE):
+        for carrier in (other for other in links if other.peer == link.peer and other.carries and other.in_use):
+            if _awaits_failover(carrier, now) or _is_part_of_outage(carrier, links, 1, now):
+                return Priority.URGENT
+    return link.priority(now)
 
 
 def _is_standby_in_outage(link: LinkMonitor, links: Sequence[LinkMonitor], now: float) -> bool:
@@ -43,7 +69,9 @@ def _save_burst_probe(link: LinkMonitor, links: Sequence[LinkMonitor], now: floa
     """Delay or cancel the next probe of a burst if it will probably not be needed, and return whether it was."""
     missed_at = link.schedule.last_sent + link.timeout
     if now >= missed_at:
-        if _is_part_of_outage(link, links, 2, now):
+        if link.losses.is_recent(now) and not link.guards_traffic(now) and link.peer_state is not DOWN:
+            link.burst.prolong()
+        elif _is_part_of_outage(link, links, 2, now):
             link.shorten_burst(now)
     elif not link.guards_traffic(now) or _is_part_of_outage(link, links, 1, now):
         # The margin lets the probes that were sent together with the previous one time out first.
