@@ -49,6 +49,7 @@ from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.netfilter.watcher import watch_firewall
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.ports.service import PortService
@@ -264,6 +265,15 @@ class Agent:
             self._wireguard.run(),
             self._cluster.run(self._links.carriers),
             self._unprotected.run(),
+            self._access.run(),
+            watch_firewall(
+                {
+                    **self._access.firewall_callbacks,
+                    **self._copies.firewall_callbacks,
+                    **self._cluster.firewall_callbacks,
+                    **self._unprotected.firewall_callbacks,
+                }
+            ),
             self._settings.run_peer_updates(),
         ]
         if config.steering.flush_conntrack:
@@ -272,7 +282,7 @@ class Agent:
             loops.append(self._membership.run(self._reporter.publish_presence))
         if config.tailscale is not None:
             fixed = self._settings.is_set("tailscale", "interval_s")
-            loops += [self._tailscale.run(fixed_period=fixed), self._access.run(), self._dns.run(), self._lender.run()]
+            loops += [self._tailscale.run(fixed_period=fixed), self._dns.run(), self._lender.run()]
             loops.append(self._clones.run())
             warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
             loops.append(self._claims.run(self._reporter.publish_presence, warn))

@@ -20,7 +20,6 @@ from vagus_agent.access.plan import AccessPlan, access_state, plan_access, unman
 from vagus_agent.access.probes import refused_links
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Config
-from vagus_agent.netfilter import notices
 from vagus_agent.overlay.netmap import read_policy
 from vagus_agent.overlay.policy import TailnetPolicy
 from vagus_agent.schedule import periods, ticks
@@ -74,7 +73,8 @@ class AccessService:
         self._installed: tuple[AccessPlan | None, tuple[bytes, ...]] = None, ()
         self._read_lock, self._table_lock = asyncio.Lock(), asyncio.Lock()
         self._read_due = ticks.Wakeup()
-        self._check_due, self._save_due, self._has_plan = (asyncio.Event() for _ in range(3))
+        self._check_due, self._save_due = asyncio.Event(), asyncio.Event()
+        self.firewall_callbacks = {table.TABLE: self._check_due.set}
 
     @property
     def has_failed(self) -> bool:
@@ -149,9 +149,9 @@ class AccessService:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            for loop in (self._watch_table, self._repair_table, self._save_policy):
+            for loop in (self._repair_table, self._save_policy):
                 tasks.create_task(loop())
-            while True:
+            while self._config.tailscale is not None:
                 self._read_due.clear()
                 await self.refresh()
                 if self._kernel_error:
@@ -190,18 +190,7 @@ class AccessService:
             )
             self.refused_links = await threads.run("access", partial(refused_links, config, policy))
             self.refused_peers = tuple(refused_peers(config, policy)) if policy and self._plan else ()
-        if self._plan is not None:
-            self._has_plan.set()
         await self._check_table()
-
-    async def _watch_table(self) -> None:
-        # A firewall reload removes the table, or replaces it with an outdated one from a file.
-        await self._has_plan.wait()
-        while True:
-            with suppress(OSError):
-                await notices.listen({table.TABLE: self._check_due.set})
-            self._check_due.set()
-            await ticks.sleep(periods.RESUBSCRIBE_S)
 
     async def _repair_table(self) -> None:
         while True:

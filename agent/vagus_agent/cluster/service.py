@@ -21,7 +21,6 @@ from vagus_agent.cluster.pods import FlannelNetwork, SubnetOwner, SubnetOwners
 from vagus_agent.cluster.proof import PingState
 from vagus_agent.config import Address, ClusterConfig, Config, Network
 from vagus_agent.kernel.ping import Pinger
-from vagus_agent.netfilter import notices
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
@@ -85,6 +84,9 @@ class ClusterService:
         self._pingers: dict[Address, Pinger] = {}
         self._survey_due, self._save_due = ticks.Wakeup(), asyncio.Event()
         self._firewall_timer, self.ping_timer = JobTimer(), JobTimer()
+        self._table_changed = False
+        firewall_due = self._firewall_timer.wake
+        self.firewall_callbacks = {plan.INPUT: firewall_due, plan.FORWARD: firewall_due, snat.TABLE: self._on_change}
 
     async def start(self) -> None:
         """Load the pod networks, and the saved list of which peer owns each subnet.
@@ -149,7 +151,7 @@ class ClusterService:
         `carriers` returns, for each peer, the name of the path that currently carries the peer's traffic.
         """
         async with asyncio.TaskGroup() as tasks:
-            for loop in (self._firewall_loop(), self._listen(), self._survey_loop(), self._save_loop()):
+            for loop in (self._firewall_loop(), self._survey_loop(), self._save_loop()):
                 tasks.create_task(loop)
             try:
                 while True:
@@ -182,22 +184,11 @@ class ClusterService:
             await asyncio.sleep(_FIREWALL_PAUSE_S)
             await self._firewall_timer.wait(periods.TAILSCALE_FIREWALL if enabled.admit_backup else periods.NEVER)
 
-    async def _listen(self) -> None:
-        """Listen for nftables changes, and trigger a check when a relevant rule changes.
-
-        Listening starts only when `admit_backup` or `snat_pods` is enabled.
-        """
-        firewall_due = self._firewall_timer.wake
-        callbacks = {plan.INPUT: firewall_due, plan.FORWARD: firewall_due, snat.TABLE: self._survey_due.set}
-        while True:
-            enabled = plan.effective_settings(self._config)
-            if enabled.admit_backup or enabled.snat_pods:
-                with suppress(OSError):
-                    await notices.listen(callbacks)
-                self._firewall_timer.hurry()
-            await ticks.sleep(periods.RESUBSCRIBE_S)
-
     # --- pod networks ----------------------------------------------------------------------------------------------
+
+    def _on_change(self) -> None:
+        self._table_changed = True
+        self.wake()
 
     async def _survey_loop(self) -> None:
         # True if the kernel's state may differ from the settings. The first value is True, because the agent's previous
@@ -218,8 +209,9 @@ class ClusterService:
     async def _survey(self, unfinished: bool) -> bool:
         """Read the pod networks and apply the `[cluster]` settings. Return whether anything must be retried."""
         directory = self._config.cluster.flannel_dir
+        check, self._table_changed = unfinished or self._table_changed, False
         # The directory is under /run, so looking for it needs no thread.
-        if not (unfinished or self._networks or self._owners or os.access(directory, os.F_OK)):
+        if not (check or self._networks or self._owners or os.access(directory, os.F_OK)):
             return False
         networks = await threads.run("cluster", partial(flannel.read_networks, directory))
         config, before, routed = self._config, self._networks, self._routed
@@ -233,7 +225,7 @@ class ClusterService:
             self._on_routes()
         if bool(networks) != bool(before):
             self._firewall_timer.wake()
-        if not (networks or before or unfinished):
+        if not (networks or before or check):
             return False
         enabled = plan.effective_settings(config)
         failed = await threads.run(

@@ -20,8 +20,7 @@ from vagus_agent.copies.plan import PathDevice, PeerPlan, TableLayout, plan_peer
 from vagus_agent.kernel import interfaces
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
-from vagus_agent.netfilter import notices
-from vagus_agent.schedule import periods, ticks
+from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import Copies, CopyState, CopySupport, Etcd, PeerCopies
 from vagus_runtime import threads
@@ -80,6 +79,7 @@ class CopyService:
         self._check_table = self._check_devices = True
         self._conditions: object = None
         self.timer = JobTimer()
+        self.firewall_callbacks = {table.TABLE: self._on_table_change}
 
     @property
     def protected(self) -> frozenset[str]:
@@ -130,13 +130,11 @@ class CopyService:
         await self._update()
 
     async def run(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._watch_table())
-            while True:
-                if await self.timer.wait(periods.COPIES):
-                    await asyncio.sleep(_SETTLE_S)
-                self.timer.clear()
-                await self._update()
+        while True:
+            if await self.timer.wait(periods.COPIES):
+                await asyncio.sleep(_SETTLE_S)
+            self.timer.clear()
+            await self._update()
 
     async def stop(self) -> None:
         """Stop sending copies. The receiving rules stay, because a peer may send copies until it notices the stop."""
@@ -146,17 +144,9 @@ class CopyService:
             with suppress(OSError):
                 await threads.run("copies", partial(table.set_copying, self._layout, no_routes, ()))
 
-    async def _watch_table(self) -> None:
-        def on_change() -> None:
-            self._check_table = True
-            self.wake()
-
-        while True:
-            if self._layout is not None:
-                with suppress(OSError):
-                    await notices.listen({table.TABLE: on_change})
-                on_change()
-            await ticks.sleep(periods.COPIES.active_s)
+    def _on_table_change(self) -> None:
+        self._check_table = True
+        self.wake()
 
     # --- updating the kernel -----------------------------------------------------------------------------------------
 
@@ -166,9 +156,10 @@ class CopyService:
             return
         if not config.copies.enabled:
             self._error = ""
+        if not config.copies.enabled or monotonic() < self._retry_at:
             if self._layout is not None or self._check_table:
                 await self._remove()
-        elif monotonic() >= self._retry_at:
+        else:
             try:
                 await self._ensure_table(config)
                 # The table disappeared just now. The kernel's notification about that causes another update.

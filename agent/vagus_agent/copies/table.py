@@ -66,8 +66,9 @@ def is_installed(config: Config) -> bool:
 
 
 def handles() -> list[bytes]:
-    """Return the numbers that the kernel gave the tables. They change whenever a table is replaced."""
-    return [handle for family in _FAMILIES.values() if (handle := nft.table_handle(family, TABLE))]
+    """Return numbers that change whenever a table is replaced, or a saved one is loaded on top of it."""
+    rules = [rule.handle for family in _FAMILIES.values() for rule in nft.rules(family, TABLE, "input")]
+    return [handle for family in _FAMILIES.values() if (handle := nft.table_handle(family, TABLE))] + rules
 
 
 def remove() -> None:

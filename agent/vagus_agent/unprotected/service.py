@@ -17,7 +17,7 @@ import msgspec
 
 from vagus_agent.config import Config, Network, Peer
 from vagus_agent.names.hosts import HOSTS_FILE
-from vagus_agent.netfilter import notices
+from vagus_agent.netfilter import watcher
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.devices import ListedDevice
@@ -73,6 +73,7 @@ class UnprotectedTraffic:
         self._from_slow_check: list[Unprotected] = []
         self._slow_check_at = -inf
         self.timer = JobTimer()
+        self.firewall_callbacks = {watcher.ANY: partial(self.timer.hurry, 0.0)}
         self._next_check_done = asyncio.Event()
 
     def reconfigure(self, config: Config) -> None:
@@ -116,16 +117,6 @@ class UnprotectedTraffic:
             self._send(peer, msgspec.json.encode(TrafficAnswer(tailscale_ports=tuple(ports))))
 
     async def run(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._watch_firewall())
-            await self._check_loop()
-
-    async def _watch_firewall(self) -> None:
-        # A kernel that refuses this has no nftables rules to watch.
-        with suppress(OSError):
-            await notices.listen({notices.ANY: partial(self.timer.hurry, 0.0)})
-
-    async def _check_loop(self) -> None:
         while True:
             self.timer.clear()
             done, self._next_check_done = self._next_check_done, asyncio.Event()

@@ -1,4 +1,4 @@
-"""Tests a real agent process that starts before its service addresses exist, as happens at boot."""
+"""Tests a real agent process on a booting host, whose addresses and firewall may arrive after the agent."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -47,9 +48,9 @@ sys.exit(main())
 class AgentProcess:
     """An agent process with a fake systemd that receives its status messages."""
 
-    def __init__(self, host: Netns, directory: Path, *program: str) -> None:
+    def __init__(self, host: Netns, directory: Path, *program: str, settings: str = "") -> None:
         self._host = host
-        (directory / "agent.toml").write_text(CONFIG.format(directory=directory))
+        (directory / "agent.toml").write_text(CONFIG.format(directory=directory) + settings)
         keys = directory / "keys.toml"
         keys.write_text(f'node = "{"1" * 64}"\nprobe = "{"2" * 64}"\n')
         keys.chmod(0o600)
@@ -144,3 +145,24 @@ def test_agent_on_host_without_ipv6_starts_with_ipv4_only(host: Netns, tmp_path:
         assert agent.is_steering()
     finally:
         agent.close()
+
+
+@pytest.mark.parametrize("copies", ["true", "false"])
+def test_agent_removes_outdated_tables_that_a_firewall_reload_brings_back(
+    host: Netns, tmp_path: Path, copies: str
+) -> None:
+    host.ip("address add 10.99.0.1 dev lo", "address add fd99::1 dev lo nodad")
+    tables = ("inet vagus-access", "ip vagus-copies", "ip6 vagus-copies", "inet vagus-pods")
+    saved = "".join(f'table {table} {{ chain input {{ drop comment "outdated"; }}; }}; ' for table in tables)
+    expected = {"table inet host", *(f"table {table}" for table in tables[1:3] if copies == "true")}
+
+    def is_repaired() -> bool:
+        listed = set(host.run("nft", "list tables").splitlines())
+        return listed == expected and "outdated" not in host.run("nft", "list ruleset")
+
+    with closing(AgentProcess(host, tmp_path, settings=f"copies.enabled = {copies}")) as agent:
+        agent.wait_for_log("is running")
+        # The cleanup at the agent's start may undo the first reload, but not the later ones.
+        for flush in ("flush ruleset; ", "flush ruleset; ", ""):
+            host.run("nft", f"{flush}{saved}table inet host {{ }}")
+            agent.until(is_repaired, "the removal of the outdated tables")

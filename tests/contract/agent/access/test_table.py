@@ -19,6 +19,7 @@ from vagus_agent.access import service, table
 from vagus_agent.access.plan import plan_access
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Peer, TailscaleConfig
+from vagus_agent.netfilter.watcher import watch_firewall
 from vagus_agent.overlay.netmap import PolicyReading
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -224,11 +225,12 @@ class RunningService:
                 warn=self.warnings.append,
             )
             await access.start()
-            running = asyncio.create_task(access.run())
+            running = [asyncio.create_task(job) for job in (access.run(), watch_firewall(access.firewall_callbacks))]
             try:
                 await scenario(access)
             finally:
-                running.cancel()
+                for task in running:
+                    task.cancel()
 
         with self.nodes.pi.inside():
             asyncio.run(main())
