@@ -24,7 +24,7 @@ BASE_PACKAGES: Final = (
     *("systemd", "systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "ca-certificates"),
     *("python3", "python3-venv", "python3-apt", "iproute2", "procps", "nftables", "wireguard-go", "wireguard-tools"),
 )
-DOWNLOAD_ONLY: Final = ("mosquitto", "mosquitto-clients", "openssl", "acl", "rsync", "curl")
+DOWNLOAD_ONLY: Final = ("mosquitto", "mosquitto-clients", "openssl", "acl", "rsync", "curl", "systemd-resolved")
 SUITES: Final = ("bookworm", "trixie")
 
 # This hook downloads the `DOWNLOAD_ONLY` packages. Its stdin is /dev/null, so that apt cannot prompt.

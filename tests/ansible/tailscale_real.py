@@ -1,4 +1,4 @@
-"""Runs the real Tailscale on booted hosts. Its coordination, DERP and STUN servers run on the lab's internet."""
+"""Runs the real Tailscale on booted hosts. Its coordination, DERP, STUN and DNS servers run on the lab's internet."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from vagus_lab.harness.hosts import INTERNET
+from vagus_lab.harness.hosts import HERE, INTERNET
 from vagus_lab.harness.internet import Internet
 from vagus_lab.tailscale.programs import programs
 
-LOGIN: Final = f"tailscale up --login-server=http://{INTERNET}:8080 --accept-dns=false"
+LOGIN: Final = f"tailscale up --login-server=http://{INTERNET}:8080"
 _UNIT: Final = """\
 [Unit]
 Description=Tailscale node agent
@@ -28,6 +28,7 @@ StateDirectory=tailscale
 
 
 def serve(internet: Internet) -> None:
+    internet.python(HERE / "dns_server.py", INTERNET, name="resolver")
     internet.spawn([str(programs() / "control"), INTERNET, str(internet.directory)], name="control")
 
 
@@ -38,5 +39,6 @@ def install(root: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
     for name in ("tailscale", "tailscaled"):
         shutil.copy(programs() / name, root / "usr/bin")
+    (root / "etc/resolv.conf").write_text(f"nameserver {INTERNET}\n")
     (wants.parent / "tailscaled.service").write_text(_UNIT)
     (wants / "tailscaled.service").symlink_to("../tailscaled.service")

@@ -1,6 +1,7 @@
 """Follows the manual in a home without a VPS: first monitoring only, and later with failover.
 
 Three hosts behind one router run the real Tailscale and an etcd cluster. The tests share them and must run in order.
+pi3 uses systemd-resolved, and the others have a plain resolv.conf.
 """
 
 from __future__ import annotations
@@ -13,10 +14,13 @@ import pytest
 
 import doc_commands
 import etcd_cluster
+import tailscale_real
 from alarms import past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
+from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import RouterSpec
+from vagus_lab.tailscale.fleet import DOMAIN
 
 CONTROLLER, *OTHERS = NODES = ("austin", "pi2", "pi3")
 # A busy test machine must not cause elections or slow disk writes, which vagus would rightly report.
@@ -26,6 +30,12 @@ NETWORK_STATE = """
 for family in -4 -6; do ip $family rule; ip $family route show table all; done
 ip -brief address; nft --stateless list ruleset
 """
+USE_RESOLVED = f"""
+systemctl stop tailscaled
+DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends systemd-resolved
+echo DNS={INTERNET} >> /etc/systemd/resolved.conf
+"""
+LOOK_UP = "import socket, sys; print(*map(socket.gethostbyname, sys.argv[1:]))"
 
 
 class Home(JoinedFleet):
@@ -43,6 +53,10 @@ class Home(JoinedFleet):
     def paths(self) -> list[dict]:
         return [path for pair in self.ctl_json("links") for path in pair["paths"]]
 
+    def resolves_controller(self, name):
+        argv = ["timeout", "10", "python3", "-c", LOOK_UP, CONTROLLER, f"{CONTROLLER}.{DOMAIN}"]
+        return self.hosts[name].ssh(argv, check=False).stdout.split() == [self.hosts[CONTROLLER].service] * 2
+
     def wait_until_proven(self, paths: int) -> None:
         self.until(lambda: [path["proven"] for path in self.paths()] == [True] * paths)
 
@@ -52,6 +66,9 @@ def home(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
     folder = tmp_path_factory.mktemp("source")
     placements = {name: HostPlacement("", "", home="home") for name in NODES}
     hosts = booted(*NODES, placements=placements, homes={"home": RouterSpec()}, real_tailscale=True)
+    hosts["pi3"].ssh(["sh", "-ec", USE_RESOLVED])
+    hosts["pi3"].reboot()
+    hosts["pi3"].ssh(tailscale_real.LOGIN)
     for name, host in hosts.items():
         host.service, host.service6 = host.ssh("tailscale ip").stdout.split()
         packages = "curl mosquitto openssl" if name == CONTROLLER else "curl"
@@ -100,6 +117,13 @@ def test_status_and_doctor_do_not_miss_the_backup(home: Home) -> None:
     assert "no backup" not in status.lower()
 
 
+def test_monitoring_leaves_names_to_tailscale(home):
+    assert DOMAIN in home.run_on("pi3", "resolvectl domain tailscale0")
+    for name in OTHERS:
+        assert home.resolves_controller(name)
+        assert "vagus" not in home.run_on(name, "cat /etc/hosts")
+
+
 def test_one_command_turns_failover_on_everywhere_and_keeps_history_and_edits(home: Home) -> None:
     home.run_on("pi3", "echo '# mine' >> /etc/vagus/agent.toml")
     events = home.ctl_json("events pi2")
@@ -126,9 +150,55 @@ def test_node_with_a_backup_but_without_steering_causes_no_incident(home: Home) 
     assert "Found no problems" in doctor
 
 
+def test_page_is_served_on_the_lan_only_after_the_user_agrees(home):
+    link = f"http://{home.hosts[CONTROLLER].underlay}:8118"
+    home.run_on("pi2", f"curl -fsS -o /dev/null {link}", fails=True)
+    output = home.run_on(CONTROLLER, "echo y | script -qec 'vagus-controller setup' /dev/null")
+    assert "would cross the LAN unencrypted" in output
+    assert f"also opens while Tailscale is down:\n  {link}" in output
+    home.wait_until_proven(6)
+
+
 def test_traffic_then_survives_the_loss_of_tailscale(home: Home) -> None:
     pi2, pi3 = (home.hosts[name] for name in OTHERS)
     home.hosts.kill_overlay()
     pairs = ((pi2, pi3), (pi3, pi2))
     home.until(lambda: all("wg-vagus" in a.run(["ip", "route", "get", b.service]).stdout for a, b in pairs))
     assert pi2.ping(pi3.service, source=pi2.service).answered == 3
+
+
+def test_page_opens_on_the_lan_without_tailscale(home):
+    assert "Sign in" in home.run_on("pi2", f"curl -fsSL http://{home.hosts[CONTROLLER].underlay}:8118")
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_names_resolve_while_tailscaled_hangs(home, name):
+    home.run_on(name, "systemctl kill --signal=STOP tailscaled")
+    try:
+        assert home.resolves_controller(name)
+    finally:
+        home.run_on(name, "systemctl kill --signal=CONT tailscaled")
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_names_resolve_after_a_reboot_without_the_coordination_server(home, name):
+    host = home.hosts[name]
+    # Like k3s, this unit needs the name as soon as the network is up.
+    host.write(
+        "/etc/systemd/system/early.service",
+        "[Unit]\nWants=network-online.target\nAfter=network-online.target\n"
+        f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=getent hosts {CONTROLLER}\n",
+    )
+    host.ssh("systemctl add-wants multi-user.target early.service")
+    home.hosts.internet.processes["control"].freeze()
+    host.reboot()
+    home.run_on(name, "systemctl is-active early")
+    assert home.resolves_controller(name)
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_uninstalling_removes_the_names_and_keeps_the_users_entries(home, name):
+    home.run_on(name, "echo '192.0.2.7 printer' >> /etc/hosts; vagus-agent uninstall --yes")
+    expected = f"127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {name}\n192.0.2.7 printer\n"
+    assert home.run_on(name, "cat /etc/hosts") == expected
+    assert not home.resolves_controller(name)

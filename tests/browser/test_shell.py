@@ -21,6 +21,21 @@ from vagus_lab.chromium import bounding_box
 PAGES = ("/", "/nodes/pi-osaka", f"/pairs/{LISBON}--{OSAKA}", "/incidents", "/incidents/12", "/failover", "/events")
 
 
+def test_lost_connection_offers_the_link_on_the_lan(page, site, browser_errors):
+    site.stop()
+    site.http = {"lan_address": "192.168.1.10"}
+    site.start()
+    site.open(page, "/")
+    site.stop()
+    lost = page.get_by_role("alert").filter(has_text="No connection to the controller")
+    expect(lost.get_by_role("link")).to_have_attribute("href", f"http://192.168.1.10:{site.port}/")
+    expect(lost).not_to_contain_text("ssh")
+    site.start()
+    expect(lost).to_have_count(0)
+    assert all("ERR_" in line for line in browser_errors)
+    browser_errors.clear()
+
+
 def test_page_reports_lost_connection_and_reconnects(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
     site.open(page, "/")
     expect(page.get_by_role("alert")).to_have_count(0)

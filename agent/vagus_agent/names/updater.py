@@ -6,6 +6,7 @@ The process runs all the time, so it avoids asyncio and the agent's settings loa
 
 from __future__ import annotations
 
+import os
 import socket
 import stat
 import sys
@@ -24,6 +25,7 @@ from vagus_agent.kernel import route_socket
 from vagus_agent.names import hosts
 from vagus_protocol.json_text import from_json
 from vagus_runtime import durable
+from vagus_runtime.sdnotify import Notifier
 
 _POLL_S: Final = 5.0
 _MAX_RESPONSE_BYTES: Final = 8 << 20
@@ -150,13 +152,15 @@ def main(settings_file: str, state_dir: str) -> None:
     except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
         sys.stderr.write(f"{settings_file} is invalid; assuming the default routing table and Tailscale socket\n")
         settings = _UpdaterSettings()
-    updater, last_error = HostsUpdater(settings.tailscale, Path(state_dir), Path(hosts.HOSTS_FILE)), ""
+    updater, last_error = HostsUpdater(settings.tailscale, Path(state_dir), Path(hosts.HOSTS_FILE)), None
     while True:
         message = ""
         try:
             updater.update(_routed_addresses(settings.steering), _read_resolver())
         except OSError as error:
             message = f"cannot update {error.filename or hosts.HOSTS_FILE}: {error.strerror}; will keep trying\n"
+        if last_error is None:
+            Notifier(os.environ).ready()
         if message != last_error:
             sys.stderr.write(last_error := message)
         time.sleep(_POLL_S)
