@@ -1,7 +1,7 @@
 """Command-line options of the simulation, as in `scripts/test sim -- --schedules 1000000 --jobs 2`.
 
 A schedule is a random list of timed faults, generated from a seed. Without `--schedules` and `--seed`, each run covers
-one sixth of the first 6,000 seeds.
+one sixth of the first 1,800 seeds.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import pytest
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("sim", "the simulation")
-    group.addoption("--schedules", type=int, help="the number of schedules (default: a sixth of 6,000)")
+    group.addoption("--schedules", type=int, help="the number of schedules (default: a sixth of 1,800)")
     group.addoption("--seed", type=int, help="the seed of the first schedule")
     group.addoption("--jobs", type=int, default=2, help="the number of processes")
     group.addoption("--coarse", dest="probed", action="store_false", help="model the links instead of probing")

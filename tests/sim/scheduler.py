@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 Call = Callable[..., None]
 
-# A run with more events than this is taken to be in an endless loop. A typical run has about 6,000.
+# A run with more events than this is taken to be in an endless loop.
 _MAX_EVENTS: Final = 300_000
 
 
