@@ -34,10 +34,10 @@ def detect(world: World) -> None:
         for link in agent._links[peer]:
             if link.path == path and link.state in ALIVE:
                 link.blocked_ports = (2380,) if wire.defect == "blocked" else ()
-                if not link.black_hole:
-                    link.wide_since = agent.process.now
-                link.black_hole = wire.defect == "black-hole"
-                link.wide_lost = 5 * link.black_hole
+                if not link.wide.black_hole:
+                    link.wide.lost_since = agent.process.now
+                link.wide.black_hole = wire.defect == "black-hole"
+                link.wide.lost = 5 * link.wide.black_hole
 
 
 class UsabilityChecks:

@@ -120,7 +120,7 @@ class _CoarseLink(LinkMonitor):
     on_lost = 0.0
 
     def loss(self, now: float, window: int) -> float | None:
-        return self.on_lost if self.rtt is not None else None
+        return self.on_lost if self.round_trip.smoothed is not None else None
 
 
 class CoarseLinks(LinkModel):
@@ -179,9 +179,9 @@ class CoarseLinks(LinkModel):
         now = self._processes[node].now
         for key, link in self._links_of[node]:
             if self._alive[key] and link.state in (UP, DEGRADED):
-                link.last_reply = now - 0.4 * link.idle_interval
+                link.last_reply = now - 0.4 * link.schedule.idle_interval
                 out, back = self.network.wires[key], self.network.wires[key[1], key[0], key[2]]
-                link.rtt, link.on_lost = out.delay + back.delay, self.network.loss(*key)
+                link.round_trip.smoothed, link.on_lost = out.delay + back.delay, self.network.loss(*key)
 
     def answers(self, node: str, peer: str, path: str) -> bool:
         """Return whether `peer` would answer a probe from `node` over `path`."""
@@ -206,7 +206,7 @@ class CoarseLinks(LinkModel):
             link.last_reply = process.now
         self._alive[key] = alive
         roll = self._rng.uniform
-        idle = link.idle_interval
+        idle = link.schedule.idle_interval
         if not alive:
             target = DOWN
             wait = roll(0.02, 0.14 + 0.65 * idle) if link.state is not UNKNOWN else roll(1.0, 1.5)

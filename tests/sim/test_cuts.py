@@ -69,7 +69,9 @@ def _both_use(world: World, path: str) -> bool:
 
 
 def _both_probe_rarely(world: World) -> bool:
-    return all(world.agents[node]._links[peer][0].idle_interval == PROTECTED_S for node, peer in ((_A, _B), (_B, _A)))
+    return all(
+        world.agents[node]._links[peer][0].schedule.idle_interval == PROTECTED_S for node, peer in ((_A, _B), (_B, _A))
+    )
 
 
 def _failover_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float, trip_s: float = 0.002) -> float:

@@ -134,8 +134,8 @@ def plan_peer(
 
 
 def _with_measurements(route: CopyRoute, link: LinkMonitor, standby: LinkMonitor, old: CopyRoute | None) -> CopyRoute:
-    round_trip_s = link.rtt or 0.0
-    lead_s = max(round_trip_s - (standby.rtt or 0.0), 0.0) / 2
+    round_trip_s = link.round_trip.smoothed or 0.0
+    lead_s = max(round_trip_s - (standby.round_trip.smoothed or 0.0), 0.0) / 2
     unanswered = link.state in (LinkState.SUSPECT, LinkState.DOWN) and not link.all_silent
     return route._replace(
         round_trip_ms=_steady_ms(round_trip_s, old.round_trip_ms if old else None),

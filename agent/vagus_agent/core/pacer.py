@@ -31,7 +31,7 @@ class ProbePacer:
         read_s = periods.TRAFFIC_POLL.active_s if self.is_active else periods.TRAFFIC_POLL.calm_s
         if has_news or self._has_exposed_peers or self.schedule.is_hurried or now - self._read_at > read_s:
             return "read"
-        is_lively = self.is_active or tunnels_changing or any(link.in_use or link.wide_lost for link in self._links.all)
+        is_lively = self.is_active or tunnels_changing or any(link.in_use or link.wide.lost for link in self._links.all)
         is_due = tick_after(periods.CALM_PACE_S, self._adapted_at, self._origin) <= now + ROUNDING_S
         return "adapt" if is_lively or is_due else "skip"
 

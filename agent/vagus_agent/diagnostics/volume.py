@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vagus_agent.config import Config, Peer, ReportConfig
 from vagus_agent.links import pace
-from vagus_agent.links.link import LISTENER_FACTOR
+from vagus_agent.links.probe_schedule import LISTENER_FACTOR
 from vagus_agent.schedule import periods
 from vagus_agent.uplink import report
 

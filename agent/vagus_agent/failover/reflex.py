@@ -126,7 +126,7 @@ def _without_peer_agent(
         reason = f"the agent of {peer} does not answer, and {path_name(link.path)} answers pings"
         if current.pings.has_failed:
             return ReflexMove(peer, link.path, f"{reason} while {path_name(current.path)} does not")
-        if link is primary and answered_s >= _RETURN_AFTER_S and not (link.black_hole or link.blocked_ports):
+        if link is primary and answered_s >= _RETURN_AFTER_S and not (link.wide.black_hole or link.blocked_ports):
             return ReflexMove(peer, link.path, reason)
     if primary is not current and primary.pings.tunnel_answers and current.pings.has_failed:
         return ReflexMove(peer, primary.path, f"{peer} answers only Tailscale's own pings")
@@ -142,7 +142,7 @@ def _is_urgent(link: LinkMonitor) -> bool:
     It is enough that one of the two nodes sees traffic, because the other node may notice new traffic later.
     """
     certain = link.state is LinkState.DOWN and link.peer_state is LinkState.DOWN
-    return certain and (link.in_use or link.peer_every_s <= BUSY_S)
+    return certain and (link.in_use or link.schedule.peer_every_s <= BUSY_S)
 
 
 def describe_failure(link: LinkMonitor) -> str:

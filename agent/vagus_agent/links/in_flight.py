@@ -59,7 +59,7 @@ class ProbesInFlight:
         """Restart each timeout, but only once, so that an event loop that is always late cannot hide a dead path."""
         for probe in self.by_seq.values():
             if not (probe.missed or probe.extended):
-                probe.deadline, probe.extended = max(probe.deadline, now + probe.link.timeout), True
+                probe.deadline, probe.extended = max(probe.deadline, now + probe.link.round_trip.timeout), True
 
     def expire(self, now: float) -> None:
         for seq in [seq for seq, probe in self.by_seq.items() if probe.deadline <= now]:
@@ -72,7 +72,7 @@ class ProbesInFlight:
             del self.by_seq[seq]
             if probe.idle:
                 probe.link.on_lost(probe.sent)
-        elif behind_s and (until := probe.sent + probe.link.timeout + behind_s) > now:
+        elif behind_s and (until := probe.sent + probe.link.round_trip.timeout + behind_s) > now:
             probe.deadline = until
         elif self._budget.is_congested(now) and not probe.extended and not (probe.link.in_use and probe.link.carries):
             probe.deadline, probe.extended = now + _IDLE_PATIENCE_S, True

@@ -69,7 +69,7 @@ class IntervalTuner:
             return inf
         if link.state is SUSPECT:
             return plain
-        running = link.idle_interval < link.schedule.calm_interval
+        running = link.schedule.idle_interval < link.schedule.calm_interval
         factor = self._budget.slowdown(now, slight=link.losses.slight_loss, running=running)
         if factor > 1:
             link.losses.rationed_at = now

@@ -15,21 +15,18 @@ the previous state. Without a reply, the link goes `down` until several probes i
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from enum import StrEnum
 from math import inf
-from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 
 from vagus_agent.config import ProbeConfig
 from vagus_agent.links.budget import Priority
 from vagus_agent.links.burst import Burst
-from vagus_agent.links.early_burst import MIN_RTT_S, EarlyBurst
+from vagus_agent.links.early_burst import MIN_RTT_S
 from vagus_agent.links.loss import WINDOW_S, LossRecord
 from vagus_agent.links.pings import PingRecord
-from vagus_agent.links.probe_schedule import LISTENER_FACTOR as LISTENER_FACTOR
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
 from vagus_agent.links.round_trip import RoundTrip
 from vagus_agent.links.wide import WideProbes
@@ -99,42 +96,8 @@ class LinkChange(Struct, frozen=True):
     at: float
 
 
-def _field_of(part: str, name: str) -> Any:
-    """Return a property for a field of one of the link's parts. Reading it runs no Python code, which keeps it fast."""
-    return property(attrgetter(f"{part}.{name}"), lambda link, value: setattr(getattr(link, part), name, value))
-
-
 class LinkMonitor:
     """The state of one link. Times are monotonic seconds, and state transitions are appended to `changes`."""
-
-    rtt: float | None = _field_of("round_trip", "smoothed")
-    rttvar: float = _field_of("round_trip", "variation")
-    rtt_floor: float = _field_of("round_trip", "floor")
-    timeout: float = _field_of("round_trip", "timeout")
-    own_lag: float = _field_of("round_trip", "own_lag")
-    peer_lag: float = _field_of("round_trip", "peer_lag")
-    idle_interval: float = _field_of("schedule", "idle_interval")
-    plain_interval: float = _field_of("schedule", "plain_interval")
-    calm_interval: float = _field_of("schedule", "calm_interval")
-    wants_s: float | None = _field_of("schedule", "wants_s")
-    peer_wants_s: float | None = _field_of("schedule", "peer_wants_s")
-    peer_every_s: float = _field_of("schedule", "peer_every_s")
-    next_send: float = _field_of("schedule", "next_send")
-    last_sent: float = _field_of("schedule", "last_sent")
-    phase: float = _field_of("schedule", "phase")
-    hurried: bool = _field_of("schedule", "hurried")
-    claim_scheduled_probe: Callable[[float], bool] = _field_of("schedule", "claim_scheduled_probe")
-    in_burst: bool = _field_of("burst", "running")
-    early: EarlyBurst = _field_of("burst", "early")
-    slight_loss: bool = _field_of("losses", "slight_loss")
-    rationed_at: float = _field_of("losses", "rationed_at")
-    black_hole: bool = _field_of("wide", "black_hole")
-    wide_bytes: int = _field_of("wide", "total_bytes")
-    wide_due: float = _field_of("wide", "due")
-    wide_lost: int = _field_of("wide", "lost")
-    wide_lost_at_endpoint: int = _field_of("wide", "lost_at_endpoint")
-    wide_sent_at: float = _field_of("wide", "sent_at")
-    wide_since: float = _field_of("wide", "lost_since")
 
     def __init__(
         self, peer: str, path: str, idle_interval: float, settings: ProbeConfig, start: float, changes: list[LinkChange]
@@ -247,9 +210,14 @@ class LinkMonitor:
 
     def start_early_burst(self, now: float, *, asked: bool) -> bool:
         """Start an early burst if it is worthwhile, and return whether it is. `asked` means that the peer began."""
-        if self.state not in ALIVE or self.losses.is_heavy or self.rtt is None or self.rtt < MIN_RTT_S:
+        if (
+            self.state not in ALIVE
+            or self.losses.is_heavy
+            or self.round_trip.smoothed is None
+            or self.round_trip.smoothed < MIN_RTT_S
+        ):
             return False
-        if not self.burst.early.start(self._settings.burst, self.rtt / 2 if asked else 0.0, now):
+        if not self.burst.early.start(self._settings.burst, self.round_trip.smoothed / 2 if asked else 0.0, now):
             return False
         self.schedule.send_at(now)
         self.schedule.hurried = True
@@ -284,7 +252,9 @@ class LinkMonitor:
             if self.losses.is_heavy and not self.is_doubted(now):
                 return Priority.NORMAL
             return Priority.URGENT if self.guards_traffic(now) else Priority.HIGH
-        only_refines = self.state in ALIVE and self.idle_interval == self.calm_interval and now < self.wide.due
+        only_refines = (
+            self.state in ALIVE and self.schedule.idle_interval == self.schedule.calm_interval and now < self.wide.due
+        )
         return Priority.LOW if only_refines and not self.schedule.hurried else Priority.NORMAL
 
     def may_retry(self, now: float) -> bool:
@@ -451,7 +421,7 @@ class LinkMonitor:
         probe has been answered since then. Otherwise the link itself may have failed, whatever the packet size.
         """
         answered = self.last_reply is not None and self.last_reply >= self.wide.sent_at
-        self.wide.on_sent(now, self.rtt or 0.0, previous_lost=previous_lost and answered)
+        self.wide.on_sent(now, self.round_trip.smoothed or 0.0, previous_lost=previous_lost and answered)
         self.wide.black_hole = is_black_hole(self.large_lost_s(now), self.loss(now, 10))
         if not self.wide.is_failing:
             self.schedule.send_by(self.wide.due)
@@ -616,7 +586,7 @@ class LinkMonitor:
         if self.state is SUSPECT or not self._sendable:
             reason += f" ({self.reason})"
             if lag := self.round_trip.lag_allowance:
-                late = "this node" if self.own_lag >= self.peer_lag else "the peer"
+                late = "this node" if self.round_trip.own_lag >= self.round_trip.peer_lag else "the peer"
                 reason += f", waited {_format_ms(lag)} longer because {late} was late"
         self._apply(LinkSignal.LOST, now, reason)
 

@@ -129,7 +129,9 @@ class MoveChecks:
         return min(check.deadline for checks in (self._verifications, self._measurements) for check in checks.values())
 
     def verify(self, link: LinkMonitor, now: float) -> None:
-        duration = max(_VERIFY_S, 3 * link.timeout) + _VERIFY_LAGS * max(link.own_lag, link.peer_lag)
+        duration = max(_VERIFY_S, 3 * link.round_trip.timeout) + _VERIFY_LAGS * max(
+            link.round_trip.own_lag, link.round_trip.peer_lag
+        )
         self._verifications[link.peer] = _RunningVerification(
             link, now, duration / (2 * _VERIFY_PROBES), now + duration, now + duration + LAG_CAP_S
         )
@@ -137,7 +139,7 @@ class MoveChecks:
     def measure(self, link: LinkMonitor, siblings: Sequence[LinkMonitor], now: float) -> None:
         min_wait, max_wait = _GAP_WAIT_S
         until = now + _GAP_DURATION_S
-        wait = min(max(3 * link.timeout, min_wait), max_wait)
+        wait = min(max(3 * link.round_trip.timeout, min_wait), max_wait)
         self._measurements[link.peer] = _GapMeasurement(link, siblings, now, until, until + wait)
 
     def keep_only(self, exists: Callable[[LinkMonitor], bool]) -> None:
@@ -170,7 +172,7 @@ class MoveChecks:
             link = measurement.link
             if now >= measurement.ends_at:
                 del self._measurements[link.peer]
-                usual_s = max(sibling.rtt or 0.0 for sibling in measurement.siblings)
+                usual_s = max(sibling.round_trip.smoothed or 0.0 for sibling in measurement.siblings)
                 self._gaps.append(TrafficGap(link.peer, link.path, measurement.longest_gap(usual_s)))
             elif now >= measurement.next_send and measurement.next_send < measurement.until:
                 measurement.next_send = now + _GAP_PROBE_INTERVAL_S

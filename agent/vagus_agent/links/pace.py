@@ -98,15 +98,17 @@ def is_listener(own_hash: int, peer_hash: int) -> bool:
 
 def is_busy_at_peer(carrier: LinkMonitor, base_s: float, quiet_s: float) -> bool:
     busy = probe_interval(base_s, quiet_s, watched=False, carries=True, down=False, busy=True)
-    return carrier.peer_wants_s == round(busy, 3)
+    return carrier.schedule.peer_wants_s == round(busy, 3)
 
 
 def needs_comparison(standby: LinkMonitor, carrier: LinkMonitor) -> bool:
     if standby.sent < _WARMUP_PROBES or carrier.state is LinkState.DEGRADED:
         return True
-    if standby.rtt is None or carrier.rtt is None:
+    if standby.round_trip.smoothed is None or carrier.round_trip.smoothed is None:
         return False
-    return carrier.rtt > max(_SLOWER_FACTOR * standby.rtt, standby.rtt + _SLOWER_S)
+    return carrier.round_trip.smoothed > max(
+        _SLOWER_FACTOR * standby.round_trip.smoothed, standby.round_trip.smoothed + _SLOWER_S
+    )
 
 
 class PeerRanking:

@@ -317,7 +317,9 @@ class Prober:
         for link in self.links:
             link.evaluate_loss(now)
             # Most links of a large fleet are quiet and up, and only `set_pace` changes their intervals.
-            quiet = not link.in_use and link.plain_interval > max(pace.STANDBY_S, self._intervals.base[link.path])
+            quiet = not link.in_use and link.schedule.plain_interval > max(
+                pace.STANDBY_S, self._intervals.base[link.path]
+            )
             if not (quiet and link.state is UP):
                 self.stale |= self._intervals.retune(link, now)
             if self._lag.recent_s or link.state is SUSPECT:
@@ -453,7 +455,7 @@ class Prober:
             self.rejected += 1
             return []
         if packet.kind is Kind.WIDE:
-            peer.links[path].wide_bytes += len(data)
+            peer.links[path].wide.total_bytes += len(data)
             return [self._packets.echo(peer, path, packet, hold)]
         if packet.kind is not Kind.ECHO:
             sends = [self._packets.echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
@@ -490,7 +492,7 @@ class Prober:
             packet.interval_ms
             and link.carries
             and not link.in_use
-            and link.idle_interval >= pace.LISTENS_FROM_S
+            and link.schedule.idle_interval >= pace.LISTENS_FROM_S
             and pace.is_listener(self._own_hash, peer.hash)
         ):
             link.listen(now)
@@ -590,14 +592,14 @@ class Prober:
             return []
         size = min(size + (_IPV4_EXTRA_BYTES if link.peer in self.ipv4_peers else 0), MAX_WIDE)
         link.on_wide_sent(now, previous_lost=link.wide.in_flight is not None)
-        if link.wide_lost == _WIDE_LOSSES_BEFORE_SPREAD:
+        if link.wide.lost == _WIDE_LOSSES_BEFORE_SPREAD:
             for other in self.links:
                 if other.path == link.path or other.peer == link.peer:
                     other.probe_wide_soon(now)
         link.wide.in_flight = self._packets.next_id(now)
         link.wide.total_bytes += size
         self.budget.spend(now)
-        return [self._packets.probe(peer, link.path, link.wide.in_flight, 0, link.idle_interval, size)]
+        return [self._packets.probe(peer, link.path, link.wide.in_flight, 0, link.schedule.idle_interval, size)]
 
     def _probe_same_path(self, link: LinkMonitor, now: float) -> None:
         """Probe all other links on the path of the failed `link` at once. The path may have failed for every peer."""

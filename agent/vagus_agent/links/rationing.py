@@ -29,7 +29,9 @@ def pay_or_postpone(link: LinkMonitor, links: Sequence[LinkMonitor], budget: Pro
             # A pair without copies misses more probes because it sends more, and none of its bursts can wait.
             budget.earn(now)
     elif budget.allows(priority := _priority(link, links, now), now):
-        budget.spend(now, on_slight_loss=link.losses.slight_loss and link.idle_interval < link.schedule.calm_interval)
+        budget.spend(
+            now, on_slight_loss=link.losses.slight_loss and link.schedule.idle_interval < link.schedule.calm_interval
+        )
     else:
         link.postpone(budget.next_turn(priority, now), now)
 
@@ -52,7 +54,7 @@ def _awaits_failover(link: LinkMonitor, now: float) -> bool:
 
 
 def _priority(link: LinkMonitor, links: Sequence[LinkMonitor], now: float) -> Priority:
-    if link.state is SUSPECT or link.is_recovering or (link.hurried and link.state in ALIVE):
+    if link.state is SUSPECT or link.is_recovering or (link.schedule.hurried and link.state in ALIVE):
         for carrier in (other for other in links if other.peer == link.peer and other.carries and other.in_use):
             if _awaits_failover(carrier, now) or _is_part_of_outage(carrier, links, 1, now):
                 return Priority.URGENT
@@ -67,7 +69,7 @@ def _is_standby_in_outage(link: LinkMonitor, links: Sequence[LinkMonitor], now: 
 
 def _save_burst_probe(link: LinkMonitor, links: Sequence[LinkMonitor], now: float) -> bool:
     """Delay or cancel the next probe of a burst if it will probably not be needed, and return whether it was."""
-    missed_at = link.schedule.last_sent + link.timeout
+    missed_at = link.schedule.last_sent + link.round_trip.timeout
     if now >= missed_at:
         if link.losses.is_recent(now) and not link.guards_traffic(now) and link.peer_state is not DOWN:
             link.burst.prolong()

@@ -62,7 +62,7 @@ class _RouteCheckState:
 
     def due(self, link: LinkMonitor) -> float:
         if not self.attempts:
-            return self.sent_at + check_interval(link.plain_interval)
+            return self.sent_at + check_interval(link.schedule.plain_interval)
         return self.sent_at + (_SLOW_RETRY_S if self.lost or self.attempts > _FAST_ATTEMPTS else _RETRY_S)
 
 

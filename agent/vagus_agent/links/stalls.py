@@ -29,13 +29,13 @@ class StallLog:
 
         Nothing is recorded if this node or the peer was running late, because the network is then not to blame.
         """
-        delay = rtt - (link.rtt or rtt)
+        delay = rtt - (link.round_trip.smoothed or rtt)
         if link.all_silent:
             self._silences[link.peer] = link.since, now
         # When the network stops holding packets back, several delayed replies arrive together. Check all of them,
         # because the first one may answer a recent probe and show hardly any delay.
         started, ended = self._silences.get(link.peer, (-inf, -inf))
-        if delay < _DELAYED_S or now - ended > _DELAYED_S or link.own_lag or peer_lag:
+        if delay < _DELAYED_S or now - ended > _DELAYED_S or link.round_trip.own_lag or peer_lag:
             return
         if all(other is link or other.state in (DOWN, UNKNOWN) for other in siblings):
             return

@@ -201,7 +201,7 @@ class TrafficWatch:
 
     def _probe_bytes(self, peers: Iterable[str], path: str, size: int) -> int:
         links = (link for peer in peers for link in self._links.get(peer, ()) if link.path == path)
-        return sum(link.packets * size + link.wide_bytes for link in links)
+        return sum(link.packets * size + link.wide.total_bytes for link in links)
 
 
 def _host_names(url: str) -> tuple[str, ...]:

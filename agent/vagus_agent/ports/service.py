@@ -233,7 +233,7 @@ class PortService:
         if (probe := peer.verifier.next_syn(paths, monotonic())) is not None:
             # The next SYN may be due as soon as the pause between two SYNs is over.
             self._test_timer.hurry(SPACING_S + periods.PORT_TESTS.calm_s)
-            timeout_s = _TIMEOUT_S + 2 * max(link.rtt or 0.0 for link in self._links[name])
+            timeout_s = _TIMEOUT_S + 2 * max(link.round_trip.smoothed or 0.0 for link in self._links[name])
             outcome = answer = None
             with suppress(OSError):
                 outcome = await syn.probe(probe.target, self._interface(probe.path), timeout_s)

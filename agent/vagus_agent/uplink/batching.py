@@ -59,7 +59,7 @@ class ReportBatcher:
         """Look for changes. `calm_load` comes from the controller, and `other` is any further state to compare."""
         self._calm_load = calm_load
         state = calm_load, [_link_state(link, now) for link in links], quorum_fields(etcd), other
-        rtts = [link.rtt for link in links]
+        rtts = [link.round_trip.smoothed for link in links]
         if state != self._state or any(map(_has_shifted, self._rtts, rtts)) or _is_unsteady(links, etcd):
             self._state, self._rtts, self._changed_at = state, rtts, now
 
@@ -122,7 +122,7 @@ def _link_state(link: LinkMonitor, now: float) -> tuple[object, ...]:
         link.peer_state,
         link.listing,
         link.blocked_ports,
-        link.idle_interval,
+        link.schedule.idle_interval,
         link.large_lost_s(now) is None,
         link.pings.answered_s is None,
     )

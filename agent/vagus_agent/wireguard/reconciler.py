@@ -122,7 +122,7 @@ class TunnelReconciler:
             self.timer.hurry()
         changed = link.set_endpoint((endpoint, mesh.fragments_relayed and mesh.is_relayed(link.peer)), now)
         if mesh.on_full_size_loss(link.peer, link.lost_by_size(now), now):
-            link.wide_lost_at_endpoint = 0
+            link.wide.lost_at_endpoint = 0
             remedy = "fragmenting relayed packets" if mesh.is_relayed(link.peer) else "trying IPv4 and the relays"
             log.info("%s to %s: full-size packets to %s are lost; %s", link.path, link.peer, endpoint, remedy)
             self.survey_now()

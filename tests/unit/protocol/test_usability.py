@@ -34,7 +34,7 @@ def agent_link(path, condition):
     link = LinkMonitor("b", path, 0.2, ProbeConfig(), 0.0, [])
     link.state = link.peer_state = DOWN if condition == "down" else UP
     link.last_reply = 1.0 if condition == "down" else 2.0
-    link.black_hole, link.blocked_ports = condition == "black-hole", REPORTS[condition].get("blocked_ports", ())
+    link.wide.black_hole, link.blocked_ports = condition == "black-hole", REPORTS[condition].get("blocked_ports", ())
     return link
 
 

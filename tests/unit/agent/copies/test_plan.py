@@ -32,7 +32,7 @@ def plan(current="overlay", *, config=CONFIG, devices=DEVICES, blocked="", state
     links = Prober(config, bytes(32), 1, 0.0, 0.0).links
     for link in links:
         link.state = (states or {}).get(link.path, LinkState.UP)
-        link.rtt = (rtts or {}).get(link.path)
+        link.round_trip.smoothed = (rtts or {}).get(link.path)
         link.blocked_ports = (2380,) if link.path == blocked else ()
     return plan_peer(config, links, current, devices, **({"allowed": True, "peer_accepts": True} | options))
 

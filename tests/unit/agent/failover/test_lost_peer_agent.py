@@ -51,7 +51,7 @@ def test_traffic_goes_back_to_the_assigned_path_if_the_primary_fails_again():
 
 def test_primary_that_drops_large_packets_is_used_only_if_nothing_else_answers():
     overlay = pinged("overlay", "+" * 99)
-    overlay.black_hole = True
+    overlay.wide.black_hole = True
     assert target(overlay, pinged("backup", "+" * 99)) is None
     assert target(overlay, pinged("backup", "----")) == "overlay"
 

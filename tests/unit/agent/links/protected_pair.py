@@ -58,7 +58,7 @@ class ProtectedPair(ProbeNetwork):
         return self.probers[node].links[0]
 
     def intervals(self) -> list[float]:
-        return [self.overlay(node).idle_interval for node in "ab"]
+        return [self.overlay(node).schedule.idle_interval for node in "ab"]
 
     def cut(self, senders: Collection[str] = "ab") -> float:
         self.lost = lambda sender, to, path: path == "overlay" and sender in senders

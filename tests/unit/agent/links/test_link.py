@@ -352,7 +352,7 @@ def test_probe_from_a_new_node_of_the_fleet_is_ignored_but_not_counted_as_foreig
 def test_forged_replayed_or_malformed_probes_do_not_change_the_state_of_a_link() -> None:
     network = healthy_network()
     prober = network.probers["a"]
-    before = [(link.state, link.rtt, link.peer_state) for link in prober.links]
+    before = [(link.state, link.round_trip.smoothed, link.peer_state) for link in prober.links]
     genuine = network.probers["b"].poll(network.now + 1)[0]
     forged = genuine.data[:-1] + bytes([genuine.data[-1] ^ 1])
     for data, source in ((forged, "b"), (genuine.data, None), (genuine.data, "c"), (b"", "b"), (b"x" * 2000, "b")):
@@ -362,7 +362,7 @@ def test_forged_replayed_or_malformed_probes_do_not_change_the_state_of_a_link()
     assert len(first) == 1
     replayed = prober.on_datagram(genuine.data, "b", genuine.path, network.now, network.now, 0.0)
     assert len(replayed) == 1  # Echoing a replayed probe is harmless and does not change the link.
-    assert [(link.state, link.rtt, link.peer_state) for link in prober.links] == before
+    assert [(link.state, link.round_trip.smoothed, link.peer_state) for link in prober.links] == before
 
 
 @given(st.binary(max_size=MAX_PACKET * 2))
@@ -517,7 +517,7 @@ def test_verification_waits_longer_on_a_slow_path() -> None:
     prober = network.probers["a"]
     backup = next(link for link in prober.links if link.path == "backup")
     started = network.now
-    assert 3 * backup.timeout > 2
+    assert 3 * backup.round_trip.timeout > 2
     network.delay = lambda sender, to, path: 0.95
     proofs, _ = run_verification(network, "backup", 2.0)
     assert [proof.ok for proof in proofs] == [True]

@@ -90,7 +90,7 @@ def test_links_return_to_shared_send_times_so_that_the_agent_wakes_up_rarely() -
     for peer in NAMES[1:5]:
         network.doubt(NAMES[0], peer, "overlay")
         network.run(0.7)
-    assert len({link.next_send for link in network.probers[NAMES[0]].links if link.path == "overlay"}) == 1
+    assert len({link.schedule.next_send for link in network.probers[NAMES[0]].links if link.path == "overlay"}) == 1
 
 
 def test_pair_is_probed_immediately_when_it_gets_traffic() -> None:
@@ -160,7 +160,7 @@ def test_both_ends_probe_slower_when_one_has_too_many_busy_peers() -> None:
             network.probers[worker].set_pace((server,), {server: "overlay"}, network.now)
             network.due = dict.fromkeys(network.due, network.now)
             network.run(1)
-        return [network.probers[name].links[0].idle_interval for name in (server, worker)]
+        return [network.probers[name].links[0].schedule.idle_interval for name in (server, worker)]
 
     assert intervals((), ()) == [18.0, 0.25], "the server has not seen the traffic yet"
     assert intervals((), (worker,)) == [0.5, 0.5]
@@ -175,7 +175,10 @@ def test_backup_is_probed_at_the_full_rate_only_if_it_is_clearly_faster_than_the
     network.delay = lambda sender, to, path: (overlay_s if path == "overlay" else backup_s) / 2
     network.run(20)
     set_pace(network, NAMES[:2])
-    assert [link.idle_interval for link in network.probers[NAMES[0]].links] == [0.25, 0.25 if compared else 4.0]
+    assert [link.schedule.idle_interval for link in network.probers[NAMES[0]].links] == [
+        0.25,
+        0.25 if compared else 4.0,
+    ]
 
 
 def test_peer_that_left_the_fleet_is_no_longer_probed_at_full_rate() -> None:
@@ -193,7 +196,7 @@ def test_all_links_are_probed_at_full_rate_under_an_older_controller() -> None:
     since = cut(network, NAMES[0], "overlay")
     network.run(1)
     assert detection_times(network, since, NAMES[0]).keys() == set(NAMES[1:3])
-    assert {link.idle_interval for prober in network.probers.values() for link in prober.links} == {0.25}
+    assert {link.schedule.idle_interval for prober in network.probers.values() for link in prober.links} == {0.25}
 
 
 def test_daily_traffic_is_estimated_plausibly_for_a_fleet_of_18_nodes() -> None:
@@ -233,7 +236,7 @@ def test_probes_delayed_by_an_outage_do_not_count_as_jitter_afterwards(seed: int
     assert len(network.down_changes()) == 2
     run(40)
     links = [link for prober in network.probers.values() for link in prober.links if link.path == "overlay"]
-    assert [(link.state, link.rttvar <= 0.025) for link in links] == [(LinkState.UP, True)] * 2
+    assert [(link.state, link.round_trip.variation <= 0.025) for link in links] == [(LinkState.UP, True)] * 2
     sent = [link.sent for link in links]
     run(15)
     assert all(link.sent - before <= 1 for link, before in zip(links, sent, strict=True))
@@ -248,7 +251,7 @@ def test_sustained_jitter_adds_few_probes_to_an_idle_link() -> None:
     link = network.probers["a"].links[0]
     before = link.sent
     network.run(3600)
-    assert link.rttvar > 0.025
+    assert link.round_trip.variation > 0.025
     assert link.sent - before < 3 * 3600 / 18
 
 

@@ -50,7 +50,7 @@ def test_protected_pair_sends_about_two_packets_a_second(rtt_s: float) -> None:
 def test_faster_standby_of_a_protected_pair_is_probed_rarely_too() -> None:
     pair = ProtectedPair()
     pair.delay = lambda sender, to, path: 0.14 if path == "overlay" else 0.02
-    assert [link.idle_interval for link in pair.settle().probers["a"].links] == [4.0, 4.0]
+    assert [link.schedule.idle_interval for link in pair.settle().probers["a"].links] == [4.0, 4.0]
 
 
 @pytest.mark.parametrize("rtt_s", [0.002, 0.28])
@@ -118,7 +118,7 @@ def test_one_lost_probe_brings_back_the_full_rate_for_20_seconds_and_counts_as_l
     pair = ProtectedPair().settle()
     pair.run(60)
     link = pair.overlay("a")
-    pair.run(link.next_send - pair.now - 0.001)
+    pair.run(link.schedule.next_send - pair.now - 0.001)
     pair.cut("a")
     pair.run(0.002)
     pair.cut("")
@@ -145,7 +145,7 @@ def test_path_that_drops_large_packets_is_found_without_much_delay(seed: int) ->
     pair = ProtectedPair(seed).settle()
     pair.drops_large_packets = True
     pair.run(25)
-    assert [pair.overlay(node).black_hole for node in "ab"] == [True, True]
+    assert [pair.overlay(node).wide.black_hole for node in "ab"] == [True, True]
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_heavy_loss_is_measured_at_the_full_rate_for_as_long_as_it_lasts() -> No
     pair = ProtectedPair().settle()
     pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < 0.1
     pair.run(300)
-    assert [link.idle_interval for link in pair.probers["a"].links] == [0.25, 0.25]
+    assert [link.schedule.idle_interval for link in pair.probers["a"].links] == [0.25, 0.25]
     pair.cut("")
     pair.run(60)
     assert pair.intervals() == [4.0, 4.0]

@@ -63,7 +63,7 @@ def test_verification_of_dead_path_ends_despite_late_event_loop() -> None:
     network.verify("a", "b", "overlay")
     # The verification normally takes 1 s. Add 0.5 s because this node stalls, 0.2 s for the last loop iteration, and
     # four times the measured delay of its event loop (`own_lag`).
-    network.run(1.7 + 4 * max(link.own_lag for link in network.probers["a"].links))
+    network.run(1.7 + 4 * max(link.round_trip.own_lag for link in network.probers["a"].links))
     [proof] = network.probers["a"].proofs
     assert not proof.ok
     assert network.state("a", "b", "overlay") is DOWN

@@ -187,7 +187,7 @@ def test_probe_rate_on_distant_lossy_link_stays_bounded() -> None:
     link = network.probers["a"].links[0]
     before = link.sent
     network.run(60)
-    assert link.sent - before < 3 * 60 / link.idle_interval
+    assert link.sent - before < 3 * 60 / link.schedule.idle_interval
     assert link.loss(network.now, 60) > 0.2
 
 

@@ -81,7 +81,7 @@ def test_round_trip_time_is_measured_afresh_when_a_link_becomes_relayed(rtt: flo
     network.probers["a"].set_transports(lambda _: ("relayed", "vps"), network.now)
     network.run_iteration("a")
     network.run(1)
-    assert network.probers["a"].links[1].rtt == pytest.approx(rtt)
+    assert network.probers["a"].links[1].round_trip.smoothed == pytest.approx(rtt)
 
 
 def test_one_probe_that_overtakes_several_others_counts_as_one_reordering() -> None:

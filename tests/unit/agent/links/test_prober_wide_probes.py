@@ -80,7 +80,7 @@ def test_backup_is_checked_with_large_probes_when_the_overlay_drops_them() -> No
     net.run(30.0)
     net.black_holes = {("a", "overlay"), ("a", "backup")}
     net.run(25.0)
-    assert [link.black_hole for link in net.probers["a"].links] == [True, True]
+    assert [link.wide.black_hole for link in net.probers["a"].links] == [True, True]
 
 
 def test_large_probes_are_sent_rarely_and_together_with_regular_probes() -> None:
@@ -120,10 +120,10 @@ def test_large_probes_lost_before_an_outage_count_only_if_they_had_proven_a_blac
     net.run(30.0)
     link = net.probers["a"].links[0]
     net.black_holes = {("a", "overlay")}
-    net.lost = lambda sender, to, path: sender == "a" and not link.in_burst and net.random.random() < small_loss
+    net.lost = lambda sender, to, path: sender == "a" and not link.burst.running and net.random.random() < small_loss
     net.run(25.0)
     assert net.lost_s("a", "overlay") is not None
-    assert link.black_hole == (small_loss == 0)
+    assert link.wide.black_hole == (small_loss == 0)
 
     net.lost = lambda sender, to, path: path == "overlay"
     net.run(2.0)
@@ -131,9 +131,9 @@ def test_large_probes_lost_before_an_outage_count_only_if_they_had_proven_a_blac
     net.lost = lambda sender, to, path: False
     net.run(3.0)
     assert link.state is LinkState.UP
-    assert link.black_hole == (net.lost_s("a", "overlay") is not None) == (small_loss == 0)
+    assert link.wide.black_hole == (net.lost_s("a", "overlay") is not None) == (small_loss == 0)
     net.run(10.0)
-    assert link.black_hole
+    assert link.wide.black_hole
 
 
 def test_large_probes_are_not_sent_to_peers_that_do_not_support_them() -> None:
@@ -191,7 +191,7 @@ def test_large_probes_are_sent_again_when_the_tunnel_endpoint_changes() -> None:
     assert link.set_endpoint("IPv6", net.now)
     net.due["a"] = net.now
     net.run(8.0)
-    assert link.black_hole
+    assert link.wide.black_hole
     assert link.lost_by_size(net.now) == 5
     assert not link.set_endpoint("IPv6", net.now)
 
@@ -199,7 +199,7 @@ def test_large_probes_are_sent_again_when_the_tunnel_endpoint_changes() -> None:
     net.due["a"] = net.now
     net.run(1.0)
     assert link.lost_by_size(net.now) == 0
-    assert link.black_hole, "only a reply proves that the new endpoint works"
+    assert link.wide.black_hole, "only a reply proves that the new endpoint works"
 
 
 @pytest.mark.slow
@@ -210,7 +210,7 @@ def test_randomly_lost_large_probes_are_not_blamed_on_their_size() -> None:
     lost = by_size = 0
     for _ in range(300):
         net.run(1.0)
-        lost += sum(link.wide_lost_at_endpoint for link in net.probers["a"].links)
+        lost += sum(link.wide.lost_at_endpoint for link in net.probers["a"].links)
         by_size += sum(link.lost_by_size(net.now) for link in net.probers["a"].links)
     assert lost > 0
     assert by_size == 0

@@ -107,7 +107,7 @@ def test_tunnel_bytes_count_as_traffic_unless_they_are_the_agents_own_probes(mon
         # Both peers' byte counters grow, but b's only by vagus's own probes and replies. From second 101 on, c gets
         # real traffic.
         wide = 2 * 1500 if second % 12 == 0 else 0
-        link.wide_bytes += wide
+        link.wide.total_bytes += wide
         harness.sent_bytes[B] += 16 * 144 + wide
         harness.reports += 1
         harness.sent_bytes[C] += 8000 if second > 100 else 0
