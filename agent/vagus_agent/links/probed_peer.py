@@ -18,6 +18,9 @@ from vagus_protocol.probe import (
 # A probe from the peer causes a probe of a link that is down only if the last one is this many seconds old.
 _DOWN_REPROBE_S: Final = 1.0
 
+# For this many seconds after a burst has succeeded, the peer's verdict on the same suspicion starts no other.
+_TESTED_WITHIN_S: Final = 1.0
+
 
 class ProbedPeer(Struct):
     name: str
@@ -70,7 +73,9 @@ class ProbedPeer(Struct):
             viewed_link = self.links.get(path_names.get(digest, ""))
             if viewed_link is None or viewed_link.peer_state is state:
                 continue
-            if state in (SUSPECT, DOWN) and viewed_link.peer_state not in (SUSPECT, DOWN):
+            # The peer may have recovered from its last suspicion unheard, so "down" can be about a new failure.
+            is_untested = state is DOWN and now - viewed_link.since > _TESTED_WITHIN_S
+            if is_untested or (state in (SUSPECT, DOWN) and viewed_link.peer_state not in (SUSPECT, DOWN)):
                 viewed_link.on_alarm(now)
             viewed_link.peer_state, changed = state, True
         return changed

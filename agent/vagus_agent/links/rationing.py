@@ -38,7 +38,7 @@ def pay_or_postpone(link: LinkMonitor, links: Sequence[LinkMonitor], budget: Pro
 
 def hurry_failover(carrier: LinkMonitor, pair: Iterable[LinkMonitor], gaps_s: Mapping[str, float], now: float) -> None:
     """If `carrier` seems to have failed, bring forward the probes that its traffic needs before it can move."""
-    if not _awaits_failover(carrier, now):
+    if not (_awaits_failover(carrier, now) or _peer_awaits_verdict(carrier)):
         return
     for link in pair:
         # A standby path must have answered more recently than the failed one.
@@ -53,7 +53,14 @@ def _awaits_failover(link: LinkMonitor, now: float) -> bool:
     return failing and (link.peer_state is DOWN or link.is_doubted(now))
 
 
+def _peer_awaits_verdict(link: LinkMonitor) -> bool:
+    # Even if this node has left the path, the peer may still use it, and cannot leave it while this node reports it up.
+    return link.in_use and link.state is SUSPECT and link.peer_state is DOWN
+
+
 def _priority(link: LinkMonitor, links: Sequence[LinkMonitor], now: float) -> Priority:
+    if _peer_awaits_verdict(link):
+        return Priority.URGENT
     if link.state is SUSPECT or link.is_recovering or (link.schedule.hurried and link.state in ALIVE):
         for carrier in (other for other in links if other.peer == link.peer and other.carries and other.in_use):
             if _awaits_failover(carrier, now) or _is_part_of_outage(carrier, links, 1, now):

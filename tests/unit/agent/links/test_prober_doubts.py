@@ -10,6 +10,7 @@ from unit.agent.links.network_harness import DEGRADED, KEY, config
 from unit.agent.links.protected_pair import DOUBT_S, PEER_OF, ProtectedPair
 from vagus_agent.links.budget import Priority
 from vagus_agent.links.prober import Prober
+from vagus_protocol.messages import LinkState
 
 
 @pytest.mark.parametrize("seed", share(range(9)))
@@ -208,3 +209,13 @@ def test_spent_budget_keeps_the_configured_interval_and_the_failover_time_of_a_p
             cut_at = pair.cut()
         pair.run(0.01)
     assert pair.detection_s(cut_at) <= 0.385
+
+
+def test_failure_is_confirmed_although_the_end_of_an_earlier_suspicion_went_unheard():
+    pair = ProtectedPair().settle()
+    pair.overlay("b").peer_state = LinkState.SUSPECT
+    cut_at = pair.cut()
+    pair.probers["a"].on_doubt("b", "overlay", pair.now)
+    pair.due["a"] = pair.now
+    pair.run(5)
+    assert pair.detection_s(cut_at) < 0.7
