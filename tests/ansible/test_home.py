@@ -115,6 +115,7 @@ def test_status_and_doctor_do_not_miss_the_backup(home: Home) -> None:
     status = home.run_on(CONTROLLER, "vagusctl status")
     assert "Found no problems" in home.run_on("pi2", "vagus-agent doctor")
     assert "no backup" not in status.lower()
+    assert "only monitors" in home.run_on(CONTROLLER, "vagusctl drills")
 
 
 def test_monitoring_leaves_names_to_tailscale(home):

@@ -475,8 +475,15 @@ def drill(
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
     """Show the progress and results of drills."""
-    data = _client(context).request("GET", "/drills")
-    show(json, data, tuple[DrillView, ...], moves.print_drills)
+    client = _client(context)
+
+    def render(console: Console, views: tuple[DrillView, ...]) -> None:
+        if not views and decode(client.request("GET", "/fleet"), FleetView).monitor_only:
+            print_wrapped(console, "This fleet only monitors, so it has no failover to test.")
+        else:
+            moves.print_drills(console, views)
+
+    show(json, client.request("GET", "/drills"), tuple[DrillView, ...], render)
 
 
 @app.command()

@@ -246,7 +246,11 @@ def thresholds_change(
 
 def _parse_limit(limit: Limit, text: str | None) -> float | None:
     units = {"": 1, limit.symbol.lower(): 1, **limit.units}
-    return parse_number(text, _flag(limit), {unit: limit.factor / divisor for unit, divisor in units.items()})
+    value = parse_number(text, _flag(limit), {unit: limit.factor / divisor for unit, divisor in units.items()})
+    if value is not None and not limit.lowest <= value <= limit.highest:
+        lowest, highest = _format_limit(limit, limit.lowest), _format_limit(limit, limit.highest)
+        raise CtlError(f"{_flag(limit)}: must be from {lowest} to {highest}, not {_format_limit(limit, value)}")
+    return value
 
 
 def _format_limit(limit: Limit, value: float | None) -> str:

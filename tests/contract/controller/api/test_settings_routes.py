@@ -278,6 +278,7 @@ def test_api_accepts_names_in_any_case_and_informally_written_times_and_numbers(
     assert api.post("/plans", json={"scope": "site", "target": "Osaka", "path": "backup"}).status_code == 202
     assert api.post("/drills", json={"scope": "site", "target": "Osaka"}).status_code == 202
     ctl("thresholds", "set", "--site", "Osaka", "--load", "1,5", "--disk", "90 %", "--round-trip", "1.5 s")
+    assert "--disk: must be from 1 % to 100 %, not 900 %" in ctl("thresholds", "set", "--disk", "900").stderr
     assert "1,500 is ambiguous" in ctl("thresholds", "set", "--round-trip", "1,500").stderr
     assert api_server.settings.config.thresholds == (
         Threshold(scope="site", target="osaka", load_per_core=1.5, disk_used=0.9, link_rtt_s=1.5),
