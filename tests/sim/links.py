@@ -61,7 +61,7 @@ _VERIFY_PROBES = 5
 _VERIFY_S = 1.0
 # The simulated traffic is switched on or off at this interval, in seconds.
 _TRAFFIC_S = 7.0
-# The kernel reports unanswered traffic after 0.15 s, when it sends the next packet.
+# The kernel reports unanswered traffic after 0.17 s, when it sends the next packet.
 DOUBT_S = 0.2
 
 

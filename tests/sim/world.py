@@ -121,7 +121,9 @@ class World(Faults):
         try:
             extra_s = _ABANDONED_S if self.schedule.end_state == "left on trial" else 0.0
             self.scheduler.run(self.schedule.last_fault_at + 0.1 + extra_s + BOUND_S, self._is_finished)
-            if self.invariants.lacks_quorum() or self.clone is not None:
+            # A quiet pair probes its standby path only every 54 s.
+            awaits_probe = self.schedule.calm and self.schedule.end_state == "backup dead"
+            if self.invariants.lacks_quorum() or self.clone is not None or awaits_probe:
                 self.scheduler.run(self.scheduler.now + _MINUTE_S, self._is_finished)
             self.invariants.check_final()
         except Violation as violation:
