@@ -34,6 +34,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         ScheduledFault(15.0, "controller_starts", ("north", "older")),
         controllers=1,
     ),
+    "a controller that had stalled sent an ongoing alert again": draw(1725),
     "two controllers that started together led in the same epoch": fixed_schedule(2751, "healed"),
     "a standby missed that the leader had died together with the broker": fixed_schedule(
         0, "leader and broker die", reflex="off"

@@ -27,8 +27,9 @@ from sim.scheduler import Scheduler
 BOUND_S = 30.0
 # Extra seconds to wait for etcd's quorum after a repair. Packet loss is averaged over a minute, so a repaired path
 # looks lossy for that long. Until then the controller does not move etcd members to it, even if they have no quorum.
-# The controller also needs this time to be sure that a clone is gone.
 _MINUTE_S = 65.0
+# The controller needs up to this many seconds to be sure that a clone is gone.
+_CLONE_GONE_S = 100.0
 # Seconds for which the fleet must stay healthy before a run ends early.
 _STABLE_S = 3.0
 _IMAGE_EVERY_S = 4.0
@@ -123,8 +124,10 @@ class World(Faults):
             self.scheduler.run(self.schedule.last_fault_at + 0.1 + extra_s + BOUND_S, self._is_finished)
             # A quiet pair probes its standby path only every 54 s.
             awaits_probe = self.schedule.calm and self.schedule.end_state == "backup dead"
-            if self.invariants.lacks_quorum() or self.clone is not None or awaits_probe:
+            if self.invariants.lacks_quorum() or awaits_probe:
                 self.scheduler.run(self.scheduler.now + _MINUTE_S, self._is_finished)
+            if self.clone is not None:
+                self.scheduler.run(self.scheduler.now + _CLONE_GONE_S, self._is_finished)
             self.invariants.check_final()
         except Violation as violation:
             return violation

@@ -195,6 +195,7 @@ class NotificationPolicy:
         # When each very serious fault (such as a lost quorum or a dead node) was last seen, for each channel that has
         # been notified of it. This prevents a second notification of the same fault. `loss_key` builds the keys.
         self._loss_seen_at: dict[str, float] = {}
+        self._losses_tracked_at = math.inf
         # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
         self._worse_since: dict[tuple[str, int], float] = {}
         # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
@@ -308,9 +309,11 @@ class NotificationPolicy:
 
     def _track_losses(self, now: float) -> None:
         lost = {loss for view in self._incidents.values() for loss in losses_of(view)}
+        # Look back from the previous call, so that a stall of the controller does not make an ongoing loss look new.
+        before, self._losses_tracked_at = min(self._losses_tracked_at, now), now
         for channel in self._channels:
             self._loss_seen_at |= {
-                loss_key(channel.name, loss): now for loss in lost if self._was_notified_of(channel.name, loss, now)
+                loss_key(channel.name, loss): now for loss in lost if self._was_notified_of(channel.name, loss, before)
             }
 
     def _was_notified_of(self, channel: str, loss: str, now: float) -> bool:
