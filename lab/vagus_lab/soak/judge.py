@@ -92,6 +92,7 @@ class RunRecord:
     states: Sequence[TrueState]
     notifications: Sequence[SentNotification]
     etcd_members: tuple[str, ...] = ()
+    broker_host: str = ""
 
     def between(self, start: float, end: float) -> list[TrueState]:
         return [state for state in self.states if start <= state.at <= end]
@@ -290,6 +291,9 @@ def _mentions(record: RunRecord, sent: SentNotification, outage: tuple[str, ...]
     if subject.controller and _has_lost_contact(record, state):
         return True
     match outage:
+        case ("broker",):
+            # If the broker's machine is cut off, the controller sees that as the loss of the other nodes.
+            return record.broker_host in state.unreachable and bool(subject.pairs & state.interrupted)
         case ("node", node):
             return node in subject.nodes
         case ("pair", a, b):

@@ -118,7 +118,8 @@ class SoakRecording:
         return self._silences[a, b, route] + self._silences[b, a, route]
 
     def record(self) -> RunRecord:
-        return RunRecord(SITES, [self._state(second + 0.5) for second in range(int(self._end))], self.notifications)
+        states = [self._state(second + 0.5) for second in range(int(self._end))]
+        return RunRecord(SITES, states, self.notifications, broker_host=VPS)
 
     def _dead_pairs(self, route: str, at: float) -> Iterator[Pair]:
         for pair in PAIRS:

@@ -13,7 +13,7 @@ A node that has stopped sending reports has one of these states:
 - "offline": its agent announced a clean shutdown, or answers no probes while the machine answers pings.
 - "cut off": at least one peer still gets probe replies from the node.
 - "node down": every peer that probes the node finds every path to the node down, and gets no answer to its pings. After
-  a clean shutdown, the node first gets time to reboot.
+  a clean shutdown, the node first gets time to reboot. It stays down if those peers stop reporting.
 - "unknown": no peer has evidence either way, or the controller doubts its own connection.
 
 A node that stays offline or unknown causes a warning, except during a pause or a maintenance window for that node.
@@ -479,8 +479,10 @@ def _classify_overdue(
     reached, observations = check_peers(fleet, state.name, now)
     status = LivenessState.UNKNOWN if reached is None else LivenessState.CUT_OFF if reached else LivenessState.DOWN
     paths = [path for peer in observations for path in peer.paths if not path.stale]
-    if reached and all(path.answered_s is None for path in paths):
-        was_down = previous is not None and previous.state == LivenessState.DOWN
+    was_down = previous is not None and previous.state == LivenessState.DOWN
+    if reached is None and was_down and previous is not None and previous.severity is Severity.CRITICAL:
+        status = LivenessState.DOWN
+    elif reached and all(path.answered_s is None for path in paths):
         booting = was_down and max(path.pinged_s or 0.0 for path in paths) < _BOOT_S
         status = LivenessState.DOWN if booting else LivenessState.OFFLINE
     return status, overdue._replace(lost_connection=state.lost_connection, witnesses=observations)

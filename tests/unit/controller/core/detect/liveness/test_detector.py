@@ -293,7 +293,7 @@ def test_restart_of_the_last_reporting_agent_is_no_loss_of_contact() -> None:
     harness.run(20.0, "c", links=links("a", "b", state="down"))
     assert (harness.observer(), harness.state("a")) == ("connected", "node down")
     harness.advance(60.0)
-    assert (harness.observer(), harness.state("a")) == ("connected", "unknown")
+    assert (harness.observer(), harness.state("a")) == ("connected", "node down")
     harness.run(20.0)
     harness.advance(12.0)
     assert harness.observer() == "blind"
