@@ -40,7 +40,7 @@ def test_node_without_peers_still_learns_which_broker_to_use() -> None:
         sockets.open()
         try:
             sockets.poll()
-            sockets.check_routes({})
+            sockets.send(prober.check_routes({}, monotonic()))
             other.sendto(b'{"v":1}', ("127.0.0.1", port))
             await eventually(lambda: redirects)
             assert prober.rejected == 0

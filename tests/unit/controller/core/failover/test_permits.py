@@ -185,7 +185,7 @@ def test_agent_fails_over_by_itself_if_only_its_peer_sees_traffic() -> None:
     harness = SelectorHarness()
     harness.assign((1, 1), b=PERMIT)
     link = harness.link("b", "overlay")
-    link.in_use, link.peer_every_s = False, 0.25
+    link.in_use, link.schedule.peer_every_s = False, 0.25
     harness.break_link("b", "overlay")
     harness.run(REPORT_S)
     assert harness.paths["b"] == "backup"
