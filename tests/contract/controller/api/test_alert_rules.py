@@ -13,7 +13,6 @@ from prometheus_client.samples import Sample
 
 from browser.reference_fleet import ONE_HOME, THREE, SimulatedFleet
 from sources import REPOSITORY
-from vagus_agent.links.pings import PingRecord
 from vagus_agent.uplink.report import stopped_presence
 from vagus_controller.api.metrics import render_metrics
 from vagus_protocol import topics
@@ -57,11 +56,9 @@ def shut_down(fleet: SimulatedFleet) -> None:
 
 
 def stop_agent(fleet: SimulatedFleet) -> None:
-    shut_down(fleet)
-    # The machine still answers pings, which this simulation does not send by itself.
-    for agent in fleet.agents.values():
-        for link in agent._links.get("pi-1", ()):
-            link.pings = PingRecord(replies=3)
+    # The machine keeps its routes, so it still answers pings.
+    fleet.network.routes["pi-1"] = lambda _peer: "overlay"
+    fleet.agent_stops("pi-1")
 
 
 def lose_power_under_load(fleet: SimulatedFleet) -> None:
