@@ -266,6 +266,9 @@ class BootedHost(LabHost):
         (self.directory / "up/root").chmod(0o700)
         # Empty resolv.conf, because the shared root file system was built with this machine's name servers in it.
         self._write_to_disk("etc/resolv.conf", "")
+        # Debian's daily jobs would change files during a test that runs at midnight. An empty file masks a unit.
+        for timer in ("apt-daily", "apt-daily-upgrade", "dpkg-db-backup"):
+            self._write_to_disk(f"etc/systemd/system/{timer}.timer", "")
         if self.router is not None:
             self.router.forward(self.ssh_port, self, 22, "tcp")
         if self._fleet.real_tailscale:
