@@ -26,6 +26,9 @@ SPECS = [
 @pytest.fixture(scope="module")
 def ten() -> Iterator[Lab]:
     with Lab(SPECS, controller=SHARED_KERNEL) as lab:
+        # A user's overlay is up before vagus starts. A slow first handshake would count as a flap, and delay failback.
+        for peer in lab.hosts.values():
+            until(lambda peer=peer: lab["pi01"].ping(peer.overlay, count=1, timeout_s=1.0).answered, "the overlay")
         lab.start_broker()
         lab.start_controller()
         lab.start_agents()
