@@ -49,11 +49,10 @@ class LossRecord:
             self._score_loss(_LOSS_WEIGHT)
 
     def on_skipped(self, count: int, now: float) -> None:
-        """Count the probes that were saved since the last probe as answered, if copies protect the pair.
+        """Count skipped probes as answered. A pair that packet copies protect skips most of its routine probes.
 
-        The first lost probe restores the plain interval. Without the saved probes, it would be one of only 15 in that
-        minute, and would look like 7% loss. Probes that a lossy link could not afford do not count, because that would
-        hide its loss.
+        Such a pair sends only 15 probes a minute, so a single lost one would otherwise look like 7% loss. Skipped
+        probes do not count if the budget has slowed the probes of a lossy link, because they would hide its loss.
         """
         if now - min(self.rationed_at, self._lost_at) >= WINDOW_S:
             self._count_probe(now, lost=False, count=count)

@@ -29,8 +29,9 @@ class ProbeSchedule:
         # `idle_interval` is the seconds between routine probes. `plain_interval` is what it would be if no packet
         # copies protected the pair, and `calm_interval` what it would be if the link were steady; see links/pace.py.
         self.idle_interval = self.plain_interval = self.calm_interval = interval
-        # The intervals that this node and the peer propose. None means `idle_interval`, or no proposal from the peer.
+        # The probe interval that this node proposes to the peer. If None, it proposes `idle_interval`.
         self.wants_s: float | None = None
+        # The peer's proposal, or None if it has made none.
         self.peer_wants_s: float | None = None
         # Seconds between the peer's own probes, and when one of them last replaced a probe of this node.
         self.peer_every_s, self.vouched_at = inf, -inf

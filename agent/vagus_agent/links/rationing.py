@@ -26,7 +26,7 @@ def pay_or_postpone(link: LinkMonitor, links: Sequence[LinkMonitor], budget: Pro
         return
     if link.schedule.claim_scheduled_probe(now):
         if link.schedule.calm_interval <= pace.BUSY_S:
-            # A pair without copies misses more probes because it sends more, and none of its bursts can wait.
+            # Frequent probes are missed more often, and each miss needs a burst at once. Add a token to pay for that.
             budget.earn(now)
     elif budget.allows(priority := _priority(link, links, now), now):
         budget.spend(

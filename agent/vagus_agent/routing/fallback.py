@@ -54,7 +54,7 @@ class Fallback:
 
 class FallbackHost(Protocol):
     async def next_round(self) -> None:
-        """Return at once the first time, and then every `INTERVAL_S`."""
+        """Wait `INTERVAL_S` until the next check of Tailscale. The first call does not wait."""
 
     def is_agent_running(self) -> bool: ...
 
