@@ -22,7 +22,8 @@ _KERNEL_PATH: Final = re.compile(r"/(proc|sys|dev|run)(/|$)")
 # Since Linux 6.15, ext4 keeps the option "rw" when it stops writing after an error, and adds one of these.
 _STOPPED: Final = frozenset({"emergency_ro", "shutdown"})
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
-_RAID: Final = re.compile(r"^(md\S{1,60}) : active.*\n.*\[(\d{1,4})/(\d{1,4})\]", re.MULTILINE)
+# Newer kernels call an array "broken" once it has lost too many disks to work.
+_RAID: Final = re.compile(r"^(md\S{1,60}) : (?:active|broken).*\n.*\[(\d{1,4})/(\d{1,4})\]", re.MULTILINE)
 
 # The mount options of each mount point in fstab.
 Fstab = Mapping[str, list[str]]

@@ -71,3 +71,10 @@ md1 : active raid1 sdc[1] sdd[0]
 md0 : active raid1 sdb1[1](F) sda1[0]
       1046528 blocks super 1.2 [2/1] [U_]
 """) == (DegradedRaid(device="/dev/md0", disks=2, working=1),)
+
+
+def test_raid_that_has_stopped_working_is_still_reported() -> None:
+    assert mounts.parse_mdstat("""\
+md0 : broken raid5 sdc[2](F) sdb[1](F) sda[0]
+      2093056 blocks super 1.2 level 5, 512k chunk, algorithm 2 [3/1] [U__]
+""") == (DegradedRaid(device="/dev/md0", disks=3, working=1),)
