@@ -393,7 +393,7 @@ class Engine:
         cluster, load = self.cluster, self.load.verdicts.get(node)
         pressures = cluster.nodes[node].pressures if cluster.current and node in cluster.nodes else ()
         return Surroundings(
-            pressures=None if cluster.errors and not cluster.current else pressures,
+            pressures=pressures if cluster.current else None,
             api_error=cluster.errors.get(node, ""),
             has_load_spike=load is not None and load.severity in (Severity.WARNING, Severity.CRITICAL),
             wall_offset=self._wall_offset,

@@ -44,7 +44,7 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.machine.facts import IGNORED
+from vagus_controller.core.detect.machine.facts import IGNORED, HealthCode
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -110,7 +110,7 @@ _RECOUNT_S: Final = 15.0
 _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
-# After a restart, the controller needs several minutes of measurements to detect these problem states again.
+# After a restart of the controller or an agent, these problem states take several minutes to be detected again.
 _SLOW_TO_DETECT: Final = (
     "churning",
     "undervoltage",
@@ -118,6 +118,8 @@ _SLOW_TO_DETECT: Final = (
     "high-temperature",
     "low-memory",
     "out-of-memory",
+    # An agent must watch a service for minutes to find a restart loop.
+    HealthCode.FAILED_SERVICE,
     *(each.state for each in SENSORS),
 )
 
@@ -240,8 +242,8 @@ class Incidents:
                     incident.changed = True
                 # Lost traffic reopens an incident that an operator has resolved.
                 incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
-                is_unreported = problem is None and ("liveness", trouble.key[1]) in assessment.problems
-                if is_unreported and trouble.state in _SLOW_TO_DETECT:
+                is_unreported = self._no_contact or ("liveness", trouble.key[1]) in assessment.problems
+                if problem is None and is_unreported and trouble.state in _SLOW_TO_DETECT:
                     self._unconfirmed[trouble.key] = now + _CHURN_S
 
     def _end_episode(self, trouble: Trouble, now: float) -> None:

@@ -60,6 +60,12 @@ class HealthHarness(ControllerHarness):
         assert self.engine.machines.health.restore(health, self.now) == ""
         self.connect()
 
+    def restart_agent(self, node: str) -> None:
+        self.receive(node, "presence", build.goodbye(node))
+        self.now += 1
+        self.engine.tick(self.now, NOON + self.now)
+        self.receive(node, "presence", build.presence(node, *(peer for peer in NODES if peer != node)))
+
     def report(self, *nodes: str) -> None:
         for node in nodes or NODES:
             if (changes := self._fault(node, self.now - self._began_at)) is None:

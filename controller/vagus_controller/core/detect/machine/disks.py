@@ -20,6 +20,8 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Disk, System
 
 DEFAULT_DISK_USED: Final = 0.9
+# The reasons for an unread mount point that show that nothing is mounted there.
+NOT_MOUNTED: Final = ("not-mounted", "ENOENT")
 # A disk is nearly full, or full, from this used share, unless it still has this many bytes free.
 _LOW: Final = DEFAULT_DISK_USED, 20 << 30
 _FULL: Final = 0.99, 256 << 20
@@ -48,7 +50,7 @@ class DiskWatch:
             if disk.errors:
                 yield Symptom(HealthCode.DISK_ERRORS, disk.mount, DiskErrors(disk.mount, disk.errors))
         for entry in system.unread:
-            if entry.cause in ("not-mounted", "ENOENT"):
+            if entry.cause in NOT_MOUNTED:
                 yield Symptom(HealthCode.MISSING_MOUNT, entry.what, MissingMount(entry.what))
             elif entry.cause in ("EIO", "ESTALE", "ENOTCONN", "EUCLEAN"):
                 yield Symptom(HealthCode.DISK_ERRORS, entry.what, DiskErrors(entry.what, None))

@@ -12,11 +12,12 @@ from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine import services
 from vagus_controller.core.detect.machine.clocks import FleetClock
 from vagus_controller.core.detect.machine.cpu import CpuWatch, SavedCpu
-from vagus_controller.core.detect.machine.disks import DiskWatch
+from vagus_controller.core.detect.machine.disks import NOT_MOUNTED, DiskWatch
 from vagus_controller.core.detect.machine.facts import (
     ApiServerDown,
     BusyCpu,
     DnsFailure,
+    FailingCheck,
     FullConntrack,
     HealthCode,
     NoCoordination,
@@ -97,6 +98,8 @@ class _NodeHealth:
         # The failing checks in the node's last report, and the nodes that have had a failing check of this node.
         self.checks: list[Service] = []
         self.checked_by: set[str] = set()
+        # The checks in the node's last report that failed because their peer was unreachable.
+        self.blocked_checks: set[str] = set()
 
 
 class HealthMonitor:
@@ -173,8 +176,8 @@ class HealthMonitor:
     def on_report(self, node: str, report: Report, disk_used: float | None, around: Surroundings, now: float) -> None:
         """Update the node's faults. `disk_used` is the owner's threshold for disks."""
         health, rules, system = self._nodes[node], self.rules(node), report.system
-        # Time without reports does not count towards the duration of a symptom.
-        step_s = 0.0 if health.reported_at is None else min(now, health.valid_until) - health.reported_at
+        # Time without reports counts neither for nor against a symptom.
+        step_s = now - health.reported_at if health.reported_at is not None and now <= health.valid_until else 0.0
         health.reported_at, health.valid_until = now, now + max(CLEAR_S, 2 * report.interval_s)
         symptoms = [
             *health.units.symptoms(report, rules.required),
@@ -191,10 +194,19 @@ class HealthMonitor:
         health.tracker.forget(lambda symptom: _is_unwanted(symptom, rules))
         health.tracker.update(
             (symptom for symptom in symptoms if not rules.ignores(symptom.subject)),
-            lambda symptom: _is_unknown(symptom, health, report, around),
+            lambda fault: self._is_unknown(fault, health, now) or _hides(report, around, fault),
             0.0 if system is not None and 0 < system.uptime_s < _BOOT_S else step_s,
             now,
         )
+
+    def _is_unknown(self, fault: Symptom, health: _NodeHealth, now: float) -> bool:
+        """Return whether the list of services or the check that found the fault has no current result."""
+        match fault.problem:
+            case StoppedUnit():
+                return health.units.active is None
+            case FailingCheck(name, source):
+                return not self._is_reporting(source, now) or name in self._nodes[source].blocked_checks
+        return False
 
     def _is_reporting(self, node: str, now: float) -> bool:
         return node in self._nodes and now <= self._nodes[node].valid_until
@@ -203,6 +215,7 @@ class HealthMonitor:
         """Yield the failing checks of the node's services. Many nodes may check one service, which is one fault."""
         health = self._nodes[node]
         health.checks = list(services.failing_checks(report))
+        health.blocked_checks = {check.name for check in report.services if not check.ok and check not in health.checks}
         for check in health.checks:
             if self._is_reporting(check.peer, now):
                 self._nodes[check.peer].checked_by.add(node)
@@ -282,15 +295,22 @@ def _is_unwanted(symptom: Symptom, rules: NodeRules) -> bool:
     return rules.ignores(symptom.subject) or (needs_rule and symptom.subject not in rules.required)
 
 
-def _is_unknown(symptom: Symptom, health: _NodeHealth, report: Report, around: Surroundings) -> bool:
-    """Return whether the report cannot show that the symptom is gone."""
-    if isinstance(symptom.problem, StoppedUnit):
-        return health.units.active is None
-    if symptom.code is HealthCode.FAILED_SERVICE:
-        return report.units is not None and bool(report.units.error)
-    if symptom.code is HealthCode.DNS:
-        return not report.dns
-    if symptom.code is HealthCode.PRESSURE:
-        return around.pressures is None
-    unread = report.system.unread if report.system is not None else ()
-    return any(entry.what == symptom.subject and entry.cause == "hangs" for entry in unread)
+def _hides(report: Report, around: Surroundings, fault: Symptom) -> bool:
+    """Return whether the report would lack the fault's symptom even if the fault continued."""
+    has_unit_error = report.units is not None and bool(report.units.error)
+    disks, unread = (report.system.disks, report.system.unread) if report.system is not None else ((), ())
+    match fault.code:
+        case HealthCode.FAILED_SERVICE:
+            return has_unit_error
+        case HealthCode.MISSING_MOUNT if has_unit_error:
+            return all(disk.mount != fault.subject for disk in disks)
+        case HealthCode.DNS:
+            return not report.dns
+        case HealthCode.COORDINATION:
+            state = report.tailscale
+            return state is not None and (state.offline or bool(state.error) or state.backend_state != "Running")
+        case HealthCode.API_SERVER:
+            return bool(around.api_error)
+        case HealthCode.PRESSURE:
+            return around.pressures is None
+    return any(entry.what == fault.subject and entry.cause not in NOT_MOUNTED for entry in unread)

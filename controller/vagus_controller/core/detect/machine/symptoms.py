@@ -75,13 +75,17 @@ class SymptomTracker:
     def update(
         self, symptoms: Iterable[Symptom], is_unknown: Callable[[Symptom], bool], step_s: float, now: float
     ) -> None:
-        """Add a report that covers `step_s` seconds. A fault does not end while its subject cannot be read."""
+        """Add a report that covers `step_s` seconds.
+
+        A fault does not end while its subject cannot be read, or has a new symptom that has yet to become a fault.
+        """
         present = {symptom.key: symptom for symptom in symptoms}
+        changing = {subject for code, subject in present if not self.is_fault(code, subject)}
         for key, record in list(self._records.items()):
             if key in present:
                 record.symptom, record.absent_s = present[key], 0.0
                 record.evidence_s += step_s
-            elif not (record.is_fault and is_unknown(record.symptom)):
+            elif not (record.is_fault and (record.symptom.subject in changing or is_unknown(record.symptom))):
                 record.absent_s += step_s
                 record.evidence_s -= step_s
                 if record.absent_s >= record.symptom.clear_s if record.is_fault else record.evidence_s <= 0:
