@@ -38,6 +38,8 @@ class DiskProbe:
         # The devices that have been writable since they were mounted, and each device's number of errors.
         self._writable: set[str] = set()
         self._errors: dict[str, int | None] = {}
+        # Each mounted device's number of errors when it was first read.
+        self._first_errors: dict[str, int] = {}
 
     def rescan(self) -> None:
         """Refresh the facts that rarely change: fstab, RAID arrays and error counters."""
@@ -70,6 +72,8 @@ class DiskProbe:
         self._writable = {
             mount.device for mount in self._mounts.values() if mount.is_writable or mount.device in self._writable
         }
+        devices = {mount.device for mount in self._mounts.values()}
+        self._first_errors = {device: count for device, count in self._first_errors.items() if device in devices}
         local = mounts.local_mounts(self._mounts, self._fstab, configured)
         # A file system that is read-only on purpose cannot fill up.
         self._found = _limited([mount.point for mount in local if mount.is_writable or self._is_read_only(mount)])
@@ -78,6 +82,11 @@ class DiskProbe:
 
     def _is_read_only(self, mount: Mount) -> bool:
         return mounts.has_turned_read_only(mount, self._fstab, was_writable=mount.device in self._writable)
+
+    def _has_stopped_silently(self, mount: Mount) -> bool:
+        """Return whether a new error has made ext4 refuse writes. Some kernels still list the disk as "rw"."""
+        errors = self._errors[mount.device] or 0
+        return errors > self._first_errors.setdefault(mount.device, errors) and "errors=remount-ro" in mount.options
 
     def _stat(self, point: str) -> tuple[Mount | None, os.statvfs_result] | str:
         """Return a mount and its usage, or the reason why the usage is unknown. This call may hang forever."""
@@ -103,7 +112,7 @@ class DiskProbe:
             used=_share(used, used + usage.f_bavail) or 0.0,
             free_bytes=min(max(usage.f_bavail * usage.f_frsize, 0), 2**63 - 1),
             inodes_used=_share(usage.f_files - usage.f_ffree, usage.f_files),
-            read_only=mount is not None and self._is_read_only(mount),
+            read_only=mount is not None and (self._is_read_only(mount) or self._has_stopped_silently(mount)),
             errors=self._errors[mount.device] if mount is not None else None,
         )
 
