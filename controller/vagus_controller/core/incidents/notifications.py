@@ -53,6 +53,7 @@ from vagus_controller.core.incidents import blips
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
+from vagus_controller.core.incidents.machine_changes import ended_problems, new_faults
 from vagus_controller.core.incidents.mutes import active_mutes, is_muted
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
@@ -451,7 +452,9 @@ class NotificationPolicy:
         sent = self._sent.setdefault(key, _unsent(view, now))
         previous, faults = sent.faults or {}, _reported_faults(view)
         is_first = sent.over and kind != "update"
-        new = [] if is_first else [view.faults[item] for item in faults if previous.get(item) != faults[item]]
+        listed = {} if is_first else {item: view.faults[item] for item in faults}
+        new = list(new_faults(listed, previous))
+        ended = list(ended_problems(listed, previous))
         recovered = [item for item in previous if not self._is_still_active(channel.name, item, closing=kind == "over")]
         loss = view.quorum_lost and not self._was_notified_of(channel.name, QUORUM, now)
         self._loss_seen_at |= {loss_key(channel.name, item): now for item in losses_of(view)}
@@ -485,6 +488,7 @@ class NotificationPolicy:
             new,
             recovered,
             self._url,
+            ended=ended,
             more_severe=more_severe,
             missed=missed,
             tunnel=self._tunnel,

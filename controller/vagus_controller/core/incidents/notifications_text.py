@@ -10,6 +10,7 @@ from vagus_controller.config import Channel, SshTunnel
 from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
+from vagus_controller.core.detect.machine.text import state_name
 from vagus_controller.core.detect.verdict import LoadFacts, lockouts_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import spikes
@@ -64,6 +65,7 @@ def describe(
     recovered: Sequence[str],
     url: str,
     *,
+    ended: Sequence[tuple[str, str, str]] = (),
     more_severe: bool = True,
     missed: bool = False,
     tunnel: SshTunnel | None = None,
@@ -71,8 +73,9 @@ def describe(
 ) -> tuple[str, str]:
     """Return the title and body of a notification about an incident.
 
-    `new` and `recovered` list the faults that appeared or cleared since the previous notification. `more_severe` is
-    true if the severity has risen since then. `missed` is true if the incident ended before it could be reported.
+    `new` and `recovered` list the faults that appeared or cleared since the previous notification. `ended` holds the
+    node, code and subject of each problem that a machine has lost while it keeps others. `more_severe` is true if the
+    severity has risen since then. `missed` is true if the incident ended before it could be reported.
     `tunnel` is offered while Tailscale is down, because `url` is usually on the tailnet. A recovery names the incidents
     that are `still_open`, so that nobody takes it for the end of all problems.
     """
@@ -104,6 +107,9 @@ def describe(
             "Failover": f"{response} {_next_step(view)}".strip(),
             "New": _sentences(view, *limit_lines(list(dict.fromkeys(_faults(new))), _MAX_LISTED)),
             "Recovered": join_limited(map(_subject, recovered)),
+            "No longer reported": join_limited(
+                f"{state_name(code)}{f' ({subject})' * bool(subject)} on {node}" for node, code, subject in ended
+            ),
             "Details": view.why,
             "Also": _sentences(view, *limit_lines(list(etcd_facts(view).others), 3)),
             "Note": _RECURRING_SPIKE
