@@ -1,4 +1,4 @@
-"""Boots Debian with its own kernel and systemd in QEMU, with this tree's agent in /opt/vagus/current.
+"""Boots Debian with its own kernel and systemd in QEMU, with this tree's programs in /opt/vagus/current.
 
 The machine has no network card. Commands reach it over a virtio port (guest.py), and disk changes are discarded.
 """
@@ -15,8 +15,11 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib import metadata
 from pathlib import Path
 from typing import Final, TextIO
+
+from packaging.requirements import Requirement
 
 from base_root import _UNSHARE, local_suite, run_checked
 from build_cache import cached, user_cache
@@ -30,15 +33,17 @@ VM_TIMEOUT_S: Final = 600.0
 _PACKAGES: Final = (
     *("linux-image-cloud-amd64", "systemd-sysv", "udev", "python3"),
     *("iproute2", "procps", "nftables", "conntrack", "wireguard-tools", "iputils-ping"),
+    *("dbus", "mosquitto", "mdadm", "e2fsprogs", "btrfs-progs", "openssl"),
 )
 _SET_UP: Final = """\
 useradd --system vagus-agent
+useradd --system vagus-controller
 mkdir -p /opt/vagus/current /etc/vagus
 echo '/dev/vdb /opt/vagus/current ext4 defaults' >/etc/fstab
 printf '[Service]\\nExecStart=python3 /opt/vagus/current/guest.py\\nRestart=always' >/etc/systemd/system/guest.service
 """
 _KERNEL: Final = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=guest.service"
-_MODULES: Final = ("vagus_agent", "vagus_protocol", "vagus_runtime", "jeepney", "msgspec", "psutil", "paho", "pyroute2")
+_OWN_PACKAGES: Final = ("vagus_agent", "vagus_controller", "vagus_install", "vagus_protocol", "vagus_runtime")
 
 
 class VirtualMachine:
@@ -67,7 +72,8 @@ class VirtualMachine:
 
 
 @contextmanager
-def booted(folder: Path) -> Iterator[VirtualMachine]:
+def booted(folder: Path, *, controller: bool = False) -> Iterator[VirtualMachine]:
+    """Boot the machine. With `controller`, it also has the controller's libraries."""
     if platform.machine() != "x86_64":
         raise LabError("this tier runs the libraries of .venv in an amd64 machine: run it on amd64")
     system, console = _system_image(), folder / "console.log"
@@ -82,7 +88,7 @@ def booted(folder: Path) -> Iterator[VirtualMachine]:
     argv += ["-icount", "shift=0,sleep=off"]
     argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
     argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={VM_TIMEOUT_S:.0f}", "-device", "virtio-rng"]
-    for disk in (system / "root.img", _agent_disk(folder)):
+    for disk in (system / "root.img", _program_disk(folder, "controller" if controller else "")):
         argv += ["-drive", f"file={disk},format=raw,if=virtio,snapshot=on"]
     argv += ["-chardev", f"socket,id=port,fd={guest_end.fileno()}", "-device", "virtio-serial"]
     argv += ["-device", "virtserialport,chardev=port,name=commands"]
@@ -114,17 +120,31 @@ def _build_system_image(folder: Path) -> None:
     _pack(root, folder / "root.img")
 
 
-def _agent_disk(folder: Path) -> Path:
+def _libraries(name: str, extra: str) -> set[str]:
+    """Return the installed distributions that `name[extra]` needs, directly or indirectly."""
+    found = set()
+    for needed in map(Requirement, metadata.requires(name) or ()):
+        if needed.marker is None or needed.marker.evaluate({"extra": extra}):
+            found |= {needed.name}.union(*(_libraries(needed.name, each) for each in needed.extras or [""]))
+    return found
+
+
+def _program_disk(folder: Path, extra: str) -> Path:
     tree = folder / "current"
-    for name in _MODULES:
+    for name in _OWN_PACKAGES:
         shutil.copytree(importlib.import_module(name).__path__[0], tree / "bin" / name)
-    program = tree / "bin/vagus-agent"
-    program.write_text("#!/usr/bin/python3\nfrom vagus_agent.__main__ import main\nraise SystemExit(main())\n")
-    program.chmod(0o755)
+    for file in {file for name in _libraries("vagus", extra) for file in metadata.files(name) or ()}:
+        if ".." not in file.parts and file.suffix != ".pyc":
+            (tree / "bin" / file).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file.locate(), tree / "bin" / file)
+    for name in ("agent", "controller"):
+        program = tree / f"bin/vagus-{name}"
+        program.write_text(f"#!/usr/bin/python3\nfrom vagus_{name}.__main__ import main\nraise SystemExit(main())\n")
+        program.chmod(0o755)
     shutil.copy(Path(__file__).with_name("guest.py"), tree)
-    run_checked([sys.executable, "-m", "compileall", "-q", tree], "compiling the agent")
+    run_checked([sys.executable, "-m", "compileall", "-q", tree], "compiling the programs")
     run_checked(["chmod", "-R", "a+rX", tree], "chmod")
-    return _pack(tree, folder / "agent.img")
+    return _pack(tree, folder / "programs.img")
 
 
 def _pack(tree: Path, disk: Path) -> Path:

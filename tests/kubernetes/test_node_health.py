@@ -1,4 +1,4 @@
-"""Follows faults of a real kube-apiserver and its Nodes to their notifications and recoveries, with the default waits.
+"""Follows faults of a real cluster and its links to their notifications and recoveries, with the default waits.
 
 There is no kubelet, so the test sets each Node's conditions.
 """
@@ -6,21 +6,28 @@ There is no kubelet, so the test sets each Node's conditions.
 from __future__ import annotations
 
 from kubernetes.apiserver import ApiServer
-from vagus_lab.fleet import THREE_HOSTS, restart_agents, running_fleet, until
+from vagus_lab.fleet import FOUR_WITH_ETCD, THREE_HOSTS, restart_agents, running_fleet, until
 from vagus_lab.harness.hosts import HERE
 
 NOTIFY = {"notify": {"channel": [{"name": "owner", "url": "json://127.0.0.1:8300/hook"}]}}
 
 
+def listen(lab):
+    """Start the webhook. Return its inbox, and a function that waits for a phrase in it."""
+    inbox = lab.dir / "inbox"
+
+    def wait_for(phrase, times=1):
+        until(lambda: inbox.read_text().count(phrase) >= times, inbox.read_text, 600, every_s=2)
+
+    inbox.touch()
+    lab["vps"].python(HERE / "webhook.py", 8300, inbox, name="webhook")
+    return inbox, wait_for
+
+
 def test_pressure_not_ready_and_a_hung_api_server():
     with running_fleet(THREE_HOSTS, controller=NOTIFY) as lab:
-        inbox, server = lab.dir / "inbox", ApiServer(lab, lab["vps"])
-
-        def wait_for(phrase, times=1):
-            until(lambda: inbox.read_text().count(phrase) >= times, inbox.read_text, 600, every_s=2)
-
-        inbox.touch()
-        lab["vps"].python(HERE / "webhook.py", 8300, inbox, name="webhook")
+        inbox, wait_for = listen(lab)
+        server = ApiServer(lab, lab["vps"])
         for host in lab.hosts.values():
             server.add_node(host.name, host.service)
         kubeconfig = server.kubeconfig("proxy", "/CN=system:kube-proxy")
@@ -40,3 +47,19 @@ def test_pressure_not_ready_and_a_hung_api_server():
         for name in ("pi1", "pi2"):
             server.set_ready(name, "True")
         wait_for("This problem is over", times=3)
+
+
+def test_lost_quorum_and_a_dead_link():
+    with running_fleet(FOUR_WITH_ETCD, controller=NOTIFY, etcd=True) as lab:
+        _, wait_for = listen(lab)
+        for name in ("pi1", "pi2"):
+            lab.process(name, "etcd").kill()
+        wait_for("critical: etcd")
+        for name in ("pi1", "pi2"):
+            lab.restart_etcd(name)
+        wait_for("This problem is over")
+
+        lab.cut("overlay", "pi1", "vps")
+        wait_for("moved to the backup")
+        lab.restore("overlay")
+        wait_for("This problem is over", times=2)

@@ -1,10 +1,11 @@
 """Follows each entry of "What vagus detects" from the agents' reports to its notification and its recovery.
 
-`tests/ansible/test_health.py` and `tests/tailscale/test_health.py` do the same with real faults.
+The tests in `REAL_FAULT_TESTS` do the same with real faults.
 """
 
 from __future__ import annotations
 
+import ast
 import json
 import re
 from typing import NamedTuple
@@ -12,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from sources import REPOSITORY
+from sources import REPOSITORY, parsed
 from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import Fault, HealthHarness, cluster, disk, on_a, on_all
 from vagus_controller.api.metrics import render_metrics
@@ -104,9 +105,31 @@ CASES = (
 )
 
 
-def test_every_row_of_the_manual_has_a_case() -> None:
+REAL_FAULT_TESTS = {
+    "links": "kubernetes/test_node_health.py::test_lost_quorum_and_a_dead_link",
+    "nodes": "lab/test_incidents.py::test_dead_node_causes_only_one_incident_even_if_the_controller_crashes",
+    "load": "kernel/test_health.py::test_load_spike",
+    "memory": "kernel/test_health.py::test_process_that_is_killed_for_lack_of_memory",
+    "disk space": "ansible/test_health.py::test_restart_loop_and_full_disk_are_notified",
+    "mounts": "kernel/test_health.py::test_degraded_raid_and_file_system_errors",
+    "services": "ansible/test_health.py::test_faults_of_services_and_mounts_are_notified",
+    "CPU": "tailscale/test_slow_faults.py::test_busy_cpu_and_filling_disk",
+    "Kubernetes": "kubernetes/test_node_health.py::test_pressure_not_ready_and_a_hung_api_server",
+    "network": "tailscale/test_health.py::test_full_conntrack_table",
+    "clock": "tailscale/test_health.py::test_wrong_clock",
+    "hardware": "kernel/test_health.py::test_hanging_network_disk",
+    "etcd": "kubernetes/test_node_health.py::test_lost_quorum_and_a_dead_link",
+    "expiry": "kernel/test_health.py::test_expiring_certificate",
+}
+
+
+def test_every_row_of_the_manual_has_a_case_and_a_test_with_a_real_fault() -> None:
     section = (REPOSITORY / "docs/alerts.md").read_text().split("## What vagus detects")[1].split("\n## ")[0]
-    assert set(re.findall(r"^\| \[?(\w[\w ]*\w)", section, re.MULTILINE)) == {"subject", *(case.row for case in CASES)}
+    rows = set(re.findall(r"^\| \[?(\w[\w ]*\w)", section, re.MULTILINE)) - {"subject"}
+    assert rows == {case.row for case in CASES} == REAL_FAULT_TESTS.keys()
+    for file, name in (test.split("::") for test in REAL_FAULT_TESTS.values()):
+        body = parsed(REPOSITORY / "tests" / file).body
+        assert name in (node.name for node in body if isinstance(node, ast.FunctionDef))
 
 
 def test_every_code_is_in_the_reference() -> None:
@@ -181,6 +204,25 @@ def test_second_failed_unit_is_notified() -> None:
     harness.live(400, on_a(units=FAILED))
     [sent] = harness.live(400, on_a(units=Units(failed=(*FAILED.failed, "k3s.service"))))
     assert "k3s.service has failed" in sent.text
+
+
+def test_update_tells_new_faults_from_those_that_have_ended() -> None:
+    harness, damaged = HealthHarness(), disk(0.4, errors=1)
+    harness.live(400, on_a(disks=damaged))
+    [added] = harness.live(400, on_a(disks=damaged, units=FAILED))
+    assert "New: Failed service on a." in added.text
+    assert "No longer reported" not in added.text
+    [repaired] = harness.live(600, on_a(units=FAILED))
+    assert "No longer reported: disk errors (/mnt/my-data) on a\n" in repaired.text
+    assert "New:" not in repaired.text
+
+
+def test_disk_that_fills_up_is_not_listed_as_ended() -> None:
+    harness = HealthHarness()
+    harness.live(400, on_a(disks=disk(0.93)))
+    [sent] = harness.live(400, on_a(disks=disk(1.0)))
+    assert "New: Full disk on a." in sent.text
+    assert "No longer reported" not in sent.text
 
 
 @pytest.mark.parametrize("has_etcd", [False, True])

@@ -1,0 +1,149 @@
+"""Follows real faults of a machine with its own kernel to their notifications and recoveries.
+
+The agent and the controller run under their shipped units, and all waiting times are the defaults.
+"""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kernel.machine import VirtualMachine, booted
+from sources import REPOSITORY
+from vagus_lab.harness.hosts import HERE
+
+AGENT_SETTINGS = """\
+fleet = "home"
+node = "pi"
+addresses = []
+keys_file = "/etc/vagus/keys.toml"
+mqtt = { brokers = [{ host = "127.0.0.1", port = 8883, tls = true }], ca_file = "/etc/vagus/ca.pem" }
+steering.enabled = false
+report.mounts = ["/", "/mnt/nas"]
+paths = [{ name = "overlay", interface = "tailscale0" }]
+"""
+CONTROLLER_SETTINGS = """\
+fleet = "home"
+name = "controller"
+nodes = ["pi"]
+fleet_key_file = "/etc/vagus/fleet.key"
+mqtt = { brokers = [{ host = "127.0.0.1", port = 8883, tls = true }], ca_file = "/etc/vagus/ca.pem" }
+notify.channel = [{ name = "owner", url = "json://127.0.0.1:8300/hook" }]
+"""
+BROKER_SETTINGS = """\
+listener 8883 127.0.0.1
+allow_anonymous true
+certfile /etc/vagus/broker.pem
+keyfile /etc/vagus/broker.key
+"""
+CREATE_CA = """\
+cd /etc/vagus
+openssl req -x509 -newkey ed25519 -nodes -subj /CN=ca -days 999 -keyout ca.key -out ca.pem
+"""
+RENEW_CERTIFICATE = """\
+cd /etc/vagus
+openssl req -x509 -newkey ed25519 -nodes -subj /CN=broker -days {days} -keyout broker.key -out broker.pem \\
+    -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1
+chown mosquitto broker.key
+systemctl restart mosquitto
+"""
+MOUNT_NAS = "systemd-run --unit nas python3 /root/network_disk.py /mnt/nas /run/nas-gone"
+START = """\
+cd /etc/vagus; umask 077
+openssl rand -hex 32 >fleet.key
+/opt/vagus/current/bin/vagus-controller node-keys pi >keys.toml
+chown vagus-agent keys.toml; chown vagus-controller fleet.key
+touch /root/inbox
+systemd-run python3 /root/webhook.py 8300 /root/inbox
+systemctl daemon-reload
+systemctl start dbus vagus-controller vagus-agent || { journalctl -n 30; false; }
+"""
+DISKS = """\
+for number in 0 1 2 3; do truncate -s 128M /root/disk$number; losetup /dev/loop$number /root/disk$number; done
+mdadm --create /dev/md0 --run --assume-clean --level 1 --raid-devices 2 /dev/loop0 /dev/loop1
+mkdir /mnt/ext4 /mnt/btrfs /mnt/nas
+mkfs.ext4 -q /dev/loop2; mount -o errors=remount-ro /dev/loop2 /mnt/ext4
+mkfs.btrfs -q /dev/loop3; mount /dev/loop3 /mnt/btrfs
+echo holiday-photo | dd of=/mnt/btrfs/photo bs=64k conv=sync,fsync
+"""
+DAMAGE_PHOTO = """\
+echo damage | dd of=/dev/loop3 conv=fsync bs=1 seek=$(grep -abom1 holiday-photo /root/disk3 | cut -d: -f1)
+echo 1 >/proc/sys/vm/drop_caches
+! cat /mnt/btrfs/photo
+"""
+# The limit for one notification, in the machine's own seconds. The slowest takes about six minutes.
+TIMEOUT_S = 900
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory):
+    with booted(tmp_path_factory.mktemp("machine"), controller=True) as machine:
+        for name, settings in (("agent", AGENT_SETTINGS), ("controller", CONTROLLER_SETTINGS)):
+            unit = REPOSITORY / f"{name}/vagus_{name}/examples/vagus-{name}.service"
+            machine.write(f"/etc/systemd/system/{unit.name}", unit.read_text())
+            machine.write(f"/etc/vagus/{name}.toml", settings)
+        machine.write("/etc/mosquitto/conf.d/tls.conf", BROKER_SETTINGS)
+        for program in ("webhook.py", "network_disk.py"):
+            machine.write(f"/root/{program}", (HERE / program).read_text())
+        for script in (DISKS, MOUNT_NAS, CREATE_CA, RENEW_CERTIFICATE.format(days=90), START):
+            machine.run(script)
+        yield machine
+
+
+def wait_for(machine: VirtualMachine, *phrases: str) -> None:
+    """Wait until the notifications since the last call contain all the phrases."""
+    text = ""
+    for _ in range(TIMEOUT_S // 10):
+        messages = map(json.loads, machine.run("sleep 10; cat /root/inbox").split("\n")[:-1])
+        text = "\n".join(f"{message['title']}\n{message['message']}" for message in messages)
+        if all(phrase in text for phrase in phrases):
+            machine.run(": >/root/inbox")
+            return
+    pytest.fail(f"{phrases} not in:\n{text}\n{machine.run('journalctl -n 40')}")
+
+
+def test_degraded_raid_and_file_system_errors(machine):
+    # Symptoms do not count during the first three minutes after a boot.
+    assert machine.run("sleep 180; cat /root/inbox") == ""
+    machine.run("mdadm /dev/md0 --fail /dev/loop1 --remove /dev/loop1")
+    machine.run("echo test >/sys/fs/ext4/loop2/trigger_fs_error")
+    machine.run(DAMAGE_PHOTO)
+    wait_for(
+        machine,
+        "RAID /dev/md0 runs on 1 of 2 disks",
+        "/mnt/ext4 has turned read-only",
+        "the file system on /mnt/btrfs has recorded",
+    )
+    machine.run("mdadm /dev/md0 --add /dev/loop1; rm /mnt/btrfs/photo; btrfs device stats -z /mnt/btrfs")
+    machine.run("umount /mnt/ext4; e2fsck -fy /dev/loop2 || [ $? = 1 ]; mount /dev/loop2 /mnt/ext4")
+    wait_for(machine, "pi has recovered")
+
+
+def test_process_that_is_killed_for_lack_of_memory(machine):
+    machine.run("! systemd-run --wait --collect -p MemoryMax=32M python3 -c 'b\"x\" * 10**8'")
+    wait_for(machine, "journalctl -k -g oom")
+    wait_for(machine, "This problem is over")
+
+
+def test_hanging_network_disk(machine):
+    machine.run("touch /run/nas-gone")
+    wait_for(machine, "/mnt/nas")
+    machine.run(f"systemctl stop nas; umount --lazy /mnt/nas; rm /run/nas-gone; {MOUNT_NAS}")
+    wait_for(machine, "This problem is over")
+
+
+def test_load_spike(machine):
+    # The tasks wait for a slow disk. Busy ones would take the emulator many minutes.
+    readers = "for number in $(seq 24); do dd if=/dev/vda of=/dev/null iflag=direct & done; wait"
+    machine.run(f"systemd-run --unit spike -p 'IOReadIOPSMax=/dev/vda 5' sh -c '{readers}'")
+    wait_for(machine, "load spike on pi")
+    machine.run("systemctl stop spike")
+    wait_for(machine, "This problem is over")
+
+
+def test_expiring_certificate(machine):
+    machine.run(RENEW_CERTIFICATE.format(days=5))
+    wait_for(machine, "certificate", "expires in")
+    machine.run(RENEW_CERTIFICATE.format(days=90))
+    wait_for(machine, "This problem is over")
