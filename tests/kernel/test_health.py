@@ -144,6 +144,6 @@ def test_load_spike(machine):
 
 def test_expiring_certificate(machine):
     machine.run(RENEW_CERTIFICATE.format(days=5))
-    wait_for(machine, "certificate", "expires in")
+    wait_for(machine, "127.0.0.1:8883 expires within 5 days")
     machine.run(RENEW_CERTIFICATE.format(days=90))
     wait_for(machine, "This problem is over")
