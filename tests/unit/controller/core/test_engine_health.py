@@ -206,7 +206,7 @@ def test_second_failed_unit_is_notified() -> None:
     assert "k3s.service has failed" in sent.text
 
 
-def test_update_tells_new_faults_from_those_that_have_ended() -> None:
+def test_update_lists_new_and_ended_faults_separately() -> None:
     harness, damaged = HealthHarness(), disk(0.4, errors=1)
     harness.live(400, on_a(disks=damaged))
     [added] = harness.live(400, on_a(disks=damaged, units=FAILED))
