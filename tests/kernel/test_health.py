@@ -72,7 +72,7 @@ echo damage | dd of=/dev/loop3 conv=fsync bs=1 seek=$(grep -abom1 holiday-photo 
 echo 1 >/proc/sys/vm/drop_caches
 ! cat /mnt/btrfs/photo
 """
-# The limit for one notification, in the machine's own seconds. The slowest takes about six minutes.
+# Timeout for one notification, in seconds on the virtual machine's clock.
 TIMEOUT_S = 900
 
 

@@ -28,7 +28,8 @@ def ended_problems(faults: Mapping[str, IncidentFault], reported: Mapping[str, s
         troubled = {each.partition(" ")[2] for each in fault.facts.problems}
         for problem in reported[key].split("+"):
             code, _, subject = problem.partition(" ")
-            # A disk that was nearly full may now be full. A grade also repeats its first code without the subject.
+            # Skip a subject that still has another problem, such as a nearly full disk that is now full. Also skip the
+            # machine's state, which the grade lists as a code without a subject.
             is_excluded = subject in troubled if subject else f"+{code} " in f"+{reported[key]}"
             if not (is_excluded or _lists(fault.grade, problem)):
                 yield fault.subject, code, subject

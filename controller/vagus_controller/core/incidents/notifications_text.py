@@ -74,7 +74,7 @@ def describe(
     """Return the title and body of a notification about an incident.
 
     `new` and `recovered` list the faults that appeared or cleared since the previous notification. `ended` holds the
-    node, code and subject of each problem that a machine has lost while it keeps others. `more_severe` is true if the
+    node, code and subject of each ended problem of a machine that still has others. `more_severe` is true if the
     severity has risen since then. `missed` is true if the incident ended before it could be reported.
     `tunnel` is offered while Tailscale is down, because `url` is usually on the tailnet. A recovery names the incidents
     that are `still_open`, so that nobody takes it for the end of all problems.
