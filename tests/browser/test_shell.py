@@ -307,6 +307,24 @@ def test_fleet_pages_require_signing_in(context: BrowserContext, site: SiteHarne
     expect(page).to_have_url(site.url + "/login")
 
 
+def test_request_that_is_refused_while_signing_out_reports_no_expiry(context: BrowserContext, site: SiteHarness):
+    page = context.new_page()
+    page.goto(site.url + "/login?next=/events")
+    page.get_by_label("User").fill("operator")
+    page.get_by_label("Password").fill(PASSWORD)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.locator("#content")).to_be_visible()
+    # End the session but stay on the page, as if the response to "Sign out" were slow.
+    page.evaluate("""() => document.addEventListener('submit', (event) => {
+        event.preventDefault();
+        fetch(event.target.action, { method: 'POST' });
+    })""")
+    page.get_by_label("Account and appearance").click()
+    page.get_by_role("button", name="Sign out").click()
+    page.wait_for_url("**/login*")
+    assert page.url == site.url + "/login"
+
+
 def test_signing_in_works_over_plain_http_from_another_machine(context: BrowserContext, site: SiteHarness) -> None:
     """Over plain HTTP, browsers omit `Sec-Fetch-Site`, so the form's `Origin` header must be enough."""
     page = context.new_page()

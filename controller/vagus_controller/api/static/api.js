@@ -2,6 +2,12 @@
 
 export class ApiError extends Error {}
 
+// A request can be refused while the browser is still signing out. The session has then not expired.
+let isSigningOut = false;
+document.querySelector('form[action="/logout"]')?.addEventListener('submit', () => {
+  isSigningOut = true;
+});
+
 async function send(method, path, body, signal) {
   const headers = { Accept: 'application/json', 'X-Vagus-Request': 'page' };
   if (body !== undefined) headers['Content-Type'] = 'application/json';
@@ -19,7 +25,8 @@ async function send(method, path, body, signal) {
   }
   if (answer.status === 401) {
     const here = location.pathname + location.search;
-    location.assign(`/login?${new URLSearchParams(here === '/' ? { over: 1 } : { next: here, over: 1 })}`);
+    const query = new URLSearchParams(here === '/' ? { over: 1 } : { next: here, over: 1 });
+    location.assign(isSigningOut ? '/login' : `/login?${query}`);
     throw new ApiError('Signed out: sign in again.');
   }
   if (!answer.ok) throw new ApiError((await answer.json().catch(() => null))?.detail || `The controller answered ${answer.status}.`);
