@@ -317,6 +317,8 @@ class Engine:
         if self._settled:
             return
         self._settled = True
+        self.machines.health.retain(self.fleet.nodes)
+        self.certificates.retain(self.fleet.nodes)
         if not self.leadership.leads:
             # Publish this controller's status. If another controller is the leader, that controller answers by
             # publishing its own status, which proves that it is alive.

@@ -7,6 +7,7 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
+from vagus_controller.core.detect.open_faults import OpenFaults
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import incident_parts
@@ -25,6 +26,7 @@ class StatePersistence:
         self._engine = engine
         self._availability = availability
         self._incidents: bytes | None = None
+        self._faults = OpenFaults(engine.machines.health, engine.certificates)
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
 
@@ -41,6 +43,8 @@ class StatePersistence:
             log.error("load baselines are corrupt (%s): relearning them", error)
         if (saved := load("health")) is not None and (error := engine.machines.health.restore(saved, monotonic())):
             log.error("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
+        if (saved := load("faults")) is not None and (error := self._faults.restore(saved, monotonic())):
+            log.error("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
             log.error("the availability history is corrupt (%s); starting a new one", error)
 
@@ -57,6 +61,9 @@ class StatePersistence:
 
     def save_incidents(self, state: bytes) -> None:
         self._incidents = state
+        # Saved together, so that no restored incident lacks its fault, even after a power cut.
+        if self._faults.has_changed():
+            self._store.save_state("faults", self._faults.dump_state(monotonic()))
         self._store.save_state("incidents", state, incident_parts.split)
 
     def save_incidents_whole(self) -> None:
@@ -76,6 +83,7 @@ class StatePersistence:
         self._baselines_due = now + _BASELINE_SAVE_INTERVAL_S
         self._store.save_state("load", self._engine.load.dump_state(now))
         self._store.save_state("health", self._engine.machines.health.dump_state(now))
+        self._store.save_state("faults", self._faults.dump_state(now))
         self._store.save_state("availability", self._availability.dump())
 
     def tick(self, now: float) -> None:

@@ -116,6 +116,7 @@ _SLOW_TO_DETECT: Final = (
     "undervoltage",
     "thermal-throttling",
     "high-temperature",
+    "network-stalls",
     "low-memory",
     "out-of-memory",
     # An agent must watch a service for minutes to find a restart loop.

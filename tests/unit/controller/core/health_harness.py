@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
 from vagus_controller.config import Channel, HealthRule, NotifyConfig
+from vagus_controller.core.detect.open_faults import OpenFaults
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.models.views import FleetView
@@ -53,12 +54,18 @@ class HealthHarness(ControllerHarness):
         )
         self.engine.reconfigure(self.config)
 
-    def restart(self) -> None:
+    def restart(self, removed: str = "") -> None:
         health = self.engine.machines.health.dump_state(self.now)
-        self.engine = Engine(self.config, KEY, "s2", self.outbox, self.now)
+        faults = self.open_faults.dump_state(self.now)
+        self.engine = Engine(self.config, KEY, "s2", self.outbox, self.now, removed=removed.split())
         assert self.engine.incidents.restore(self.outbox.incident_state, self.now) == ""
         assert self.engine.machines.health.restore(health, self.now) == ""
+        assert self.open_faults.restore(faults, self.now) == ""
         self.connect()
+
+    @property
+    def open_faults(self) -> OpenFaults:
+        return OpenFaults(self.engine.machines.health, self.engine.certificates)
 
     def restart_agent(self, node: str) -> None:
         self.receive(node, "presence", build.goodbye(node))

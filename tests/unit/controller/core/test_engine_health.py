@@ -144,10 +144,9 @@ def test_fault_and_recovery_are_each_notified_once(case: Case) -> None:
     [sent] = harness.live(case.within_s, case.fault)
     assert case.phrase in f"{sent.title}\n{sent.text}"
     assert harness.view.severity is not Severity.OK
-    if case.within_s > 300:
-        # A new controller process must not take the time that it needs to find the fault again for a recovery.
-        harness.restart()
-        assert set(kinds(harness.live(450, case.fault))) <= {"summary"}
+    # A new controller process must not take the time that it needs to find the fault again for a recovery.
+    harness.restart()
+    assert set(kinds(harness.live(450, case.fault))) <= {"summary"}
     assert kinds(harness.live(600 if case.within_s > 300 else 270, case.healthy)) == ["over"]
     assert harness.view.severity is Severity.OK
 

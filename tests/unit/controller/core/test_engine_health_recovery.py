@@ -6,10 +6,11 @@ import pytest
 
 from unit.controller.core.health_harness import Fault, HealthHarness, cluster, disk, on_a, on_all
 from vagus_lab.offline import messages as build
-from vagus_protocol.messages import Kubernetes, Service, Tailscale, Units, Unread
+from vagus_protocol.messages import Certificate, Kubernetes, Service, Stalls, Tailscale, Units, Unread
 
 OFFLINE = on_a(tailscale=Tailscale(backend_state="Running", offline=True))
 LOOP = on_a(units=Units(restarting=("k3s.service",)))
+EXPIRING = on_a(certificates=(Certificate(where="/etc/vagus/a.pem", role="client", expires_s=5 * 86400),))
 REFUSED = (Service(name="web", ok=False, peer="a", reason="refused the connection"),)
 
 
@@ -34,6 +35,10 @@ def b_is_silent(node: str, _: float) -> dict[str, object] | None:
     return None if node == "b" else {"kubernetes": None}
 
 
+def a_is_silent(node: str, _: float) -> dict[str, object] | None:
+    return None if node == "a" else {}
+
+
 # Each case is a fault of node a, the seconds until it is notified, and a change that hides the fault.
 CASES = {
     "read-only disk drops off": (on_a(disks=disk(0.4, read_only=True)), 180, unreadable("not-mounted")),
@@ -45,6 +50,7 @@ CASES = {
     "reader of Kubernetes goes silent": (pressure_read_by_b, 400, b_is_silent),
     "offline tailscaled hangs": (OFFLINE, 1900, on_a(tailscale=Tailscale(backend_state="", error="no answer"))),
     "offline Tailscale is logged out": (OFFLINE, 1900, on_a(tailscale=Tailscale(backend_state="NeedsLogin"))),
+    "node with an expiring certificate goes silent": (EXPIRING, 180, a_is_silent),
 }
 
 
@@ -52,11 +58,15 @@ def kinds_of(sent, incident: int) -> list[str]:
     return [each.what for each in sent if each.incident == incident]
 
 
+@pytest.mark.parametrize("restarts", [0, 2])
 @pytest.mark.parametrize("name", CASES)
-def test_hidden_fault_ends_only_after_a_real_recovery(name: str) -> None:
+def test_hidden_fault_ends_only_after_a_real_recovery(name: str, restarts: int) -> None:
     harness, (fault, seconds, hidden) = HealthHarness(), CASES[name]
     [sent] = harness.live(seconds, fault)
     assert "over" not in kinds_of(harness.live(400, hidden), sent.incident)
+    for _ in range(restarts):
+        harness.restart()
+        assert "over" not in kinds_of(harness.live(400, hidden), sent.incident)
     healthy = on_all(tailscale=Tailscale(backend_state="Running"))
     assert kinds_of(harness.live(400, healthy), sent.incident) == ["over"]
 
@@ -79,4 +89,20 @@ def test_fault_is_not_over_after_a_gap_in_all_reports(fault: Fault) -> None:
     harness = HealthHarness()
     [sent] = harness.live(400, fault)
     assert "over" not in kinds_of(harness.live(400, lambda *_: None) + harness.live(400, fault), sent.incident)
+    assert kinds_of(harness.live(400), sent.incident) == ["over"]
+
+
+def test_network_stalls_are_not_over_while_a_new_controller_finds_them_again() -> None:
+    harness, stalls = HealthHarness(), on_a(stalls=tuple(Stalls(peer=peer, count=9, longest_s=0.4) for peer in "bc"))
+    [sent] = harness.live(400, stalls)
+    harness.restart()
+    assert "over" not in kinds_of(harness.live(400, stalls), sent.incident)
+    assert kinds_of(harness.live(400), sent.incident) == ["over"]
+
+
+@pytest.mark.parametrize(("fault", "node"), [(check_from_b, "b"), (EXPIRING, "a")], ids=["check", "certificate"])
+def test_restored_fault_ends_if_its_reporter_was_removed(fault: Fault, node: str) -> None:
+    harness = HealthHarness()
+    [sent] = harness.live(180, fault)
+    harness.restart(removed=node)
     assert kinds_of(harness.live(400), sent.incident) == ["over"]

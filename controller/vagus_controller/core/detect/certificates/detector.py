@@ -8,7 +8,7 @@ etcd's certificates are not covered here; the quorum detector checks them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, Literal
 
 from vagus_controller.core.detect.certificates import text
@@ -70,6 +70,14 @@ class CertificateDetector:
             }
         if certificates:
             self._reported[node] = (now, certificates)
+
+    def reports(self) -> Iterator[tuple[str, Sequence[Certificate], float]]:
+        """Yield each node that has expiring certificates, with these certificates and the time of its report."""
+        return ((node, certificates, at) for node, (at, certificates) in self._reported.items() if node is not None)
+
+    def retain(self, nodes: Collection[str]) -> None:
+        """Forget the certificates of any other nodes, which have left the fleet."""
+        self._reported = {node: each for node, each in self._reported.items() if node is None or node in nodes}
 
     def evaluate(self, now: float) -> Verdict:
         findings = [

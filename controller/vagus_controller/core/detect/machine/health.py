@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
@@ -80,7 +80,6 @@ class Surroundings(NamedTuple):
 
 
 class _SavedHealth(msgspec.Struct, frozen=True):
-    faults: list[str]
     cpu: SavedCpu
     disks: dict[str, SavedForecast]
 
@@ -109,6 +108,8 @@ class HealthMonitor:
         self._clock = FleetClock()
         # The nodes that cannot reach a server that the fleet shares, in the order in which they lost it.
         self._cut_off: defaultdict[HealthCode, dict[str, None]] = defaultdict(dict)
+        # The nodes that found a failing check, and have since left the fleet.
+        self._removed_checkers: set[str] = set()
         self.reconfigure(rules)
 
     def reconfigure(self, rules: tuple[HealthRule, ...]) -> None:
@@ -116,11 +117,10 @@ class HealthMonitor:
         self._rules_cache: dict[tuple[str, str], NodeRules] = {}
 
     def dump_state(self, now: float) -> bytes:
-        """Return what takes long to learn: the open faults, the usual CPU jobs and the history of the disks."""
+        """Return what takes long to learn: the usual CPU jobs and the history of the disks."""
         return msgspec.json.encode(
             {
                 node: _SavedHealth(
-                    sorted({*health.tracker.resumed, *(fault.id for fault in health.tracker.faults)}),
                     health.cpu.save(now),
                     {mount: forecast.save(now) for mount, forecast in health.disks.forecasts.items()},
                 )
@@ -137,10 +137,24 @@ class HealthMonitor:
             return str(error)
         for node, saved in nodes.items():
             health = self._nodes[node]
-            health.tracker.resumed = saved.faults
             health.cpu.restore(saved.cpu, now)
             health.disks.forecasts = {mount: DiskForecast.restored(each, now) for mount, each in saved.disks.items()}
         return ""
+
+    def open_faults(self) -> Iterator[tuple[str, Symptom, float]]:
+        """Yield the faults of all nodes as (node, fault, the time at which it began)."""
+        for node, health in self._nodes.items():
+            yield from ((node, fault, health.tracker.began_at(fault)) for fault in health.tracker.faults)
+
+    def restore_fault(self, node: str, fault: Symptom, began_at: float) -> None:
+        self._nodes[node].tracker.restore(fault, began_at)
+
+    def retain(self, nodes: Collection[str]) -> None:
+        """Forget what was restored about any other nodes, which have left the fleet."""
+        for node in self._nodes.keys() - set(nodes):
+            del self._nodes[node]
+        problems = (fault.problem for _, fault, _ in self.open_faults())
+        self._removed_checkers = {each.source for each in problems if isinstance(each, FailingCheck)} - set(nodes)
 
     def rules(self, node: str) -> NodeRules:
         key = node, self._site_of(node)
@@ -190,14 +204,21 @@ class HealthMonitor:
         if system is not None:
             symptoms += health.disks.symptoms(system, disk_used, now, is_refused=report.unwritten is not None)
             symptoms += _check_kernel(health, system, around, step_s, now)
-        health.has_dropped_fault = any(_is_unwanted(fault, rules) for fault in health.tracker.faults)
-        health.tracker.forget(lambda symptom: _is_unwanted(symptom, rules))
+        self._removed_checkers.discard(node)
+        health.has_dropped_fault = any(self._is_unwanted(fault, rules) for fault in health.tracker.faults)
+        health.tracker.forget(lambda symptom: self._is_unwanted(symptom, rules))
         health.tracker.update(
             (symptom for symptom in symptoms if not rules.ignores(symptom.subject)),
             lambda fault: self._is_unknown(fault, health, now) or _hides(report, around, fault),
             0.0 if system is not None and 0 < system.uptime_s < _BOOT_S else step_s,
             now,
         )
+
+    def _is_unwanted(self, symptom: Symptom, rules: NodeRules) -> bool:
+        if isinstance(symptom.problem, FailingCheck) and symptom.problem.source in self._removed_checkers:
+            return True
+        needs_rule = symptom.code is HealthCode.UNKNOWN_SERVICE or isinstance(symptom.problem, StoppedUnit)
+        return rules.ignores(symptom.subject) or (needs_rule and symptom.subject not in rules.required)
 
     def _is_unknown(self, fault: Symptom, health: _NodeHealth, now: float) -> bool:
         """Return whether the list of services or the check that found the fault has no current result."""
@@ -288,11 +309,6 @@ def _lacks_coordination(report: Report) -> bool:
 def _lacks_dns(report: Report) -> bool:
     """Return whether lookups fail. If all links are down too, their incident covers this."""
     return report.dns is False and {link.state for link in report.links} != {LinkState.DOWN}
-
-
-def _is_unwanted(symptom: Symptom, rules: NodeRules) -> bool:
-    needs_rule = symptom.code is HealthCode.UNKNOWN_SERVICE or isinstance(symptom.problem, StoppedUnit)
-    return rules.ignores(symptom.subject) or (needs_rule and symptom.subject not in rules.required)
 
 
 def _hides(report: Report, around: Surroundings, fault: Symptom) -> bool:

@@ -54,9 +54,6 @@ class SymptomTracker:
 
     def __init__(self) -> None:
         self._records: dict[SymptomKey, _SymptomRecord] = {}
-        # The ids of the faults that were open when the controller stopped. They need not last again to count.
-        self.resumed: list[str] = []
-        self._observed_s = 0.0
 
     @property
     def faults(self) -> list[Symptom]:
@@ -64,10 +61,14 @@ class SymptomTracker:
 
     def is_fault(self, code: HealthCode, subject: str) -> bool:
         record = self._records.get((code, subject))
-        return record.is_fault if record is not None else f"{code} {subject}" in self.resumed
+        return record is not None and record.is_fault
 
     def began_at(self, symptom: Symptom) -> float:
         return self._records[symptom.key].began_at
+
+    def restore(self, fault: Symptom, began_at: float) -> None:
+        """Add a fault that was open when the controller stopped."""
+        self._records[fault.key] = _SymptomRecord(fault, began_at, is_fault=True)
 
     def forget(self, matches: Callable[[Symptom], bool]) -> None:
         self._records = {key: record for key, record in self._records.items() if not matches(record.symptom)}
@@ -91,11 +92,6 @@ class SymptomTracker:
                 if record.absent_s >= record.symptom.clear_s if record.is_fault else record.evidence_s <= 0:
                     del self._records[key]
         records = [self._records.setdefault(key, _SymptomRecord(symptom, now)) for key, symptom in present.items()]
-        for record in records:
-            record.is_fault = record.is_fault or record.symptom.id in self.resumed
-        self._observed_s += step_s
-        if self._observed_s > HOLD_S:
-            self.resumed = []
         pending = [record for record in records if not record.is_fault]
         if any(record.evidence_s >= record.symptom.hold_s for record in pending):
             # Symptoms that are nearly due go into the same notification.
