@@ -27,7 +27,7 @@ import msgspec
 
 import table
 from vagus_lab.harness import Lab
-from vagus_lab.soak import schedule
+from vagus_lab.soak import memory, schedule
 from vagus_lab.soak.fleet import VPS, SoakLab, fault_choices
 from vagus_lab.soak.judge import CHECKS, PATHS, FailedCheck, Pair, judge
 from vagus_lab.soak.recording import PAIRS, SHORTEST_GAP_S, SoakRecording, Span
@@ -37,7 +37,6 @@ from vagus_lab.soak.traffic import ROUTED
 _PROVEN_AFTER_S = 8.0
 # A daemon still counts as down for this many seconds after its restart, because it needs time to catch up.
 _AFTERMATH_S = 10.0
-_WARM_UP_S = 600.0
 _HISTORY_S = 30
 
 
@@ -188,14 +187,9 @@ def _report(
         worst = f"{durations[-1]:.2f} s" if durations else "none"
         rows.append([kind, len(durations), worst, f"{bound:.1f} s" if bound is not None else "not judged"])
     table.show(f"silence above 0.25 s, {len(faults)} faults", ["while", "silences", "worst", "bound"], rows)
-    growth = {}
-    for daemon, readings in sizes.items():
-        later = [(at, size) for at, size in readings if at - readings[0][0] >= _WARM_UP_S]
-        if len(later) >= 12:
-            tenth = max(len(later) // 10, 3)
-            first, last = (sorted(size for _, size in part)[tenth // 2] for part in (later[:tenth], later[-tenth:]))
-            growth[daemon] = (last - first) / first
-    table.show("resident memory after warming up", ["daemon", "growth"], [[k, f"{v:+.1%}"] for k, v in growth.items()])
+    growth = {daemon: each for daemon, readings in sizes.items() if (each := memory.growth(readings))}
+    rows = [[daemon, f"{each.allocated:+.1%}", f"{each.resident:+.1%}"] for daemon, each in growth.items()]
+    table.show("growth of resident memory after warming up", ["daemon", "allocated", "with mapped files"], rows)
     table.write(
         options.json,
         {
@@ -208,8 +202,9 @@ def _report(
                 {"while": kind, "seconds": seconds, "pair": "--".join(pair), "at": at}
                 for kind, seconds, pair, at in gaps
             ],
-            "growth": growth,
-            "resident_kib": {daemon: [(round(at), size) for at, size in samples] for daemon, samples in sizes.items()},
+            "growth": {daemon: each.allocated for daemon, each in growth.items()},
+            "resident_kib": {daemon: [(round(at), kib) for at, kib, _ in each] for daemon, each in sizes.items()},
+            "allocated_kib": {daemon: [(round(at), kib) for at, _, kib in each] for daemon, each in sizes.items()},
             "told": history,
             "settled": settled,
         },
@@ -219,7 +214,7 @@ def _report(
         for kind, seconds, pair, at in gaps
         if seconds > {"led": options.led, "alone": options.alone}.get(kind, float("inf"))
     ]
-    failures += [f"{daemon} grew by {share:.1%}" for daemon, share in growth.items() if share > 0.02]
+    failures += [f"{daemon} grew by {each.allocated:.1%}" for daemon, each in growth.items() if each.allocated > 0.02]
     if not settled:
         failures.append("the two ends of a pair did not end on their assigned path")
     for label, lines in history.items():

@@ -12,11 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import combinations, pairwise, permutations
 from math import inf
-from pathlib import Path
 from typing import Final
 
 from vagus_lab.soak.fleet import SITES, VPS, SoakLab
 from vagus_lab.soak.judge import PATHS, Pair, RunRecord, SentNotification, TrueState
+from vagus_lab.soak.memory import MemoryReading, read_memory
 from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, TimedFault, nodes_with
 from vagus_lab.soak.traffic import ROUTED
 
@@ -40,8 +40,8 @@ class SoakRecording:
         # A fault lasts from just before its injection until its repair is complete.
         self.faults: dict[TimedFault, Span] = {}
         self.notifications: list[SentNotification] = []
-        # The resident memory in KiB of every daemon, keyed by program, host and process ID.
-        self.sizes: dict[str, list[tuple[float, int]]] = {}
+        # The memory of every daemon, keyed by program, host and process ID.
+        self.sizes: dict[str, list[MemoryReading]] = {}
         # Maps (sender, receiver, route) to the times in which nothing arrived.
         self._silences: dict[tuple[str, str, str], list[Span]] = {}
 
@@ -98,8 +98,8 @@ class SoakRecording:
             # A fault may end the daemon at any moment.
             with suppress(KeyError, OSError):
                 pid = self._lab[node].processes[name].pid
-                if size := re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
-                    self.sizes.setdefault(f"{name} {node} {pid}", []).append((self._now, int(size[1])))
+                if reading := read_memory(pid, self._now):
+                    self.sizes.setdefault(f"{name} {node} {pid}", []).append(reading)
 
     def _read_silences(self) -> None:
         arrivals = {(*ends, route): [0.0] for ends in permutations(SITES, 2) for route in (ROUTED, *PATHS)}
