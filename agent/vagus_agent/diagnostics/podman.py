@@ -15,7 +15,7 @@ from typing import Final
 from vagus_agent.config import Network
 
 _DEFAULT: Final = ip_network("10.88.0.0/16")
-_PROGRAMS: Final = ("usr/bin/podman", "usr/local/bin/podman")
+_PROGRAMS: Final = (Path("usr/bin/podman"), Path("usr/local/bin/podman"))
 # Each file overrides the files before it.
 _SETTINGS: Final = ("usr/share/containers/containers.conf", "etc/containers/containers.conf")
 _DROP_INS: Final = "etc/containers/containers.conf.d"

@@ -8,11 +8,13 @@ import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from vagus_agent.config import Config, Network
 from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.netfilter.trace import FirewallInterface
+
+_FORWARDING: Final = {version: Path(f"/proc/sys/net/ipv{version}/conf/all/forwarding") for version in (4, 6)}
 
 
 class HostNetworks(NamedTuple):
@@ -50,6 +52,6 @@ def uses_legacy_iptables() -> bool:
 
 def _forwards(version: int) -> bool:
     try:
-        return Path(f"/proc/sys/net/ipv{version}/conf/all/forwarding").read_text().strip() != "0"
+        return _FORWARDING[version].read_text().strip() != "0"
     except FileNotFoundError:
         return False

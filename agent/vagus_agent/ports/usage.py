@@ -18,6 +18,7 @@ from vagus_agent.routing.layout import own_address
 from vagus_protocol.messages import Etcd
 from vagus_runtime import names
 
+_PORT_RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 # States from linux/tcp_states.h. TIME_WAIT keeps a short connection visible for a minute.
 _ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT, _LISTEN = 1, 2, 6, 8, 10
 # struct inet_diag_msg (linux/inet_diag.h): family, state, ports, addresses, and a listener's queue length and limit.
@@ -65,7 +66,7 @@ async def _target(config: Config, url: str) -> PortTarget | None:
 
 def connections() -> OutgoingConnections:
     """Return this node's outgoing connections. Blocks and raises OSError."""
-    low, high = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    low, high = map(int, _PORT_RANGE.read_text().split())
     listening = {sock.port for sock in _sockets(_LISTEN)}
     found = OutgoingConnections(set(), set(), set())
     for sock in _sockets(_ESTABLISHED, _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT):

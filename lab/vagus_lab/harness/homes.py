@@ -237,7 +237,7 @@ END"""
         # `tunnel up` runs in its own session, so that wireguard-go survives a signal sent to the agent.
         script = 'GOMAXPROCS=1 setsid -w "$0" tunnel up --config "$1" && exec "$0" run --config "$1"'
         argv = ["sh", "-c", script, *services.command("vagus-agent"), str(host.directory / "agent.toml")]
-        return host.spawn(argv, name="agent")
+        return host.spawn(argv, name="agent", env=services.unit_environment("agent"))
 
     def transports(self) -> dict[tuple[str, str], str]:
         """Map each (host, peer) to "lan", "direct" or "relayed", based on the host's WireGuard endpoint for the peer.

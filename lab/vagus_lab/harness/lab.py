@@ -599,7 +599,8 @@ class Lab:
     @staticmethod
     def _run_agent(host: LabHost) -> LabProcess:
         config = str(host.directory / "agent.toml")
-        return host.spawn([*services.command("vagus-agent"), "run", "--config", config], name="agent")
+        argv = [*services.command("vagus-agent"), "run", "--config", config]
+        return host.spawn(argv, name="agent", env=services.unit_environment("agent"))
 
     def wait_routed(self, timeout_s: float = DEFAULT_TIMEOUT_S) -> float:
         """Wait until every agent has routed all its peers over a tunnel, and return the seconds that took."""
@@ -649,7 +650,8 @@ class Lab:
         """
         host = self.host_with_role("controller")
         config = self.write_controller(settings)
-        process = host.spawn([*services.command("vagus-controller"), "run", "--config", str(config)], name="controller")
+        argv = [*services.command("vagus-controller"), "run", "--config", str(config)]
+        process = host.spawn(argv, name="controller", env=services.unit_environment("controller"))
         if "controller" not in self.urls:
             self.urls["controller"] = self.publish(host, services.HTTP_PORT, port=port)
         _wait(lambda: host.is_listening(services.HTTP_PORT), wait_s, "the controller is not listening", process)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -88,6 +89,12 @@ def command(name: str) -> list[str]:
     if not path.exists():
         raise LabError(f"{path} is missing: install the project into the environment of {sys.executable}")
     return [str(path)]
+
+
+def unit_environment(part: str) -> dict[str, str]:
+    """Return the variables that the shipped systemd unit sets for the "agent" or the "controller"."""
+    unit = Path(__file__).parents[3] / f"{part}/vagus_{part}/examples/vagus-{part}.service"
+    return dict(re.findall(r"^Environment=(\w+)=(.*)$", unit.read_text(), re.MULTILINE))
 
 
 # --- broker --------------------------------------------------------------------------------------------------------

@@ -203,6 +203,5 @@ class SoakLab(HomesLab, TailscaleLab):
 def _start_unit(host: LabHost, name: str, command: str) -> None:
     """Start a command of vagus-agent unless it is running. Like systemd, this does not repair the tunnel."""
     if name not in host.processes or not host.processes[name].alive:
-        host.spawn(
-            [*services.command("vagus-agent"), command, "--config", str(host.directory / "agent.toml")], name=name
-        )
+        argv = [*services.command("vagus-agent"), command, "--config", str(host.directory / "agent.toml")]
+        host.spawn(argv, name=name, env=services.unit_environment("agent") if command == "run" else None)
