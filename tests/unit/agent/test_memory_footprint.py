@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+
+import pytest
+
+from vagus_lab.harness.services import unit_environment
 
 # These are the imports of `vagus-agent run`, without starting the daemon.
 IMPORTS = "import vagus_agent.__main__, vagus_agent.daemon, pyroute2.netlink.rtnl.fibmsg, sys"
 
 
-def run_python(program: str) -> str:
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+def run_python(program: str, **variables: str) -> str:
+    command, env = [sys.executable, "-c", program], os.environ | variables
+    result = subprocess.run(command, env=env, capture_output=True, text=True, timeout=60, check=False)
     assert result.returncode == 0, result.stderr
     return result.stdout.strip()
 
@@ -38,6 +44,27 @@ def test_rest_of_pyroute2_loads_only_on_first_use() -> None:
 def test_all_threads_share_one_malloc_heap() -> None:
     program = "from vagus_runtime import memory; print(memory.use_single_heap())"
     assert run_python(program) == "True"
+
+
+@pytest.mark.parametrize("part", ["agent", "controller"])
+def test_threads_keep_no_freed_blocks_under_the_shipped_unit(part: str) -> None:
+    program = """
+import ctypes, threading
+class Statistics(ctypes.Structure):
+    _fields_ = [("other", ctypes.c_size_t * 7), ("in_use", ctypes.c_size_t), ("rest", ctypes.c_size_t * 2)]
+libc = ctypes.CDLL(None)
+libc.mallinfo2.restype = Statistics
+def work():
+    before = libc.mallinfo2().in_use
+    for size in range(520, 1020, 16):
+        blocks = [bytes(size) for _ in range(8)]
+    del blocks
+    print(libc.mallinfo2().in_use - before)
+thread = threading.Thread(target=work)
+thread.start()
+thread.join()
+"""
+    assert int(run_python(program, **unit_environment(part))) < 10_000 < int(run_python(program, GLIBC_TUNABLES=""))
 
 
 def test_startup_objects_are_hidden_from_the_garbage_collector() -> None:
