@@ -63,8 +63,9 @@ def test_node_that_claims_the_address_of_a_laptop_is_refused_until_it_gives_up_t
         assert laptop.service in refusal["text"]
         assert "laptop" in refusal["text"]
         findings = json.loads(lab.vagus_agent(pi, "doctor", "--json"))["findings"]
-        [unreachable] = [finding for finding in findings if finding["code"] == "peer-unreachable"]
-        assert "--again" in unreachable["remedy"]
+        [differs] = [finding for finding in findings if finding["code"] == "tailscale-address-differs"]
+        assert differs["state"] == "problem"
+        assert "--again" in differs["remedy"]
 
         # An agent that starts without Tailscale still refuses the false claim, and accepts the corrected one.
         lab.process("vps", "tailscaled").stop()
