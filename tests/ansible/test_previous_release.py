@@ -104,9 +104,15 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
     assert_running(fleet, austin=NEW, tokyo=OLD)
     fleet.run_on("tokyo", "vagus-agent upgrade")
     assert_running(fleet, austin=NEW, tokyo=NEW)
+    step, _ = doc_commands.steps("reference/upgrade-notes.md", "From 0.5 to 0.6", ("on each node", "on the node"))
+    for name in fleet.hosts:
+        fleet.run_on(name, step.commands)
 
     assert_kept(fleet, before)
     fail_over_and_back(fleet)
+    for name in fleet.hosts:
+        state = fleet.run_on(name, "systemctl show -p ActiveState,NRestarts vagus-names")
+        assert set(state.split()) == {"ActiveState=active", "NRestarts=0"}
 
 
 def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet) -> None:
@@ -120,3 +126,5 @@ def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: Join
 
     assert_kept(fleet, before)
     fail_over_and_back(fleet)
+    for name in fleet.hosts:
+        assert fleet.hosts[name].ssh("systemctl is-active vagus-names", check=False).stdout.strip() == "inactive"
