@@ -7,11 +7,11 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
-from vagus_controller.core.detect.open_faults import OpenFaults
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import incident_parts
 from vagus_controller.history.availability import Availability
+from vagus_controller.history.open_faults import OpenFaults
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.views.guide import Guide
 

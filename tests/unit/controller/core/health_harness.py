@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
 from vagus_controller.config import Channel, HealthRule, NotifyConfig
-from vagus_controller.core.detect.open_faults import OpenFaults
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.history.open_faults import OpenFaults
 from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
