@@ -66,12 +66,12 @@ def test_user_is_warned_that_a_move_would_cut_tailscale_ssh_and_tailscale_serve(
         lab.tailscale(lab["pi"], "set", "--ssh")
         lab.tailscale(lab["pi"], "serve", "--bg", "--tcp", "8443", "tcp://127.0.0.1:7000")
         lab.start()
-        lab.until_risks("tailscale-ssh-only", "tailscale-serve")
+        lab.until_risks("tailscale-dns", "tailscale-ssh-only", "tailscale-serve")
         assert {"tailscale-ssh-only", "tailscale-serve"} <= lab.doctor_codes("pi")
 
         session = lab["vps"].spawn([sys.executable, "-I", "-c", SSH_CLIENT, lab["pi"].service], name="ssh")
         until(lambda: "SSH-2.0-Tailscale" in session.tail(), session.tail)
-        lab.until_risks("tailscale-ssh-only", "tailscale-serve", "tailscale-session")
+        lab.until_risks("tailscale-dns", "tailscale-ssh-only", "tailscale-serve", "tailscale-session")
         assert "tailscale-session" in [entry["code"] for entry in pair(lab, "pi", "vps")["move_warnings"]]
 
         lab.process("pi", "tailscaled").stop()
