@@ -231,7 +231,7 @@ def test_joining_restarting_an_agent_and_restoring_raise_no_alarm(user: JoiningU
     tokyo.ssh("systemctl start vagus-agent")
     user.until(lambda: all(user.pairs().values()))
     assert (warnings_in_logs(user.hosts), past_incidents(austin)) == ([], [])
-    # An open page would go to the sign-in form by itself, and could interrupt the navigation below.
+    # The restore ends the session. An open page would then redirect itself to the sign-in form, racing with `sign_in`.
     page.goto("about:blank")
     austin.ssh("vagus-controller backup backup.tar.gz && vagus-controller restore backup.tar.gz", timeout_s=300)
     user.until(lambda: list(user.pairs().values()) == [True] * 3)

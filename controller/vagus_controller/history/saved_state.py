@@ -61,7 +61,8 @@ class StatePersistence:
 
     def save_incidents(self, state: bytes) -> None:
         self._incidents = state
-        # Saved together, so that no restored incident lacks its fault, even after a power cut.
+        # Save the open faults now too. Otherwise a power cut could keep an incident but lose its fault, and the next
+        # start would announce a recovery.
         if self._faults.has_changed():
             self._store.save_state("faults", self._faults.dump_state(monotonic()))
         self._store.save_state("incidents", state, incident_parts.split)

@@ -23,7 +23,7 @@ class MemoryReading(NamedTuple):
 
 
 class Growth(NamedTuple):
-    """Both are shares of the resident memory after the warm-up."""
+    """The growth of resident and of allocated memory, each divided by the resident memory when the warm-up ended."""
 
     resident: float
     allocated: float

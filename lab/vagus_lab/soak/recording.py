@@ -40,7 +40,7 @@ class SoakRecording:
         # A fault lasts from just before its injection until its repair is complete.
         self.faults: dict[TimedFault, Span] = {}
         self.notifications: list[SentNotification] = []
-        # The memory of every daemon, keyed by program, host and process ID.
+        # The memory readings of every daemon, keyed by program, host and process ID.
         self.sizes: dict[str, list[MemoryReading]] = {}
         # Maps (sender, receiver, route) to the times in which nothing arrived.
         self._silences: dict[tuple[str, str, str], list[Span]] = {}

@@ -76,7 +76,7 @@ class CertificateDetector:
         return ((node, certificates, at) for node, (at, certificates) in self._reported.items() if node is not None)
 
     def retain(self, nodes: Collection[str]) -> None:
-        """Forget the certificates of any other nodes, which have left the fleet."""
+        """Forget the certificates of every node that is not in `nodes`. The controller's own certificates stay."""
         self._reported = {node: each for node, each in self._reported.items() if node is None or node in nodes}
 
     def evaluate(self, now: float) -> Verdict:

@@ -108,7 +108,7 @@ class HealthMonitor:
         self._clock = FleetClock()
         # The nodes that cannot reach a server that the fleet shares, in the order in which they lost it.
         self._cut_off: defaultdict[HealthCode, dict[str, None]] = defaultdict(dict)
-        # The nodes that found a failing check, and have since left the fleet.
+        # Removed nodes whose service checks were failing. They cannot report a recovery, so drop those faults.
         self._removed_checkers: set[str] = set()
         self.reconfigure(rules)
 
@@ -150,7 +150,7 @@ class HealthMonitor:
         self._nodes[node].tracker.restore(fault, began_at)
 
     def retain(self, nodes: Collection[str]) -> None:
-        """Forget what was restored about any other nodes, which have left the fleet."""
+        """Forget every node that is not in `nodes`. The saved state may include nodes that have left the fleet."""
         for node in self._nodes.keys() - set(nodes):
             del self._nodes[node]
         problems = (fault.problem for _, fault, _ in self.open_faults())
