@@ -6,11 +6,10 @@ The tests share one fleet and must run in order, because each builds on the prev
 
 from __future__ import annotations
 
+import re
 import sys
-import threading
-import time
+from collections import Counter
 from collections.abc import Callable
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -188,47 +187,19 @@ def test_tunnel_is_reconfigured_when_inventory_changes(fleet: PlaybookFleet) -> 
     fleet.until("/links", all_proven)
 
 
-class ReportPoller:
-    """Polls the controller in a background thread, and records when it last received each node's report."""
-
-    def __init__(self, fleet: PlaybookFleet) -> None:
-        self._fleet = fleet
-        self._stop = threading.Event()
-        self.received_at: dict[str, list[float]] = {}
-        self.polled_at = 0.0
-        self._thread = threading.Thread(target=self._poll)
-
-    def __enter__(self) -> ReportPoller:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join(60)
-
-    def _poll(self) -> None:
-        while not self._stop.wait(0.3):
-            response = self._fleet.api_get("/nodes")
-            self.polled_at = time.monotonic()
-            for node in response or ():
-                if node["report_age_s"] is not None:
-                    # The time for which a calm node holds its next report back is no gap.
-                    age_s = max(node["report_age_s"] - node["report"].get("hold_s", 0.0), 0.0)
-                    self.received_at.setdefault(node["name"], []).append(self.polled_at - age_s)
-
-    def longest_gap(self, name: str) -> float:
-        """Return the longest time between a node's reports, including a gap that was still open at the last poll."""
-        return max(b - a for a, b in pairwise([*self.received_at[name], self.polled_at]))
+def count_starts(fleet: PlaybookFleet) -> Counter[str]:
+    """Count how often each vagus daemon has been started since its host booted."""
+    starts: Counter[str] = Counter()
+    for host in fleet.nodes:
+        journal = host.ssh("journalctl -b -o cat _PID=1").stdout
+        units = re.findall(r"^Starting vagus-(agent|controller|broker|tunnel)\.service", journal, re.MULTILINE)
+        starts.update(f"{host.name} {unit}" for unit in units)
+    return starts
 
 
-def test_nodes_stop_reporting_for_less_than_ten_seconds_during_a_key_rotation(
-    fleet: PlaybookFleet, record_property: Callable[[str, object], None]
-) -> None:
-    old = fleet.secrets()
-    with ReportPoller(fleet) as reports:
-        time.sleep(4)
-        fleet.play("rotate-keys.yml")
-        time.sleep(4)
+def test_key_rotation_restarts_agents_and_controller_once_and_opens_no_incident(fleet: PlaybookFleet) -> None:
+    old, starts, incidents = fleet.secrets(), count_starts(fleet), past_incidents(fleet.vps)
+    fleet.play("rotate-keys.yml")
     new = fleet.secrets()
     assert "next" not in new
     assert new["fleet_key"] != old["fleet_key"]
@@ -236,15 +207,14 @@ def test_nodes_stop_reporting_for_less_than_ten_seconds_during_a_key_rotation(
     assert {key: new[key] for key in ("ca", "wireguard", "operator_password")} == {
         key: old[key] for key in ("ca", "wireguard", "operator_password")
     }
-    gaps = {host.name: reports.longest_gap(host.name) for host in fleet.nodes}
-    record_property("longest_gap_s", gaps)
-    assert max(gaps.values()) < 10, gaps
+    assert count_starts(fleet) - starts == {"vps controller": 1, "vps agent": 1, "tokyo agent": 1, "austin agent": 1}
     fleet.until("/links", all_proven)
     for host in fleet.nodes:
         assert old["passwords"][host.name] not in host.ssh("cat /etc/vagus/agent/mqtt-password").stdout
     # The nodes must accept messages that the controller signs with the new key.
     nodes = fleet.until("/nodes", lambda nodes: all(node["epoch"] > 0 for node in nodes))
     assert all(not node["drift"] for node in nodes)
+    assert past_incidents(fleet.vps) == incidents
 
 
 def test_site_playbook_changes_nothing_after_key_rotation(fleet: PlaybookFleet) -> None:
