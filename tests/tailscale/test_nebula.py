@@ -35,6 +35,7 @@ class NebulaLab(SmallLab):
         """Run the agent without vagus' own tunnel."""
         for address in (host.service, host.service6):
             host.run(["ip", "address", "replace", address, "dev", "lo"])
+        self.start_names(host)
         return Lab._run_agent(host)
 
     def set_up_nebula(self, host: LabHost) -> None:
