@@ -812,8 +812,9 @@ def _advice(view: IncidentReport) -> set[str]:
     """Return a key for each piece of advice that often becomes known only after an incident's first notification."""
     if view.state != "open":
         return set()
-    links = (fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied)
+    links = [fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied]
     diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
+    diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
     return diagnoses | {f"approve:{pair}" for pair in view.awaiting}
 
 

@@ -99,6 +99,33 @@ def test_lockout_that_follows_an_outage_is_notified_too() -> None:
     assert ["nodes remove a" in each.text for each in fleet.outbox.notifications] == [False, True]
 
 
+@pytest.mark.slow
+def test_new_kind_of_lockout_is_notified_promptly_after_earlier_updates() -> None:
+    fleet = Tailnet()
+    fleet.overlay["b", "a"] = fleet.overlay["c", "a"] = {"unlisted": True}
+    fleet.cut("overlay", "a--b", "a--c")
+    fleet.run(60)
+    for status, cause in (
+        (Tailscale(backend_state="NeedsLogin", key_expires_s=-5.0), "has expired"),
+        (Tailscale(backend_state="NeedsMachineAuth"), "is not approved"),
+        (OFFLINE, "was removed"),
+    ):
+        fleet.tailscale["a"] = status
+        fleet.run(40)
+        assert cause in fleet.outbox.notifications[-1].title
+    assert len(fleet.outbox.notifications) == 4
+
+
+@pytest.mark.slow
+def test_lockout_that_comes_and_goes_is_notified_once() -> None:
+    fleet = Tailnet()
+    fleet.cut("overlay", "a--b", "a--c")
+    for status in (RUNNING, Tailscale(backend_state="NeedsLogin")) * 4:
+        fleet.tailscale["a"] = status
+        fleet.run(60)
+    assert ["logged out" in each.title for each in fleet.outbox.notifications] == [False, True]
+
+
 @pytest.mark.parametrize(
     ("status", "dropped_by"),
     [(OFFLINE, ""), (OFFLINE, "b"), (RUNNING, "bc"), (Tailscale(backend_state="Stopped"), "")],
