@@ -9,7 +9,8 @@ the link returns to `suspect` and is tested again.
 
 A link that has never answered may still be starting. Its tunnel needs an endpoint and a handshake, and the peer's agent
 must be running and know this node. The link therefore stays `unknown` for `_STARTUP_S`. The wait is shorter if a
-failover depends on the link's state.
+failover depends on the link's state. The shorter wait counts only if the peer still answers on another path near its
+end, because a machine that is booting can stall for the whole wait.
 """
 
 from __future__ import annotations
@@ -27,6 +28,9 @@ from vagus_protocol.messages import LinkState
 # This value allows two retries of each handshake. The drawback is that a backup path that never works is reported only
 # after this wait.
 _STARTUP_S: Final = 25.0
+# Before a new link causes a failover, the peer must answer on another path at most this many seconds before the
+# wait ends. That leaves time for one probe and its timeout, so the check does not delay the failover.
+_RECHECK_S: Final = 2.5
 # If all paths to a peer go silent together, they count as down after this many seconds. The wait is long because Wi-Fi
 # can delay packets by up to 2 s.
 _SILENCE_S: Final = 3.0
@@ -45,8 +49,8 @@ class Burst:
     extra: int = 0
     # True if the link last became suspect because of the peer's report.
     alarmed: bool = False
-    # A suspect link cannot go down for missing replies before this time. The value is None until the peer has answered
-    # on another path, which shows that this link has failed and not the peer.
+    # The link cannot go down for missing replies before this time. The value is None until the peer has answered on
+    # another path, which shows that this link has failed and not the peer.
     counts_from: float | None = None
     # For a link that has never answered: the send time of the first probe that the peer answered on another path, and
     # how many attempts at a WireGuard handshake a failover waits for.
@@ -71,14 +75,24 @@ class Burst:
         if state is LinkState.SUSPECT:
             deadline = max(deadline, since + _SILENCE_S if self.counts_from is None else self.counts_from)
             deadline = min(deadline, max(self.early.lost_at, self.early.last_sent + self._round_trip.last_wait, since))
-        elif state is LinkState.UNKNOWN and peer_state is not LinkState.DOWN:
-            wait = INITIAL_TIMEOUT_S + self.handshakes * FIRST_WAIT_S if self.delays_failover(carries) else _STARTUP_S
-            deadline = max(deadline, (since if self.peer_seen is None else self.peer_seen) + wait)
+        elif state is LinkState.UNKNOWN and self.counts_from is not None:
+            deadline = max(self._short_wait_end(peer_state), self.counts_from)
+        elif state is LinkState.UNKNOWN and (peer_state is not LinkState.DOWN or self.delays_failover(carries)):
+            deadline = max(deadline, (since if self.peer_seen is None else self.peer_seen) + _STARTUP_S)
         return deadline + self._round_trip.lag_allowance
 
     def delays_failover(self, carries: bool) -> bool:
         """Return whether a failover has to wait until the state of a link that has never answered is known."""
         return carries and self.peer_seen is not None
+
+    def needs_recheck(self, peer_state: LinkState | None, now: float) -> bool:
+        """Return whether a new link's short wait is nearly over, and the peer has yet to answer on another path."""
+        undecided = self.running and not self.left and self.counts_from is None
+        return undecided and now >= self._short_wait_end(peer_state) - _RECHECK_S
+
+    def confirm_new(self, now: float) -> None:
+        """Let a new link's burst count once one more probe has timed out."""
+        self.counts_from = now + INITIAL_TIMEOUT_S
 
     def confirm(self, sent: float, now: float, late_s: float) -> None:
         """Let the burst count, because the peer has answered on another path."""
@@ -93,6 +107,11 @@ class Burst:
         own_wait = self.early.started_at + rtt + min(rtt, MAX_RISE_S)
         other_wait = now + min(now - sent, self._round_trip.confirm_wait)
         self.early.lost_at = max(own_wait, other_wait) - max(self.early.head_start - late_s, 0.0)
+
+    def _short_wait_end(self, peer_state: LinkState | None) -> float:
+        if peer_state is LinkState.DOWN or self.peer_seen is None:
+            return self._deadline
+        return max(self._deadline, self.peer_seen + INITIAL_TIMEOUT_S + self.handshakes * FIRST_WAIT_S)
 
     @property
     def _confirm_deadline(self) -> float:

@@ -80,5 +80,5 @@ class ProbesInFlight:
             probe.missed, probe.deadline = True, probe.sent + _FORGET_S
             if probe.patient and probe.link.may_retry(now):
                 probe.link.probe_after(0.0, now)
-            else:
+            elif not probe.link.predates_recovery(probe.sent):
                 probe.link.on_timeout(now, idle=probe.idle, alarm=probe.alarm)

@@ -54,6 +54,7 @@ class LinkSignal(StrEnum):
 TRANSITIONS: Final[dict[tuple[LinkState, LinkSignal], LinkState]] = {
     (UNKNOWN, LinkSignal.STREAK): UP,
     (UNKNOWN, LinkSignal.LOST): DOWN,
+    (UNKNOWN, LinkSignal.SILENCE): DOWN,
     (UNKNOWN, LinkSignal.UNSENDABLE): DOWN,
     (UP, LinkSignal.MISS): SUSPECT,
     (UP, LinkSignal.ALARM): SUSPECT,
@@ -122,9 +123,12 @@ class LinkMonitor:
         self.doubted_at = -inf
         # How many probes in a row were answered, and how many were missed.
         self._streak = self.misses = 0
+        # When the first of these answered probes was sent.
+        self._streak_from = -inf
         # True if the link is down because all paths to the peer went silent.
         self._silent = False
         self._sendable = True
+        self._has_been_up = False
         # Counts of probes sent to the peer, received from it, and received out of order. `heard_seq` is the sequence
         # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
@@ -185,6 +189,11 @@ class LinkMonitor:
     def burst_just_started(self) -> bool:
         """Return whether `poll` has just requested the first probe of a burst on a suspect link."""
         return self.state is SUSPECT and self.burst.left == self._settings.burst - 1
+
+    def needs_recheck(self, now: float) -> bool:
+        """Return whether this new link can go down only after the peer has answered on another path again."""
+        delays_failover = self.state is UNKNOWN and self.burst.delays_failover(self.carries)
+        return delays_failover and self.burst.needs_recheck(self.peer_state, now)
 
     @property
     def is_mid_burst(self) -> bool:
@@ -298,6 +307,8 @@ class LinkMonitor:
         if idle:
             self.losses.on_answered(sent)
         self.burst.early.end(now, needless=True)
+        if not self._streak:
+            self._streak_from = sent
         self._streak, self.misses = self._streak + 1, 0
         if self._silent:
             self._apply(LinkSignal.BACK, now, f"{self.peer} answers again")
@@ -305,7 +316,8 @@ class LinkMonitor:
             self._end_burst()
             self._apply(LinkSignal.REPLY, now, f"answered in {_format_ms(rtt)}")
         elif self.state not in ALIVE:
-            if self._streak >= (_FIRST_STREAK if self.state is UNKNOWN else self._settings.up_after):
+            self.burst.counts_from = None
+            if self._streak >= (_FIRST_STREAK if self._is_starting else self._settings.up_after):
                 self._end_burst()
                 self._apply(LinkSignal.STREAK, now, f"{self._streak} replies in a row, the last in {_format_ms(rtt)}")
             self.schedule.send_by(now + _REPROBE_WITHIN_S)
@@ -329,6 +341,10 @@ class LinkMonitor:
         if self.burst.left:
             self.hurry(gap_s, now)
 
+    def predates_recovery(self, sent: float) -> bool:
+        """Return whether the link is coming up, and its run of answered probes began after the time `sent`."""
+        return self.state in (UNKNOWN, DOWN) and self._streak > 0 and sent < self._streak_from
+
     def on_timeout(self, now: float, *, idle: bool = True, alarm: bool = False) -> None:
         """Record that a probe got no reply in time.
 
@@ -350,8 +366,14 @@ class LinkMonitor:
         The answer took `late_s` longer than usual. Return whether this changes the time at which this link would be
         declared down.
         """
-        if self.state is UNKNOWN and self.burst.peer_seen is None:
+        if self._is_starting and self.burst.peer_seen is None:
             self.burst.peer_seen = sent
+            if self.state is DOWN:
+                self.probe_soon(now)
+            return True
+        if self.needs_recheck(now):
+            self.burst.confirm_new(now)
+            self.schedule.send_by(now)
             return True
         early = self.burst.early
         if early.lost_at == inf and early.started_at <= sent <= early.last_sent:
@@ -452,9 +474,14 @@ class LinkMonitor:
         is longer than a burst of probes.
 
         If Tailscale does not list the peer, never report the link as down. The peer would take that for an outage.
+
+        Silence on all paths is reported as a suspicion. It says nothing about this path, so the peer must not take it
+        as confirmation of its own verdict.
         """
         if self.state is DOWN and self.listing.is_missing:
             return UNKNOWN
+        if self._silent:
+            return SUSPECT
         return self._previous_state if self.state is SUSPECT and self.burst.alarmed else self.state
 
     @property
@@ -471,6 +498,15 @@ class LinkMonitor:
     def all_silent(self) -> bool:
         """Return whether the link is suspect and no other path to the peer has answered since."""
         return self.state is SUSPECT and self.burst.counts_from is None
+
+    @property
+    def _is_starting(self) -> bool:
+        """Return whether the link is unknown, or carries the traffic and has been down since the start.
+
+        If a node boots long before its line, all its links go down. The current path must then come up before the
+        standby does, or the pair would fail over.
+        """
+        return self.state is UNKNOWN or (self.state is DOWN and self.carries and not self._has_been_up)
 
     @property
     def is_recovering(self) -> bool:
@@ -550,6 +586,7 @@ class LinkMonitor:
             self.wide.restart(now)
         if new is DOWN:
             self.burst.early.end(now, needless=False)
+        self._has_been_up |= new is UP
         self._silent = signal is LinkSignal.SILENCE
         if new is not SUSPECT:
             self._previous_state = new if new in (UP, DEGRADED) else UP
@@ -575,8 +612,9 @@ class LinkMonitor:
         return inf if self.burst.left else self.burst.verdict_at(self.state, self.since, self.peer_state, self.carries)
 
     def _on_burst_lost(self, now: float) -> None:
+        is_silent = self.needs_recheck(now) or (self.all_silent and self.burst.early.lost_at == inf)
         self._end_burst()
-        if self.all_silent and self.burst.early.lost_at == inf:
+        if is_silent:
             self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
             return
         sent = self._settings.burst + self.burst.extra

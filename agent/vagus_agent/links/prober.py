@@ -337,7 +337,7 @@ class Prober:
         # Only the first probe of an early burst counts as a routine probe.
         starts_early = early_left == self._settings.burst
         sends = [self._probe(link, now, hurried=hurried, routine=starts_early or not early_left)]
-        if link.burst_just_started:
+        if link.burst_just_started or link.needs_recheck(now):
             sends += self._notify_peer(link, now)
         elif starts_early:
             sends += self._announce_early_burst(link, now)

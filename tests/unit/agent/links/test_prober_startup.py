@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from unit.agent.links.network_harness import DOWN, KEY, UNKNOWN, UP, ProbeNetwork, config, healthy_network
+from unit.agent.links.network_harness import DOWN, KEY, SUSPECT, UNKNOWN, UP, ProbeNetwork, config, healthy_network
 from vagus_agent.links.prober import Prober
 from vagus_lab.offline.incidents import CITIES, IncidentHarness
 
@@ -60,6 +60,22 @@ def test_agent_that_restarts_during_an_outage_detects_it_within_seconds(nodes: s
     network.run(2)
     start_probers(network, nodes, first=False, carrier=carrier).run(6.51)
     assert network.state("a", "b", carrier) is network.state("b", "a", carrier) is DOWN
+
+
+def test_silence_on_all_paths_does_not_confirm_a_verdict_of_the_peer() -> None:
+    network = healthy_network()
+    network.lost = lambda sender, to, path: sender == "a"
+    network.run(10)
+    assert [link.state for link in network.probers["b"].links] == [DOWN, DOWN]
+    assert [link.peer_state for link in network.probers["a"].links] == [SUSPECT, SUSPECT]
+
+
+def test_new_link_goes_down_although_its_peer_vanishes_during_the_wait() -> None:
+    network = fresh_network(overlay=1e9)
+    network.run(3)
+    network.lost = lambda sender, to, path: True
+    network.run(24)
+    assert {link.state for prober in network.probers.values() for link in prober.links} == {DOWN}
 
 
 def test_missing_tunnel_endpoint_is_tolerated_only_while_a_link_starts() -> None:
