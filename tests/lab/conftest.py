@@ -29,7 +29,6 @@ LONGEST_FIRST = (
     "cgnat",
     "crash_matrix",
     "takeover",
-    "defaults",
     "restart",
     "bad_input",
     "incidents",

@@ -16,6 +16,10 @@ from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.measure import TcpStream
 from vagus_protocol import topics
 
+# Beside other fleets, each of the ten hosts gets so little CPU that a tunnel can stop for seconds. Its pair then
+# rightly fails over, and the default flap damping holds the next failback for ten minutes.
+pytestmark = pytest.mark.alone
+
 NAMES = [f"pi{number:02}" for number in range(1, 10)]
 SPECS = [
     HostSpec("vps", "cloud", frozenset({"broker", "controller"})),
