@@ -343,6 +343,8 @@ def describe_state(lab: Lab) -> str:
         ]
         if entry["assigned"] != "overlay":
             lines += [f"    {check}" for check in lab.api(f"/api/v1/why/{entry['name']}")["checks"]]
+            decisions = [each for each in lab.api("/api/v1/ledger?limit=200") if each["subject"] == entry["name"]]
+            lines += [f"    {decision}" for decision in decisions[:3]]
     return "\n".join(lines)
 
 
