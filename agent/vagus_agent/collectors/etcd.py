@@ -252,6 +252,7 @@ class EtcdProbe:
                 members=last.members,
                 read_s=last.read_s,
                 read_error="not tried yet" if untried else last.read_error,
+                reason=(refusal or problem or self._member_list_error)[:_REASON_LENGTH],
             )
         )
         members = last.members

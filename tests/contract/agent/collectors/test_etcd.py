@@ -357,14 +357,15 @@ def test_probe_still_tests_reading_from_etcd_when_the_status_request_is_denied(s
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     try:
-        etcd = start_probe(config.EtcdConfig(endpoint=f"127.0.0.1:{port}", interval_s=0.1, timeout_s=TIMEOUT_S)).until(
-            read_works, "a read"
-        )
+        recorder = start_probe(config.EtcdConfig(endpoint=f"127.0.0.1:{port}", interval_s=0.1, timeout_s=TIMEOUT_S))
+        etcd = recorder.until(read_works, "a read")
     finally:
         server.stop(None)
     assert (etcd.answering, etcd.term, etcd.read_error) == (True, None, "")
     assert "the status request was refused" in etcd.reason
     assert "etcd.username" in etcd.reason
+    before_the_read = next(change for change in recorder.changes if change.answering)
+    assert before_the_read.reason == etcd.reason
 
 
 def test_each_grpc_channel_opens_its_own_connection(single_member: EtcdCluster, start_probe: ProbeFactory) -> None:
