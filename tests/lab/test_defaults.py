@@ -16,8 +16,8 @@ from vagus_lab.harness import HostSpec, Lab
 from vagus_lab.harness.measure import TcpStream
 from vagus_protocol import topics
 
-# Beside other fleets, each of the ten hosts gets so little CPU that a tunnel can stop for seconds. Its pair then
-# rightly fails over, and the default flap damping holds the next failback for ten minutes.
+# These tests run alone, because a tunnel can stall for seconds when other tests compete for the CPU. That causes an
+# extra failover, and flap damping then delays the failback that the test waits for by about ten minutes.
 pytestmark = pytest.mark.alone
 
 NAMES = [f"pi{number:02}" for number in range(1, 10)]

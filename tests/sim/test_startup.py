@@ -16,7 +16,8 @@ _OVERLAY, _BACKUP = settings.PATHS
 _SEEDS = share(range(12))
 # After a stall, the overlay resumes this many seconds later than the backup.
 _SKEW_S = 0.02
-# Each stall as (start, end) in seconds. The agents start in the first half second.
+# When each stall starts and ends, in seconds since boot. A new link is declared down after 12 s (the short wait) if
+# the peer answers on another path, and otherwise after 25 s (the long wait).
 _STALLS = {"through-the-short-wait": (2.0, 14.0), "through-the-long-wait": (2.0, 33.0), "from-boot": (0.0, 33.0)}
 
 
@@ -27,7 +28,11 @@ def traffic(request, monkeypatch):
 
 
 def _after_stall(seed, stall, kind, overlay_from_s):
-    """Run two new agents until a stall of both paths ends. The overlay's handshake succeeds at `overlay_from_s`."""
+    """Start two agents, stall both paths between them, and return the simulation at the end of the stall.
+
+    `kind` says whether packets are "held" or "dropped". "frozen" holds them and also freezes one agent. The overlay
+    loses all packets before `overlay_from_s`, like a tunnel that has not finished its handshake.
+    """
     nodes, controllers = settings.NODES[:2], settings.CONTROLLERS[:1]
     world = World(FaultSchedule(seed, nodes, controllers, True, "orphaned", "healed", (), (), 0))
     scheduler, network, usual_delay = world.scheduler, world.network, world.network.delay
@@ -44,7 +49,8 @@ def _after_stall(seed, stall, kind, overlay_from_s):
     network.passes = passes
     for program in (*world.agents.values(), *world.controllers.values()):
         scheduler.after(world.rng.uniform(0.0, 0.5), program.start)
-    # `passes` decides about the packets. The cuts tell the invariant checks when each path does not work.
+    # Also record the stall as cuts, or the simulation would reject the resulting incidents as false alarms. The cuts
+    # drop no probes, because `network.passes` was replaced above.
     scheduler.at(0.0, world.cut_everywhere, _OVERLAY)
     scheduler.at(start, world.cut_everywhere, _BACKUP)
     for path in (_BACKUP,) if overlay_from_s > end else settings.PATHS:
@@ -74,5 +80,5 @@ def test_stall_before_the_overlay_is_up_causes_no_failover(stall, kind):
 @pytest.mark.parametrize("kind", ["held", "dropped", "frozen"])
 @pytest.mark.parametrize("stall", _STALLS)
 def test_dead_overlay_is_left_after_the_stall(stall, kind):
-    """The limit is the wait of a new link that does not stall."""
+    """Allow 13 s: the 12 s after which a new link is declared down, and 1 s for the move."""
     assert [seed for seed in _SEEDS if not _moves_within(_after_stall(seed, stall, kind, math.inf), 13.0, ends=2)] == []

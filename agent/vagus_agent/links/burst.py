@@ -28,8 +28,8 @@ from vagus_protocol.messages import LinkState
 # This value allows two retries of each handshake. The drawback is that a backup path that never works is reported only
 # after this wait.
 _STARTUP_S: Final = 25.0
-# Before a new link causes a failover, the peer must answer on another path at most this many seconds before the
-# wait ends. That leaves time for one probe and its timeout, so the check does not delay the failover.
+# This many seconds before a new link would be declared down, the agent probes the other paths to check that the peer
+# is still reachable. Starting this early leaves time for the reply, so the check does not delay a failover.
 _RECHECK_S: Final = 2.5
 # If all paths to a peer go silent together, they count as down after this many seconds. The wait is long because Wi-Fi
 # can delay packets by up to 2 s.
@@ -86,12 +86,12 @@ class Burst:
         return carries and self.peer_seen is not None
 
     def needs_recheck(self, peer_state: LinkState | None, now: float) -> bool:
-        """Return whether a new link's short wait is nearly over, and the peer has yet to answer on another path."""
+        """Return whether it is time to check that the peer is still reachable on another path; see `_RECHECK_S`."""
         undecided = self.running and not self.left and self.counts_from is None
         return undecided and now >= self._short_wait_end(peer_state) - _RECHECK_S
 
     def confirm_new(self, now: float) -> None:
-        """Let a new link's burst count once one more probe has timed out."""
+        """Record that the peer answered on another path. The new link may go down after one more probe timeout."""
         self.counts_from = now + INITIAL_TIMEOUT_S
 
     def confirm(self, sent: float, now: float, late_s: float) -> None:

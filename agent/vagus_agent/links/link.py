@@ -123,7 +123,7 @@ class LinkMonitor:
         self.doubted_at = -inf
         # How many probes in a row were answered, and how many were missed.
         self._streak = self.misses = 0
-        # When the first of these answered probes was sent.
+        # The send time of the first probe that `_streak` counts.
         self._streak_from = -inf
         # True if the link is down because all paths to the peer went silent.
         self._silent = False
@@ -191,7 +191,7 @@ class LinkMonitor:
         return self.state is SUSPECT and self.burst.left == self._settings.burst - 1
 
     def needs_recheck(self, now: float) -> bool:
-        """Return whether this new link can go down only after the peer has answered on another path again."""
+        """Return whether the other paths must be probed before this new link may be declared down."""
         delays_failover = self.state is UNKNOWN and self.burst.delays_failover(self.carries)
         return delays_failover and self.burst.needs_recheck(self.peer_state, now)
 
@@ -503,8 +503,8 @@ class LinkMonitor:
     def _is_starting(self) -> bool:
         """Return whether the link is unknown, or carries the traffic and has been down since the start.
 
-        If a node boots long before its line, all its links go down. The current path must then come up before the
-        standby does, or the pair would fail over.
+        If a node boots without internet access, all its links go down. When access returns, the link that carries the
+        traffic needs fewer replies to come up than the standby. Otherwise the standby could win and cause a failover.
         """
         return self.state is UNKNOWN or (self.state is DOWN and self.carries and not self._has_been_up)
 
