@@ -31,9 +31,14 @@ def warnings_in_logs(hosts: Hosts) -> list[str]:
 
 def past_incidents(controller: BootedHost) -> list[str]:
     """Return the titles of all incidents, open or closed. Every notification except a summary is about one of them."""
+    return [incident["title"] for incident in incident_records(controller)]
+
+
+def incident_records(controller: BootedHost) -> list[dict]:
+    """Return all incidents, open or closed, as `vagusctl` prints them in JSON."""
     incidents = json.loads(controller.ssh("/opt/vagus/current/bin/vagusctl incidents --all --json").stdout)
     return [
-        incident["title"]
+        incident
         for incident in incidents
         if incident["cause"]["kind"] not in ("load", "machine") and incident["cause"]["state"] not in _BUSY_STATES
     ]

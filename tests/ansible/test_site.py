@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 import wording
-from alarms import past_incidents, warnings_in_logs
+from alarms import incident_records, past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from playbook_fleet import TOLERANT_PROBES, PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from snapshot import HostSnapshot, differences, left_behind
@@ -198,7 +198,9 @@ def count_starts(fleet: PlaybookFleet) -> Counter[str]:
 
 
 def test_key_rotation_restarts_agents_and_controller_once_and_opens_no_incident(fleet: PlaybookFleet) -> None:
-    old, starts, incidents = fleet.secrets(), count_starts(fleet), past_incidents(fleet.vps)
+    old, starts = fleet.secrets(), count_starts(fleet)
+    # An earlier test's incident may close during the rotation, which changes its title. So compare IDs, not titles.
+    reopenings = {incident["id"]: incident["reopened"] for incident in incident_records(fleet.vps)}
     fleet.play("rotate-keys.yml")
     new = fleet.secrets()
     assert "next" not in new
@@ -214,7 +216,10 @@ def test_key_rotation_restarts_agents_and_controller_once_and_opens_no_incident(
     # The nodes must accept messages that the controller signs with the new key.
     nodes = fleet.until("/nodes", lambda nodes: all(node["epoch"] > 0 for node in nodes))
     assert all(not node["drift"] for node in nodes)
-    assert past_incidents(fleet.vps) == incidents
+    incidents = incident_records(fleet.vps)
+    assert {incident["id"]: incident["reopened"] for incident in incidents} == reopenings, incidents
+    causes = [trouble for incident in incidents for trouble in incident["troubles"] if trouble["is_cause"]]
+    assert [cause for cause in causes if not cause["over"]] == []
 
 
 def test_site_playbook_changes_nothing_after_key_rotation(fleet: PlaybookFleet) -> None:
