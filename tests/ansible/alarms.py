@@ -35,7 +35,7 @@ def past_incidents(controller: BootedHost) -> list[str]:
 
 
 def incident_records(controller: BootedHost) -> list[dict]:
-    """Return all incidents, open or closed, as `vagusctl` prints them in JSON."""
+    """Return the open and closed incidents as parsed JSON, except those that a busy test machine can cause."""
     incidents = json.loads(controller.ssh("/opt/vagus/current/bin/vagusctl incidents --all --json").stdout)
     return [
         incident

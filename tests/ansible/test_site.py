@@ -199,7 +199,7 @@ def count_starts(fleet: PlaybookFleet) -> Counter[str]:
 
 def test_key_rotation_restarts_agents_and_controller_once_and_opens_no_incident(fleet: PlaybookFleet) -> None:
     old, starts = fleet.secrets(), count_starts(fleet)
-    # An earlier test's incident may close during the rotation, which changes its title. So compare IDs, not titles.
+    # Compare IDs, because an incident's title changes when it closes, and one from an earlier test may still be open.
     reopenings = {incident["id"]: incident["reopened"] for incident in incident_records(fleet.vps)}
     fleet.play("rotate-keys.yml")
     new = fleet.secrets()
