@@ -107,7 +107,9 @@ class Mosquitto(ServerProcess):
 
     def _is_ready(self) -> bool:
         try:
-            socket.create_connection(("127.0.0.1", self.port), timeout=1).close()
+            # Mosquitto opens its listeners one by one, so an open first port does not mean that the others are open.
+            for port in self.ports:
+                socket.create_connection(("127.0.0.1", port), timeout=1).close()
         except OSError:
             return False
         return True

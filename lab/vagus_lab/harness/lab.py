@@ -531,7 +531,8 @@ class Lab:
             addresses = [host.underlay, host.backup, host.overlay, host.service, "127.0.0.1"]
             services.write_broker(directory, self.passwords, addresses, self.tls)
         process = host.spawn(["mosquitto", "-c", str(directory / "mosquitto.conf")], name="mosquitto")
-        _wait(lambda: host.is_listening(services.MQTT_PORT), DEFAULT_TIMEOUT_S, "mosquitto is not listening", process)
+        ports = [services.MQTT_PORT, services.MQTT_TLS_PORT] if self.tls else [services.MQTT_PORT]
+        _wait(lambda: all(map(host.is_listening, ports)), DEFAULT_TIMEOUT_S, "mosquitto is not listening", process)
         return process
 
     def kill_broker(self) -> float:
