@@ -78,6 +78,18 @@ def test_new_link_goes_down_although_its_peer_vanishes_during_the_wait() -> None
     assert {link.state for prober in network.probers.values() for link in prober.links} == {DOWN}
 
 
+@pytest.mark.parametrize(("sent_after_s", "expected"), [(-0.1, UP), (0.1, UNKNOWN)], ids=["older", "newer"])
+def test_lost_probe_delays_a_new_link_only_if_sent_after_the_first_answered_one(sent_after_s, expected):
+    network = fresh_network()
+    prober, first = network.probers["a"], network.now + 1
+    link = prober.links[0]
+    prober._in_flight.add(link, 1, first + sent_after_s, idle=False, alarm=False, hurried=False)
+    link.on_reply(0.2, first, first + 0.2, idle=False)
+    prober._in_flight.expire(first + 2)
+    link.on_reply(0.2, first + 2, first + 2.2, idle=False)
+    assert link.state is expected
+
+
 def test_missing_tunnel_endpoint_is_tolerated_only_while_a_link_starts() -> None:
     network = fresh_network(backup=1e9)
     network.run(2)
