@@ -224,6 +224,11 @@ class TroubleView(View, frozen=True, kw_only=True):
       - "etcd member": an etcd member or its links have a problem.
       - "extra work": a quorum problem or a bad path causes the load.
       - "load": the same machine is under load.
+      - "machine fault": another fault of the same machine, such as a full disk.
+
+    For a fault of a machine, `subject` is the node, `state` is the fault's code, and `name` is the name under which a
+    rule can ignore it. `title`, `detail` and `advice` are then as in `HealthFaultView`. These four fields are "" for
+    other problems, and in records from before release 0.7.
     """
 
     kind: str
@@ -235,6 +240,10 @@ class TroubleView(View, frozen=True, kw_only=True):
     over: bool
     is_cause: bool
     because: str = ""
+    name: str = ""
+    title: str = ""
+    detail: str = ""
+    advice: str = ""
 
 
 class IncidentStep(View, frozen=True, kw_only=True):

@@ -61,12 +61,22 @@ class RelayView(View, frozen=True, kw_only=True):
 
 
 class HealthFaultView(View, frozen=True, kw_only=True):
-    """A lasting fault of a machine. `subject` is the name under which a rule can ignore it."""
+    """A lasting fault of a machine. `subject` is the name under which a rule can ignore it.
+
+    `title` names the fault and its node. `detail` adds the measurements and the effect, and `advice` says what to do.
+    `text` has the measurements and the advice in one line. `incident` is the number of the fault's open incident, once
+    there is one. Controllers before release 0.7 send only the first four fields.
+    """
 
     code: str
     subject: str
     severity: Severity
     text: str
+    title: str = ""
+    detail: str = ""
+    advice: str = ""
+    since_s: float | None = None
+    incident: int | None = None
 
 
 class NodeView(View, frozen=True, kw_only=True):
@@ -477,7 +487,7 @@ class FaultView(View, frozen=True, kw_only=True):
 
     For a link fault, `path` is the affected path ("" means all), and `pairs` counts the affected pairs. For absent
     nodes, `pairs` counts the pairs that used these nodes as a relay. `incident` is the number of the fault's open
-    incident, once there is one.
+    incident, once there is one. If several nodes share the fault, `advice_by_node` has each node's own advice.
     """
 
     kind: FaultKind
@@ -493,6 +503,7 @@ class FaultView(View, frozen=True, kw_only=True):
     pairs: int = 0
     since_s: float | None = None
     incident: int | None = None
+    advice_by_node: dict[str, str] = {}
 
 
 class AvailabilitySlot(View, frozen=True, kw_only=True):
