@@ -21,6 +21,13 @@ UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 # An ordinary word at the start of a text. Settings, addresses and pairs such as "a--b" do not match.
 _FIRST_WORD: Final = re.compile(r"([a-z]+(?:-[a-z]+)*)(?:'s)?(?:[ ,:;]|$)")
 _LOWER_CASE_NAMES: Final = ("etcd", "vagus", "vagusctl", "tailscaled")
+# Control characters, line and paragraph separators, marks that change the direction of text, and lone surrogates.
+_UNPRINTABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+
+
+def printable(text: str) -> str:
+    """Escape the characters that could break a line or disguise its text. A second call changes nothing."""
+    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
 def format_ms(value: float) -> str:

@@ -55,7 +55,7 @@ from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
 from vagus_controller.core.incidents.machine_changes import ended_problems, new_faults
 from vagus_controller.core.incidents.mutes import active_mutes, is_muted
-from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
 from vagus_controller.core.incidents.suppression import (
@@ -448,74 +448,95 @@ class NotificationPolicy:
         the sending to the leader. Also return None for a recovery if the channel has turned off notifications about
         recoveries.
         """
-        key = (channel.name, view.id)
-        sent = self._sent.setdefault(key, _unsent(view, now))
-        previous, faults = sent.faults or {}, _reported_faults(view)
-        is_first = sent.over and kind != "update"
-        listed = {} if is_first else {item: view.faults[item] for item in faults}
-        new = list(new_faults(listed, previous))
-        ended = list(ended_problems(listed, previous))
-        recovered = [item for item in previous if not self._is_still_active(channel.name, item, closing=kind == "over")]
-        loss = view.quorum_lost and not self._was_notified_of(channel.name, QUORUM, now)
-        self._loss_seen_at |= {loss_key(channel.name, item): now for item in losses_of(view)}
-        self._worse_since.pop(key, None)
-        self._differs_since.pop(key, None)
-        missed, sent.missed, more_severe = sent.missed, False, _is_more_severe(view, sent)
-        if kind == "over" and not missed and sent.cause not in ("", view.cause.kind):
+        sent = self._sent.setdefault((channel.name, view.id), _unsent(view, now))
+        changes = self._changes(channel.name, view, kind, sent, now)
+        if kind == "over" and not sent.missed and sent.cause not in ("", view.cause.kind):
             # The incident got another cause, such as a blip of its node, of which the channel knows nothing.
             view = msgspec.structs.replace(view, title=sent.title, ending="")
-        sent.cause = view.cause.kind
-        sent.severity, sent.at, sent.over, sent.title = view.severity, now, kind == "over", view.title
-        sent.faults = {} if sent.over else previous | faults
-        advice = _advice(view)
-        is_news = bool(new) or not sent.advice.issuperset(advice)
-        sent.advice = set() if sent.over else sent.advice | advice
+        self._record(channel.name, view, kind, changes.recovered, now)
+        is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
+        if is_recovery and not channel.recovery:
+            return None
+        notification = self._compose(channel, view.aged(now), kind, changes, wall)
+        return notification if self._claim(notification, view, now) else None
+
+    def _changes(
+        self, channel: str, view: IncidentReport, kind: NotificationKind, sent: _SentRecord, now: float
+    ) -> IncidentChanges:
+        """Compare the incident with the channel's last notification."""
+        previous = sent.faults or {}
+        is_first = sent.over and kind != "update"
+        listed = {} if is_first else {key: view.faults[key] for key in _reported_faults(view)}
+        return IncidentChanges(
+            new=tuple(new_faults(listed, previous)),
+            recovered=tuple(key for key in previous if not self._is_still_active(channel, key, closing=kind == "over")),
+            ended=tuple(ended_problems(listed, previous)),
+            advice=frozenset(_advice(view) - sent.advice),
+            more_severe=_is_more_severe(view, sent),
+            quorum_lost=view.quorum_lost and not self._was_notified_of(channel, QUORUM, now),
+            missed=sent.missed,
+        )
+
+    def _record(
+        self, channel: str, view: IncidentReport, kind: NotificationKind, recovered: Iterable[str], now: float
+    ) -> None:
+        """Remember what the channel knows after this notification."""
+        key = (channel, view.id)
+        self._loss_seen_at |= {loss_key(channel, loss): now for loss in losses_of(view)}
+        self._worse_since.pop(key, None)
+        self._differs_since.pop(key, None)
+        sent = self._sent[key]
+        sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
+        sent.over, sent.missed = kind == "over", False
+        sent.faults = {} if sent.over else (sent.faults or {}) | _reported_faults(view)
+        sent.advice = set() if sent.over else sent.advice | _advice(view)
         sent.updates = 0 if sent.over else sent.updates + (kind == "update")
         for (name, _), other in self._sent.items():
-            if name == channel.name and other.faults:
-                for item in recovered:
-                    other.faults.pop(item, None)
-        if not channel.recovery and ((kind == "over" and not missed) or (kind == "update" and not is_news)):
-            return None
-        others = [
+            if name == channel and other.faults:
+                for fault in recovered:
+                    other.faults.pop(fault, None)
+
+    def _compose(
+        self,
+        channel: config.Channel,
+        view: IncidentReport,
+        kind: NotificationKind,
+        changes: IncidentChanges,
+        wall: float | None,
+    ) -> Notification:
+        still_open = [
             each
             for each in self._incidents.values()
             if each.state == "open" and each.faults and self._is_routed_to(channel, each)
         ]
-        title, body = text.describe(
-            view.aged(now),
-            kind,
-            new,
-            recovered,
-            self._url,
-            ended=ended,
-            more_severe=more_severe,
-            missed=missed,
-            tunnel=self._tunnel,
-            still_open=others,
-        )
-        notification = Notification(
+        title, body = text.describe(view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open)
+        return Notification(
             channel=channel.name,
             incident=view.id,
             what=kind,
             severity=Severity.OK if kind == "over" else view.severity,
             title=f"[{self._fleet}] {title}",
             text=body,
-            quorum_lost=loss,
+            quorum_lost=changes.quorum_lost,
             at=wall,
             cause=view.cause,
-            faults=faults,
-            recovered=tuple(recovered),
-            advice=tuple(sorted(advice)),
+            faults=_reported_faults(view),
+            recovered=changes.recovered,
+            advice=tuple(sorted(_advice(view))),
         )
-        local = any(item.kind in ("controller", "store") for item in view.troubles)
-        if self._leads_since <= now or local or (sent.ours and kind != "lasts"):
+
+    def _claim(self, notification: Notification, view: IncidentReport, now: float) -> bool:
+        """Return whether this controller sends the notification. If not, keep the notification for a takeover."""
+        key = (notification.channel, notification.incident)
+        sent = self._sent[key]
+        is_local = any(trouble.kind in ("controller", "store") for trouble in view.troubles)
+        if self._leads_since <= now or is_local or (sent.ours and notification.what != "lasts"):
             sent.ours, sent.unconfirmed = True, False
             self._assumed.pop(key, None)
-            return notification
+            return True
         sent.unconfirmed = True
         self._assumed[key] = (now, notification)
-        return None
+        return False
 
     def _is_still_active(self, channel: str, fault: str, *, closing: bool) -> bool:
         """Return whether a fault is still active. If it is not, the channel's next notification lists it as recovered.

@@ -16,7 +16,7 @@ from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, location, quorum_name
-from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import IncidentCause, own_cause
 from vagus_controller.core.incidents.suppression import Suppression
 from vagus_controller.models.durations import seconds
@@ -61,21 +61,14 @@ _RECURRING_SPIKE: Final = (
 def describe(
     view: IncidentReport,
     kind: NotificationKind,
-    new: Sequence[IncidentFault],
-    recovered: Sequence[str],
+    changes: IncidentChanges,
     url: str,
     *,
-    ended: Sequence[tuple[str, str, str]] = (),
-    more_severe: bool = True,
-    missed: bool = False,
     tunnel: SshTunnel | None = None,
     still_open: Sequence[IncidentReport] = (),
 ) -> tuple[str, str]:
     """Return the title and body of a notification about an incident.
 
-    `new` and `recovered` list the faults that appeared or cleared since the previous notification. `ended` holds the
-    node, code and subject of each ended problem of a machine that still has others. `more_severe` is true if the
-    severity has risen since then. `missed` is true if the incident ended before it could be reported.
     `tunnel` is offered while Tailscale is down, because `url` is usually on the tailnet. A recovery names the incidents
     that are `still_open`, so that nobody takes it for the end of all problems.
     """
@@ -93,22 +86,23 @@ def describe(
         others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
         problem = "" if what == view.title else _sentences(view, view.title)
         parts = {
-            "Problem" if missed else "Reported as": problem,
+            "Problem" if changes.missed else "Reported as": problem,
             "Note": view.resolution,
             "During the incident": response,
             "Still open": "; ".join(limit_lines(others, 3)),
         }
     else:
-        label = "new problem, still " if kind == "worse" and not more_severe else _LABEL.get(kind, "")
+        label = "new problem, still " if kind == "worse" and not changes.more_severe else _LABEL.get(kind, "")
         title, lines = f"{label}{view.severity.value}: {view.title}", []
         parts = {
             "Impact": impact(view),
             "To do": remedy(view),
             "Failover": f"{response} {_next_step(view)}".strip(),
-            "New": _sentences(view, *limit_lines(list(dict.fromkeys(_faults(new))), _MAX_LISTED)),
-            "Recovered": join_limited(map(_subject, recovered)),
+            "New": _sentences(view, *limit_lines(list(dict.fromkeys(_faults(changes.new))), _MAX_LISTED)),
+            "Recovered": join_limited(map(_subject, changes.recovered)),
             "No longer reported": join_limited(
-                f"{state_name(code)}{f' ({subject})' * bool(subject)} on {node}" for node, code, subject in ended
+                f"{state_name(code)}{f' ({subject})' * bool(subject)} on {node}"
+                for node, code, subject in changes.ended
             ),
             "Details": view.why,
             "Also": _sentences(view, *limit_lines(list(etcd_facts(view).others), 3)),

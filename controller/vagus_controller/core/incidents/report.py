@@ -90,6 +90,23 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
         return IncidentView(**{name: getattr(self, name) for name in IncidentView.__struct_fields__})
 
 
+class IncidentChanges(NamedTuple):
+    """How an incident differs from the last notification that a channel got."""
+
+    new: tuple[IncidentFault, ...] = ()
+    # The keys of the faults that have cleared.
+    recovered: tuple[str, ...] = ()
+    # The node, code and subject of each ended problem of a machine that still has others.
+    ended: tuple[tuple[str, str, str], ...] = ()
+    # The keys of the approvals and diagnoses that the channel has not had yet.
+    advice: frozenset[str] = frozenset()
+    more_severe: bool = False
+    # True if the channel does not know yet that etcd has lost its quorum.
+    quorum_lost: bool = False
+    # True if the incident ended before it could be reported.
+    missed: bool = False
+
+
 class ResponseCounts(NamedTuple):
     """Counts how vagus responded to an incident: how many node pairs it moved, moved back, could not move, and so on.
 

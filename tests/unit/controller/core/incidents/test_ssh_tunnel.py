@@ -7,6 +7,7 @@ import pytest
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from vagus_controller.config import HttpConfig, JoinConfig, SshTunnel
 from vagus_controller.core.incidents.notifications_text import describe
+from vagus_controller.core.incidents.report import IncidentChanges
 
 HTTP = HttpConfig(url="http://100.64.0.1:8118")
 
@@ -27,8 +28,10 @@ def test_tunnel_is_offered_only_while_tailscale_is_down(path: str, offered: bool
     fleet.run(120)
     [incident] = fleet.incidents()
     line = f"run `ssh -L 8118:127.0.0.1:8118 203.0.113.7`, then open http://127.0.0.1:8118/incidents/{incident.id}"
-    assert (line in describe(incident, "lasts", [], [], HTTP.url, tunnel=tunnel("203.0.113.7"))[1]) is offered
-    assert line not in describe(incident, "over", [], [], HTTP.url, tunnel=tunnel("203.0.113.7"))[1]
+    assert (
+        line in describe(incident, "lasts", IncidentChanges(), HTTP.url, tunnel=tunnel("203.0.113.7"))[1]
+    ) is offered
+    assert line not in describe(incident, "over", IncidentChanges(), HTTP.url, tunnel=tunnel("203.0.113.7"))[1]
     on_lan = HttpConfig(lan_address="192.168.1.10").ssh_tunnel(None)
-    text = describe(incident, "lasts", [], [], HTTP.url, tunnel=on_lan)[1]
+    text = describe(incident, "lasts", IncidentChanges(), HTTP.url, tunnel=on_lan)[1]
     assert (f"http://192.168.1.10:8118/incidents/{incident.id}" in text, "ssh" in text) == (offered, False)
