@@ -23,7 +23,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView
-from vagus_controller.views.faults import gone_nodes
+from vagus_controller.views.fault_draft import gone_nodes
 from vagus_protocol.json_text import from_json
 
 SLOT_S: Final = 1800
