@@ -1,6 +1,6 @@
-"""Upgrades a fleet from release 0.5 with the manual's commands, and rolls it back.
+"""Upgrades a fleet from release 0.6 with the manual's commands, and rolls it back.
 
-Release 0.5 is built from git history with its own build script. The tests share one fleet and must run in order.
+Release 0.6 is built from git history with its own build script. The tests share one fleet and must run in order.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from joined_fleet import JoinedFleet, joined_fleet
 from other_version import BUILT_VERSION as NEW
 from playbook_fleet import build_release, extract_source
 
-RELEASE_0_5, OLD = "69275031a091", "0.5.0"
+RELEASE_0_6, OLD = "919882350aa3", "0.6.0"
 PAIR = "austin--tokyo"
 # A command that hashes what a node must keep: its settings, its keys and the tunnel's interface index, which would
 # change if the tunnel were recreated.
@@ -27,8 +27,8 @@ HASH_NODE_STATE = (
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinedFleet]:
-    """Provide a fleet that release 0.5 has set up. The controller's host also has a copy of the new release."""
-    source, out = extract_source(RELEASE_0_5, tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
+    """Provide a fleet that release 0.6 has set up. The controller's host also has a copy of the new release."""
+    source, out = extract_source(RELEASE_0_6, tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
     releases = build_release(out / "old", source, builder=source), build_release(out / "new")
     with joined_fleet() as fleet:
         for release in releases:
@@ -90,7 +90,7 @@ def assert_kept(fleet: JoinedFleet, before: dict[str, set[str]]) -> None:
     assert {kind: lost for kind in before if (lost := before[kind] - after[kind])} == {}
 
 
-def test_fleet_on_release_0_5_can_fail_over_and_back(fleet: JoinedFleet) -> None:
+def test_fleet_on_release_0_6_can_fail_over_and_back(fleet: JoinedFleet) -> None:
     assert_running(fleet, austin=OLD, tokyo=OLD)
     fail_over_and_back(fleet)
 
@@ -106,6 +106,8 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
     assert_running(fleet, austin=NEW, tokyo=NEW)
     step, _ = doc_commands.steps("reference/upgrade-notes.md", "From 0.5 to 0.6", ("on each node", "on the node"))
     for name in fleet.hosts:
+        # On a node that came from release 0.5, the unit is installed but not enabled.
+        fleet.run_on(name, "systemctl disable --now vagus-names")
         fleet.run_on(name, step.commands)
 
     assert_kept(fleet, before)
@@ -127,4 +129,4 @@ def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: Join
     assert_kept(fleet, before)
     fail_over_and_back(fleet)
     for name in fleet.hosts:
-        assert fleet.hosts[name].ssh("systemctl is-active vagus-names", check=False).stdout.strip() == "inactive"
+        assert fleet.hosts[name].ssh("systemctl is-active vagus-names", check=False).stdout.strip() == "active"
