@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import struct
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -13,12 +15,20 @@ from vagus_runtime import threads
 
 # The name is reserved, and is never contacted. Its final dot keeps the resolver from trying the search domains.
 _NAME: Final = "example.com."
+# A query for the name's IPv4 address, without the two bytes of its ID; see RFC 1035, section 4.1.
+_QUERY: Final = struct.pack("!5H", 0x0100, 1, 0, 0, 0) + b"\x07example\x03com\x00" + struct.pack("!2H", 1, 1)
+_NO_ERROR, _NO_SUCH_NAME = 0, 3
+# Like the C library, ask at most three servers, and wait this many seconds for each.
+_MAX_SERVERS: Final = 3
+_TIMEOUT_S: Final = 5.0
 
 
 class DnsProbe:
     """`works` is None until a lookup has ended, and on a node whose DNS has never worked, such as an offline one."""
 
-    def __init__(self, state_dir: str) -> None:
+    def __init__(self, state_dir: str, resolv_conf: str = "/etc/resolv.conf", port: int = 53) -> None:
+        self._resolv_conf = Path(resolv_conf)
+        self._port = port
         self._has_worked = Path(state_dir, "dns-has-worked")
         self.timer = JobTimer()
         self.works: bool | None = None
@@ -31,7 +41,7 @@ class DnsProbe:
 
     def look_up(self) -> bool | None:
         """Return the new value of `works`. This call blocks, for up to a minute if no name server answers."""
-        answered = _gets_answer()
+        answered = self._gets_answer()
         if self.works is None:
             with suppress(OSError):
                 if self._has_worked.exists():
@@ -41,11 +51,36 @@ class DnsProbe:
             return answered or None
         return answered
 
+    def _gets_answer(self) -> bool:
+        try:
+            socket.getaddrinfo(_NAME.encode(), None, socket.AF_INET)
+        except OSError as error:
+            # A server that filters the name has answered too. But systemd-resolved and other NSS modules also report a
+            # server's failure as an unknown name, so ask the servers which it is.
+            is_unknown = error.errno in (socket.EAI_NONAME, socket.EAI_NODATA)
+            return is_unknown and any(_filters_name(server, self._port) for server in self._name_servers())
+        return True
 
-def _gets_answer() -> bool:
+    def _name_servers(self) -> list[str]:
+        lines = []
+        with suppress(OSError):
+            lines = [line.split() for line in self._resolv_conf.read_text(errors="replace").splitlines()]
+        servers = [words[1] for words in lines if len(words) > 1 and words[0] == "nameserver"]
+        return servers[:_MAX_SERVERS] or ["127.0.0.1"]
+
+
+def _filters_name(server: str, port: int) -> bool:
+    """Return whether the server replies that the name has no address."""
+    query_id = os.urandom(2)
     try:
-        socket.getaddrinfo(_NAME.encode(), None, socket.AF_INET)
-    except OSError as error:
-        # A server that filters the name has answered too.
-        return error.errno in (socket.EAI_NONAME, socket.EAI_NODATA)
-    return True
+        family, kind, _, _, address = socket.getaddrinfo(
+            server.encode(), port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST
+        )[0]
+        with socket.socket(family, kind) as connection:
+            connection.settimeout(_TIMEOUT_S)
+            connection.connect(address)
+            connection.send(query_id + _QUERY)
+            reply_id, flags, _, answers = struct.unpack_from("!2s3H", connection.recv(512))
+    except (OSError, struct.error):
+        return False
+    return reply_id == query_id and (flags & 0xF == _NO_SUCH_NAME or (flags & 0xF == _NO_ERROR and not answers))
