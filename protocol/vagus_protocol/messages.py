@@ -269,14 +269,42 @@ class Disk(Message, frozen=True, kw_only=True):
     read_only: bool = False
     # The number of errors that the file system has recorded, or None if it has no such counter.
     errors: Count | None = None
+    # The type of the file system, such as "btrfs". It is sent only with errors, because their repair depends on it.
+    type: Text = ""
+
+
+class DamagedMount(Message, frozen=True, kw_only=True):
+    """A file system that has a fault, and whose space is not measured. The fields mean the same as in `Disk`."""
+
+    mount: Text
+    read_only: bool = False
+    errors: Count | None = None
+    type: Text = ""
 
 
 class DegradedRaid(Message, frozen=True, kw_only=True):
-    """A software RAID in which only `working` of its `disks` are in use."""
+    """An md array in which only `working` of its `disks` are in use."""
 
     device: Text
     disks: Count
     working: Count
+    # True while the array copies its data to another disk, or waits for its turn to do so.
+    rebuilding: bool = False
+    # True if the array has not started, or has stopped working.
+    inactive: bool = False
+
+
+class DegradedPool(Message, frozen=True, kw_only=True):
+    """A file system that spans several disks, and has lost some of them.
+
+    If `type` is "btrfs", `name` is the mount point. If it is "zfs", `name` is the pool's name, and `state` is what
+    `zpool status` shows, such as "DEGRADED".
+    """
+
+    type: Text
+    name: Text
+    state: Text = ""
+    rebuilding: bool = False
 
 
 class DiskIo(Message, frozen=True, kw_only=True):
@@ -312,16 +340,33 @@ class Throttling(Message, frozen=True, kw_only=True):
     voltage_known: bool = True
 
 
+class UnreadCause(StrEnum):
+    """Why the agent could not read a mount or a file. Sent as text, because later releases may add more values."""
+
+    HANGS = "hangs"
+    NOT_MOUNTED = "not-mounted"
+    # Nothing is mounted, but the line in fstab is cloud-init's default for a scratch disk that most servers lack.
+    UNUSED = "unused"
+    # The agent's sandbox hides the mount: it is below /tmp or /var/tmp.
+    PRIVATE_TMP = "private-tmp"
+    # The mount point's name is too long, or is not UTF-8.
+    BAD_NAME = "bad-name"
+    # The file that lists the mounts, the wanted mounts or the RAID arrays exists, but cannot be read.
+    UNREADABLE = "unreadable"
+
+
 class Unread(Message, frozen=True, kw_only=True):
     """A metric that the agent could not read.
 
-    `what` is a mount point or a file. `cause` is "hangs", "not-mounted", or the name of an errno.
+    `what` is a mount point or a file. `cause` is an `UnreadCause`, or the name of an errno.
     """
 
     what: Text
     cause: Text
     # Seconds for which the read has been hanging, if the cause is "hangs".
     since_s: Seconds | None = None
+    # The directory that the agent may not enter, if that is the reason for "EACCES".
+    closed_directory: Text = ""
 
 
 class Unwritten(Message, frozen=True, kw_only=True):
@@ -408,6 +453,11 @@ class System(Message, frozen=True, kw_only=True):
     degraded_raids: tuple[DegradedRaid, ...] = ()
     # The share of the kernel's connection tracking table that is in use.
     conntrack_used: Share | None = None
+    # Agents before release 0.7 send none of the following fields.
+    damaged_mounts: tuple[DamagedMount, ...] = ()
+    degraded_pools: tuple[DegradedPool, ...] = ()
+    # The number of file systems that did not fit into the report. Those with the fewest signs of a fault are left out.
+    omitted_mounts: Count = 0
 
 
 class EtcdMember(Message, frozen=True, kw_only=True):
@@ -514,6 +564,8 @@ class ActiveServices(Message, frozen=True, kw_only=True):
 
     running: tuple[Text, ...] = ()
     exited: tuple[Text, ...] = ()
+    # Maps the other names of active, failed and restarting services to their real names.
+    aliases: dict[Text, Text] = {}
 
 
 class Units(Message, frozen=True, kw_only=True):
@@ -528,6 +580,13 @@ class Units(Message, frozen=True, kw_only=True):
     revision: Count = 0
     active: ActiveServices | None = None
     error: Text = ""
+    # Release 0.6 accepts only `MAX_BROKEN_UNITS` names in each of the first two lists, so they continue here.
+    more_failed: tuple[Text, ...] = ()
+    more_restarting: tuple[Text, ...] = ()
+    # Patterns for the failed or restarting units that did not fit into the report: "name@*.service", or "*".
+    omitted: tuple[Text, ...] = ()
+    # The services that may have been broken before the agent started, and that it has not watched for long enough.
+    undecided: tuple[Text, ...] = ()
 
 
 class PodLink(Message, frozen=True, kw_only=True):

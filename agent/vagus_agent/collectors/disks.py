@@ -5,106 +5,167 @@ from __future__ import annotations
 import errno
 import glob
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from pathlib import PurePosixPath
+from typing import Final, NamedTuple
 
-from vagus_agent.collectors import mounts
+import msgspec
+
+from vagus_agent.collectors import mounts, redundancy
 from vagus_agent.collectors.hang_guard import HangGuard
-from vagus_agent.collectors.mounts import Fstab, Mount
-from vagus_protocol.messages import DegradedRaid, Disk, Unread
+from vagus_agent.collectors.mount_table import MountTable
+from vagus_agent.collectors.mounts import Mount
+from vagus_protocol.messages import DamagedMount, DegradedPool, DegradedRaid, Disk, Unread, UnreadCause
 
-# These limits on the mounts that the agent finds by itself keep a report small and valid.
-_MAX_FOUND: Final = 24
+# This many file systems are read for every report. To keep reports small and cheap, the others are read only after a
+# rescan, and are listed only if they have a fault or have used `_NOTABLE_SHARE` of their space or inodes.
+_ALWAYS_LISTED: Final = 24
+_NOTABLE_SHARE: Final = 0.5
+# The limits for one mount point in characters, and for all file systems of a report in bytes.
 _MAX_PATH: Final = 256
+_MAX_BYTES: Final = 12_000
+
+_Entry = Disk | DamagedMount | Unread
+
+
+class Storage(NamedTuple):
+    """The fields of `System` that describe disks."""
+
+    disks: tuple[Disk, ...]
+    unread: tuple[Unread, ...]
+    damaged: tuple[DamagedMount, ...]
+    omitted: int
+    raids: tuple[DegradedRaid, ...]
+    pools: tuple[DegradedPool, ...]
 
 
 class DiskProbe:
     """Reads the configured mounts, all other local file systems, and the mounts that fstab requires."""
 
     def __init__(self, proc: str, sys: str, fstab: str, guard: HangGuard, read: Callable[[str], str | None]) -> None:
-        self.raids: tuple[DegradedRaid, ...] = ()
         self._proc = proc
         self._sys = sys
-        self._fstab_path = fstab
         self._guard = guard
         self._read = read
-        self._fstab: Fstab = {}
-        # The inputs from which the next three fields were computed. A node with pods has hundreds of mounts.
-        self._inputs: object = None
-        self._mounts: dict[str, Mount] = {}
-        self._found: list[str] = []
-        self._missing: list[str] = []
-        # The devices that have been writable since they were mounted, and each device's number of errors.
-        self._writable: set[str] = set()
+        self._table = MountTable(proc, fstab, read)
+        self._raids: tuple[DegradedRaid, ...] = ()
+        self._pools: tuple[DegradedPool, ...] = ()
+        self._btrfs: dict[str, str] = {}
+        # The mount points that are read for every report, and the entries of all others. None means "read them again".
+        self._frequent: list[str] = []
+        self._others: list[_Entry] | None = None
+        # The sources that hung when the others were read.
+        self._hanging: set[str] = set()
+        # Each mounted device's number of errors since the last rescan, and when it was first read.
         self._errors: dict[str, int | None] = {}
-        # Each mounted device's number of errors when it was first read.
         self._first_errors: dict[str, int] = {}
 
     def rescan(self) -> None:
-        """Refresh the facts that rarely change: fstab, RAID arrays and error counters."""
-        self._fstab = mounts.parse_fstab(self._read(self._fstab_path) or "")
-        self.raids = mounts.parse_mdstat(self._read(f"{self._proc}/mdstat") or "")[:_MAX_FOUND]
-        self._errors = {}
+        """Refresh the facts that rarely change: fstab, redundancy, error counters and minor file systems."""
+        self._table.reload_fstab()
+        if (mdstat := self._table.read_list(f"{self._proc}/mdstat")) is not None:
+            self._raids = redundancy.parse_mdstat(mdstat)
+        self._errors, self._others = {}, None
 
-    def read(self, configured: Sequence[str]) -> tuple[tuple[Disk, ...], tuple[Unread, ...]]:
-        """Return the state of each file system, and the mounts whose state is unknown."""
-        self._update_mounts(configured)
-        disks, unread = [], []
-        for point in dict.fromkeys((*configured, *self._found)):
-            result = self._guard.call(point, partial(self._stat, point))
-            if isinstance(result, str):
-                unread.append(Unread(what=point, cause=result))
-            elif result is not None:
-                disks.append(self._describe(point, *result))
-        for point in self._missing:
+    def read(self, configured: Sequence[str]) -> Storage:
+        if self._table.update(configured) or self._hanging != self._guard.hanging.keys():
+            self._others, self._hanging = None, set(self._guard.hanging)
+        if self._others is None:
+            self._others = self._read_others(configured)
+        entries = [entry for point in self._frequent for entry in self._measure(point, point in configured)]
+        entries += [*self._others, *self._missing_mounts()]
+        listed = _most_urgent(entries) if len(entries) > _ALWAYS_LISTED else entries
+        files = sorted(self._table.unreadable - self._guard.hanging.keys())
+        return Storage(
+            disks=tuple(entry for entry in listed if isinstance(entry, Disk)),
+            unread=(
+                *(entry for entry in listed if isinstance(entry, Unread)),
+                *(Unread(what=file, cause=UnreadCause.UNREADABLE.value) for file in files),
+            ),
+            damaged=tuple(entry for entry in listed if isinstance(entry, DamagedMount)),
+            omitted=len(entries) - len(listed),
+            raids=self._raids,
+            pools=self._pools,
+        )
+
+    def _read_others(self, configured: Sequence[str]) -> list[_Entry]:
+        """Choose the mounts to read for every report, and return what is notable about the rest."""
+        table = self._table
+        devices = {mount.device for mount in table.mounts.values()}
+        self._first_errors = {device: count for device, count in self._first_errors.items() if device in devices}
+        self._btrfs = redundancy.find_btrfs(self._sys, table.mounts.values(), self._read)
+        self._pools = (*self._degraded_btrfs(), *redundancy.degraded_zfs_pools(self._proc, self._read))
+        major = [mount.point for mount in table.local if not mounts.is_minor(mount, table.fstab)]
+        self._frequent = list(dict.fromkeys((*configured, *major[:_ALWAYS_LISTED])))
+        entries = [
+            entry
+            for mount in table.local
+            if mount.point not in self._frequent
+            for entry in self._measure(mount.point, False)
+            if _is_notable(entry, is_minor=mounts.is_minor(mount, table.fstab))
+        ]
+        entries += [entry for mount in table.pod_volumes for entry in self._damage(mount)]
+        for mount in table.fuse:
+            if self._guard.call(mount.point, partial(_has_crashed, mount.point)):
+                entries.append(Unread(what=mount.point[:_MAX_PATH], cause="ENOTCONN"))
+        return entries
+
+    def _degraded_btrfs(self) -> Iterator[DegradedPool]:
+        for device, directory in self._btrfs.items():
+            points = [mount.point for mount in self._table.mounts.values() if mount.device == device]
+            point = min(points, key=lambda point: (point not in self._table.fstab, len(point), point))
+            if pool := redundancy.degraded_btrfs(point[:_MAX_PATH], directory, self._read):
+                yield pool
+
+    def _missing_mounts(self) -> Iterator[Unread]:
+        for point in self._table.missing:
             # fstab may name a symbolic link to the mount point.
             target = self._guard.call(point, partial(os.path.realpath, point))
-            if target is not None and (target == point or target not in self._mounts):
-                unread.append(Unread(what=point, cause="not-mounted"))
-        return tuple(disks), tuple(unread)
+            if target is not None and (target == point or target not in self._table.mounts):
+                cause = UnreadCause.UNUSED if self._table.is_leftover(point) else UnreadCause.NOT_MOUNTED
+                yield Unread(what=point[:_MAX_PATH], cause=cause.value)
 
-    def _update_mounts(self, configured: Sequence[str]) -> None:
-        text = self._read(f"{self._proc}/self/mountinfo") or ""
-        if (inputs := (hash(text), self._fstab, configured)) == self._inputs:
+    def _measure(self, point: str, is_configured: bool) -> Iterator[_Entry]:
+        """Yield a file system's usage. If that is unknown, yield the reason, and any fault that shows without it."""
+        result = self._guard.call(point, partial(self._stat, point, is_configured))
+        if isinstance(result, tuple):
+            yield self._describe(point, *result)
             return
-        self._inputs, self._mounts = inputs, mounts.parse_mountinfo(text)
-        self._writable = {
-            mount.device for mount in self._mounts.values() if mount.is_writable or mount.device in self._writable
-        }
-        devices = {mount.device for mount in self._mounts.values()}
-        self._first_errors = {device: count for device, count in self._first_errors.items() if device in devices}
-        local = mounts.local_mounts(self._mounts, self._fstab, configured)
-        # A file system that is read-only on purpose cannot fill up.
-        self._found = _limited([mount.point for mount in local if mount.is_writable or self._is_read_only(mount)])
-        missing = mounts.missing_mounts(self._mounts, self._fstab)
-        self._missing = _limited([point for point in missing if point not in configured])
+        # A mount that nobody has asked for may be covered by a later one, or may just have been unmounted.
+        if result is not None and (result.cause != "ENOENT" or is_configured or point in self._table.fstab):
+            yield result
+        if point in self._table.mounts:
+            yield from self._damage(self._table.mounts[point])
 
-    def _is_read_only(self, mount: Mount) -> bool:
-        return mounts.has_turned_read_only(mount, self._fstab, was_writable=mount.device in self._writable)
-
-    def _has_stopped_silently(self, mount: Mount) -> bool:
-        """Return whether a new error has made ext4 refuse writes. Some kernels still list the disk as "rw"."""
-        errors = self._errors[mount.device] or 0
-        return errors > self._first_errors.setdefault(mount.device, errors) and "errors=remount-ro" in mount.options
-
-    def _stat(self, point: str) -> tuple[Mount | None, os.statvfs_result] | str:
+    def _stat(self, point: str, is_configured: bool) -> tuple[Mount | None, os.statvfs_result] | Unread:
         """Return a mount and its usage, or the reason why the usage is unknown. This call may hang forever."""
+        known = self._table.mounts
+        # A name that is not UTF-8 was decoded with replacement characters, and cannot be opened.
+        if not is_configured and (len(point) > _MAX_PATH or "\ufffd" in point):
+            return Unread(what=point[:_MAX_PATH], cause=UnreadCause.BAD_NAME.value)
+        if point in known and mounts.is_hidden(known, point):
+            return Unread(what=point, cause=UnreadCause.PRIVATE_TMP.value)
         try:
-            mount = self._mounts.get(os.path.realpath(point, strict=True))
+            mount = known.get(os.path.realpath(point, strict=True) if is_configured else point)
             # The kernel would return the usage of the parent directory's disk.
-            if mount is None and self._mounts:
-                return "not-mounted"
+            if mount is None and known:
+                return Unread(what=point, cause=UnreadCause.NOT_MOUNTED.value)
             # systemd's sandbox hides a directory by mounting an empty directory from /run over it.
             if mount is not None and mount.root.endswith("/inaccessible/dir"):
-                return "EACCES"
-            return mount, os.statvfs(point)
+                return Unread(what=point, cause="EACCES")
+            usage = os.statvfs(point)
+        except PermissionError:
+            return Unread(what=point, cause="EACCES", closed_directory=_closed_directory(point))
         except OSError as error:
-            return errno.errorcode.get(error.errno or 0, "error")
+            return Unread(what=point, cause=errno.errorcode.get(error.errno or 0, "error"))
+        # FUSE shows only zeros to other users than the one who has mounted it.
+        if mount and not usage.f_blocks and mount.type.startswith("fuse") and "allow_other" not in mount.options:
+            return Unread(what=point, cause="EACCES")
+        return mount, usage
 
     def _describe(self, point: str, mount: Mount | None, usage: os.statvfs_result) -> Disk:
-        if mount is not None and mount.device not in self._errors:
-            self._errors[mount.device] = self._count_errors(mount)
+        errors = self._count_errors(mount) if mount is not None else None
         # Like df, leave out the blocks that are reserved for root.
         used = usage.f_blocks - usage.f_bfree
         return Disk(
@@ -112,27 +173,74 @@ class DiskProbe:
             used=_share(used, used + usage.f_bavail) or 0.0,
             free_bytes=min(max(usage.f_bavail * usage.f_frsize, 0), 2**63 - 1),
             inodes_used=_share(usage.f_files - usage.f_ffree, usage.f_files),
-            read_only=mount is not None and (self._is_read_only(mount) or self._has_stopped_silently(mount)),
-            errors=self._errors[mount.device] if mount is not None else None,
+            read_only=mount is not None and self._is_read_only(mount),
+            errors=errors,
+            type=mount.type if mount is not None and errors else "",
         )
+
+    def _damage(self, mount: Mount) -> Iterator[DamagedMount]:
+        errors, is_read_only = self._count_errors(mount), self._is_read_only(mount)
+        if errors or is_read_only:
+            yield DamagedMount(mount=mount.point[:_MAX_PATH], read_only=is_read_only, errors=errors, type=mount.type)
+
+    def _is_read_only(self, mount: Mount) -> bool:
+        # Some kernels still list ext4 as "rw" after a new error has made it refuse writes.
+        errors = self._count_errors(mount) or 0
+        has_new_error = errors > self._first_errors.setdefault(mount.device, errors)
+        return self._table.is_read_only(mount) or (has_new_error and "errors=remount-ro" in mount.options)
 
     def _count_errors(self, mount: Mount) -> int | None:
         """Return the number of errors that the file system has recorded, or None if it has no such counter."""
-        files = []
-        if mount.type.startswith("ext"):
-            # A Pi calls its root device /dev/root, so find the name by the device number.
-            name = os.path.basename(os.path.realpath(f"{self._sys}/dev/block/{mount.device}"))
-            files = [f"{self._sys}/fs/ext4/{name}/errors_count"]
-        elif mount.type == "btrfs":
-            for device in glob.glob(f"{self._sys}/fs/btrfs/*/devices/{glob.escape(os.path.basename(mount.source))}"):
-                files += glob.glob(f"{device.rpartition('/devices/')[0]}/devinfo/*/error_stats")
-        counts = [int(word) for file in files for word in (self._read(file) or "").split() if word.isdecimal()]
-        return sum(counts) if counts else None
+        if mount.device not in self._errors:
+            files = []
+            if mount.type.startswith("ext"):
+                # A Pi calls its root device /dev/root, so find the name by the device number.
+                name = os.path.basename(os.path.realpath(f"{self._sys}/dev/block/{mount.device}"))
+                files = [f"{self._sys}/fs/ext4/{name}/errors_count"]
+            elif mount.device in self._btrfs:
+                files = glob.glob(f"{self._btrfs[mount.device]}/devinfo/*/error_stats")
+            counts = [int(word) for file in files for word in (self._read(file) or "").split() if word.isdecimal()]
+            self._errors[mount.device] = sum(counts) if counts else None
+        return self._errors[mount.device]
 
 
-def _limited(points: list[str]) -> list[str]:
-    # A name that is not UTF-8 was decoded with replacement characters, and cannot be opened.
-    return [point for point in points if len(point) <= _MAX_PATH and "\ufffd" not in point][:_MAX_FOUND]
+def _closed_directory(point: str) -> str:
+    """Return the first directory above `point` that the agent may not enter, or ""."""
+    parents = map(str, reversed(PurePosixPath(point).parents))
+    return next((parent for parent in parents if not os.access(parent, os.X_OK)), "")
+
+
+def _has_crashed(point: str) -> bool:
+    """Return whether the program behind a FUSE mount is gone. statvfs(3) would make it ask its server."""
+    try:
+        os.stat(point)
+    except OSError as error:
+        return error.errno == errno.ENOTCONN
+    return False
+
+
+def _is_notable(entry: _Entry, *, is_minor: bool) -> bool:
+    if is_minor and not isinstance(entry, Disk):
+        # Programs create such mounts for their own use, often in directories that only they may enter.
+        return False
+    return _urgency(entry) >= _NOTABLE_SHARE
+
+
+def _urgency(entry: _Entry) -> float:
+    """Return 1 for a fault or an unknown state, and otherwise the used share."""
+    if not isinstance(entry, Disk) or entry.read_only or entry.errors:
+        return 1.0
+    return max(entry.used, entry.inodes_used or 0.0)
+
+
+def _most_urgent(entries: list[_Entry]) -> list[_Entry]:
+    """Return the most urgent entries that fit into a report, in their original order."""
+    size, kept = 0, set()
+    for entry in sorted(entries, key=_urgency, reverse=True):
+        if (size := size + len(msgspec.json.encode(entry))) > _MAX_BYTES:
+            break
+        kept.add(entry)
+    return [entry for entry in entries if entry in kept]
 
 
 def _share(part: int, whole: int) -> float | None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final
 
-# A service is in a restart loop once this many readings within `_WINDOW_S` seconds have shown new restarts. They must
+# A service is in a restart loop once this many readings within `WINDOW_S` seconds have shown new restarts. They must
 # span `_MIN_SPAN_S`, because a healthy service may fail a few times in a row while it waits for the network.
 _MIN_READINGS: Final = 3
-_WINDOW_S: Final = 3600.0
+WINDOW_S: Final = 3600.0
 _MIN_SPAN_S: Final = 110.0
 # The loop is over when the service has run for this many times its longest recent time between restarts.
 _STABLE_FACTOR: Final = 3
@@ -30,7 +30,7 @@ class RestartHistory:
         if count not in (0, self.count):
             self._times.append(now)
         self.count = count
-        self._times = [at for at in self._times if now - at <= _WINDOW_S]
+        self._times = [at for at in self._times if now - at <= WINDOW_S]
         if len(self._times) >= _MIN_READINGS:
             longest_s = max(later - earlier for earlier, later in pairwise(self._times[-5:]))
             if now - self._times[-1] > _STABLE_FACTOR * longest_s:

@@ -251,7 +251,7 @@ class SystemProbe:
         net = self._net()
         nics = [nic for name, nic in net.items() if name != "lo"]
         memory = self._memory()
-        disks, unread = self._file_systems.read(self._report.mounts)
+        storage = self._file_systems.read(self._report.mounts)
         return System(
             cores=self._cores,
             load1=load1,
@@ -275,7 +275,7 @@ class SystemProbe:
             swap_bytes=memory.swap_total,
             swap_used_bytes=memory.swap_used,
             oom_kills=_parse_oom_kills(self._read_text(f"{self._proc}/vmstat")),
-            disks=disks,
+            disks=storage.disks,
             disk_io=self._disk_io(elapsed),
             net_io=self._net_io(net, elapsed),
             # These are totals since boot, for both directions.
@@ -290,9 +290,12 @@ class SystemProbe:
             processes=self._processes(elapsed),
             busiest=self._top_processes.top,
             wifi=self._wifi,
-            unread=unread + self._hanging_sources(),
-            degraded_raids=self._file_systems.raids,
+            unread=storage.unread + self._hanging_sources(),
+            degraded_raids=storage.raids,
             conntrack_used=self._conntrack_used(),
+            damaged_mounts=storage.damaged,
+            degraded_pools=storage.pools,
+            omitted_mounts=storage.omitted,
         )
 
     def _read_text(self, path: str) -> str | None:

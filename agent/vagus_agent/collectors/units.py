@@ -8,44 +8,54 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections.abc import Iterator
 from functools import partial
 from math import inf
+from pathlib import Path
 from time import monotonic
 from typing import Final
 
 from msgspec.structs import replace
 
-from vagus_agent.collectors.restarts import RestartHistory
+from vagus_agent.collectors import mounts, unit_lists
+from vagus_agent.collectors.restarts import WINDOW_S, RestartHistory
 from vagus_agent.collectors.systemd_bus import ListedUnit, SystemdBus
+from vagus_agent.collectors.unit_aliases import AliasFinder
 from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import MAX_BROKEN_UNITS, ActiveServices, Units
+from vagus_protocol.units import is_watched
 from vagus_runtime import threads
 
-# Units that exist for one login, connection, command, container or health check, and the kernel's own mounts.
-_SHORT_LIVED: Final = re.compile(
-    r"(user|user-runtime-dir|(\w+-)?getty|sshd?|systemd-coredump|vagus-netmap)@|console-getty\.|run-[a-z][0-9a-f]+[-.]"
-    r"|[0-9a-f]{64}|.*\.scope$|(run|sys|proc|dev|snap|var-lib-(docker|kubelet|containers))-.*mount$"
-)
 # Each poll reads the restart counter of one in this many healthy services. A higher value saves CPU time, but finds a
 # restart loop later.
 _SLICES: Final = 8
 # A longer list of active services is not sent, because it could push the report over its size limit.
 _MAX_LIST_BYTES: Final = 12_000
+# smartd exits with this status if the machine has no disk that supports SMART, like a Pi with an SD card.
+_SMARTD_NO_DISKS: Final = 17
+_SMARTD: Final = ("smartmontools.service", "smartd.service")
+# These services change the root file system, which always fails if that is an overlay.
+_NEED_REAL_ROOT: Final = ("systemd-remount-fs.service", "systemd-growfs-root.service")
 
 
 class UnitProbe:
     """Polls systemd. `latest` is None before the first poll, and on a machine without systemd."""
 
-    def __init__(self, bus: SystemdBus) -> None:
+    def __init__(self, bus: SystemdBus, root: str = "/") -> None:
         self.latest: Units | None = None
         self._bus = bus
+        self._root = root
+        self._aliases = AliasFinder(root)
         # This is the test of sd_booted(3).
         self._has_systemd = os.path.isdir("/run/systemd/system")
         self._polls = 0
         self._known = Units()
+        self._failed: set[str] = set()
         self._restarts: dict[str, RestartHistory] = {}
+        # The time of the first poll, and the services that have been starting or have had restarts ever since.
+        self._began_at: float | None = None
+        self._starting: set[str] = set()
+        self._restarted: set[str] = set()
         self._sent: object = None
         self._sent_at = -inf
 
@@ -74,19 +84,47 @@ class UnitProbe:
 
     def _read(self, now: float) -> Units:
         services = self._list(["active", "reloading", "activating", "deactivating"], ["*.service"])
-        failed = [unit.name for unit in self._list(["failed"], [])]
+        failed = {unit.name for unit in self._list(["failed"], []) if not self._has_nothing_to_do(unit)}
+        starting = {unit.name for unit in services if unit.state == "activating"}
         # A job that a timer starts again has not recovered until it succeeds.
-        failed += [unit.name for unit in services if unit.state == "activating" and unit.name in self._known.failed]
-        active = _active_services(services)
+        failed |= starting & self._failed
+        looping = set(self._find_loops(services, now))
+        self._failed, known = failed, self._known
+        listed_failed, omitted_failed = unit_lists.fit(failed, known.failed + known.more_failed)
+        listed_loops, omitted_loops = unit_lists.fit(looping, known.restarting + known.more_restarting)
+        aliases = self._aliases.aliases_of({*(unit.name for unit in services), *listed_failed})
+        active = _active_services(services, aliases)
         return Units(
-            failed=tuple(sorted(set(failed))[:MAX_BROKEN_UNITS]),
-            restarting=tuple(self._find_loops(services, now))[:MAX_BROKEN_UNITS],
-            revision=self._known.revision + (active != self._known.active),
+            failed=listed_failed[:MAX_BROKEN_UNITS],
+            more_failed=listed_failed[MAX_BROKEN_UNITS:],
+            restarting=listed_loops[:MAX_BROKEN_UNITS],
+            more_restarting=listed_loops[MAX_BROKEN_UNITS:],
+            omitted=tuple(sorted(omitted_failed | omitted_loops)),
+            undecided=unit_lists.fit(self._undecided(starting, looping, now), ())[0],
+            revision=known.revision + (active != known.active),
             active=active,
         )
 
     def _list(self, states: list[str], patterns: list[str]) -> list[ListedUnit]:
-        return sorted(unit for unit in self._bus.list_units(states, patterns) if not _SHORT_LIVED.match(unit.name))
+        return sorted(unit for unit in self._bus.list_units(states, patterns) if is_watched(unit.name))
+
+    def _has_nothing_to_do(self, unit: ListedUnit) -> bool:
+        """Return whether a service has failed only because it does not apply to this machine."""
+        if unit.name in _SMARTD:
+            return bool(self._bus.service_property(unit, "ExecMainStatus") == _SMARTD_NO_DISKS)
+        if unit.name in _NEED_REAL_ROOT:
+            table = mounts.parse_mountinfo(Path(self._root, "proc/self/mountinfo").read_text(errors="replace"))
+            return "/" in table and table["/"].type == "overlay"
+        return False
+
+    def _undecided(self, starting: set[str], looping: set[str], now: float) -> set[str]:
+        """Return the services for which an earlier run of the agent may have found a fault that still lasts."""
+        restarted = {name for name, history in self._restarts.items() if history.count} - looping
+        if self._began_at is None:
+            self._began_at, self._starting, self._restarted = now, starting, restarted
+        self._starting &= starting
+        self._restarted = self._restarted & restarted if now - self._began_at < WINDOW_S else set()
+        return self._starting | self._restarted
 
     def _find_loops(self, services: list[ListedUnit], now: float) -> Iterator[str]:
         self._polls += 1
@@ -110,11 +148,12 @@ class UnitProbe:
         return bool(self._bus.service_property(unit, "ExecMainCode") == os.CLD_EXITED)
 
 
-def _active_services(services: list[ListedUnit]) -> ActiveServices | None:
+def _active_services(services: list[ListedUnit], aliases: dict[str, str]) -> ActiveServices | None:
     active = [unit for unit in services if unit.state in ("active", "reloading")]
     if sum(len(unit.name) for unit in active) > _MAX_LIST_BYTES:
         return None
     return ActiveServices(
         running=tuple(unit.name for unit in active if unit.substate != "exited"),
         exited=tuple(unit.name for unit in active if unit.substate == "exited"),
+        aliases=aliases,
     )

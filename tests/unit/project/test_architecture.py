@@ -332,7 +332,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
     *within(f"{AGENT}.access", "probes plan former_addresses"),
     *within(AGENT, "names.hosts uplink.subnets unprotected.tailnet"),
-    *within(f"{AGENT}.collectors", "mounts restarts"),
+    *within(f"{AGENT}.collectors", "mounts restarts unit_lists"),
     *within(f"{AGENT}.schedule", "job periods"),
     f"{AGENT}.core",
     *within(f"{AGENT}.links", "burst loss probe_schedule round_trip wide"),

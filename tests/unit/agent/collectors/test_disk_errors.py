@@ -19,5 +19,5 @@ def test_only_a_new_error_with_remount_ro_means_read_only(tmp_path: Path, option
     for count in (before, after):
         files["/no-sys/fs/ext4/8:1/errors_count"] = str(count)
         probe.rescan()
-        [disk], _ = probe.read([])
+        [disk] = probe.read([]).disks
     assert (disk.errors, disk.read_only) == (after, read_only)

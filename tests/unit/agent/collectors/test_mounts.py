@@ -3,7 +3,6 @@
 import pytest
 
 from vagus_agent.collectors import mounts
-from vagus_protocol.messages import DegradedRaid
 
 MOUNTS = mounts.parse_mountinfo("""\
 1 0 179:2 / / ro,noatime master:1 - ext4 /dev/root rw
@@ -18,6 +17,20 @@ MOUNTS = mounts.parse_mountinfo("""\
 10 1 0:51 / /mnt/nas ro - nfs4 nas:/ rw
 11 1 0:52 / /mnt/idle ro - autofs systemd-1 rw,timeout=60
 12 11 8:48 / /mnt/idle ro - ext4 /dev/sdd rw
+13 1 0:60 / /run ro - tmpfs tmpfs rw
+14 13 0:61 / /run/user/1000 ro - tmpfs tmpfs rw
+15 1 0:62 / /tmp ro - tmpfs tmpfs rw
+16 15 0:62 /systemd-private-1-vagus-agent.service-a/tmp /tmp rw - tmpfs tmpfs rw
+17 1 179:2 /var/tmp/systemd-private-1-vagus-agent.service-b/tmp /var/tmp rw - ext4 /dev/root rw
+18 1 0:63 / /dev ro - tmpfs tmpfs rw
+19 18 0:64 / /dev/shm rw - tmpfs tmpfs rw
+20 1 0:65 / /srv/pool ro - fuse.mergerfs a:b rw,user_id=0,group_id=0,allow_other
+21 1 0:66 / /srv/cloud ro - fuse.rclone cloud: rw,user_id=0,group_id=0,allow_other
+22 1 0:67 / /home/pi/.gvfs ro - fuse.gvfsd-fuse gvfsd-fuse rw,user_id=1000,group_id=1000
+23 1 8:16 / /var/lib/kubelet/plugins/csi/globalmount ro - ext4 /dev/longhorn/pvc rw
+24 1 179:2 /srv/x /var/lib/kubelet/pods/7/volume-subpaths/x ro - ext4 /dev/root rw
+25 1 0:68 / /var/lib/kubelet/pods/7/volumes/token ro - tmpfs tmpfs rw
+26 1 8:64 / /mnt/mac ro - hfsplus /dev/sde2 rw
 damaged
 """)
 FSTAB = mounts.parse_fstab("""\
@@ -34,7 +47,33 @@ PARTUUID=1 / ext4 defaults,errors=remount-ro 0 1
 
 def test_each_local_file_system_is_found_once() -> None:
     found = {mount.point for mount in mounts.local_mounts(MOUNTS, FSTAB, ["/"])}
-    assert found == {"/boot/firmware", "/mnt/my disk", "/var/lib/docker"}
+    assert found == {
+        "/boot/firmware",
+        "/mnt/my disk",
+        "/var/lib/docker",
+        "/mnt/mac",
+        "/srv/pool",
+        "/run",
+        "/tmp",
+        "/dev/shm",
+    }
+
+
+def test_pod_volumes_and_shared_fuse_mounts_are_found_separately() -> None:
+    assert [mount.point for mount in mounts.pod_volumes(MOUNTS)] == ["/var/lib/kubelet/pods/7/volumes/pvc"]
+    assert [mount.point for mount in mounts.other_fuse_mounts(MOUNTS)] == ["/srv/cloud"]
+
+
+def test_overlay_root_is_not_found_again_as_its_tmpfs() -> None:
+    overlay = mounts.parse_mountinfo(
+        "1 0 0:20 / / ro - overlay overlayroot rw,lowerdir=/media/root-ro,upperdir=/media/root-rw/overlay\n"
+        "2 1 0:21 / /media/root-rw ro - tmpfs tmpfs-root rw\n"
+    )
+    assert mounts.local_mounts(overlay, {}, ["/"]) == []
+
+
+def test_private_tmp_does_not_stand_in_for_a_missing_mount() -> None:
+    assert mounts.missing_mounts(MOUNTS, {"/tmp": [], "/var/tmp": []}) == ["/var/tmp"]
 
 
 def test_missing_mounts_are_those_that_fstab_mounts_at_boot() -> None:
@@ -56,25 +95,3 @@ def test_missing_mounts_are_those_that_fstab_mounts_at_boot() -> None:
 def test_read_only_is_a_fault_unless_intended(options: str, in_fstab: str, was_writable: bool, expected: bool) -> None:
     mount, fstab = MOUNTS["/"]._replace(options=options.split(",")), {"/": [in_fstab]} if in_fstab else {}
     assert mounts.has_turned_read_only(mount, fstab, was_writable=was_writable) is expected
-
-
-def test_only_a_raid_that_lacks_a_disk_is_degraded() -> None:
-    assert mounts.parse_mdstat("""\
-Personalities : [raid0] [raid1]
-md2 : active raid0 sde[1] sdf[0]
-      2093056 blocks super 1.2 512k chunks
-
-md1 : active raid1 sdc[1] sdd[0]
-      1046528 blocks super 1.2 [2/2] [UU]
-      [=>...................]  check =  5.0% (52326/1046528) finish=1.0min speed=16000K/sec
-
-md0 : active raid1 sdb1[1](F) sda1[0]
-      1046528 blocks super 1.2 [2/1] [U_]
-""") == (DegradedRaid(device="/dev/md0", disks=2, working=1),)
-
-
-def test_raid_that_has_stopped_working_is_still_reported() -> None:
-    assert mounts.parse_mdstat("""\
-md0 : broken raid5 sdc[2](F) sdb[1](F) sda[0]
-      2093056 blocks super 1.2 level 5, 512k chunk, algorithm 2 [3/1] [U__]
-""") == (DegradedRaid(device="/dev/md0", disks=3, working=1),)

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from vagus_agent.collectors.systemd_bus import ListedUnit, SystemdBus
@@ -82,3 +83,75 @@ def test_missing_bus_is_reported_as_an_error(tmp_path: Path) -> None:
     probe = UnitProbe(SystemdBus(f"{tmp_path}/bus"))
     probe.poll(0)
     assert probe.latest.error.startswith(f"{tmp_path}/bus: ")
+
+
+def fail(bus: ScriptedBus, *names: str) -> None:
+    bus.units |= dict.fromkeys(names, ("failed", "failed"))
+
+
+@pytest.mark.parametrize(("instances", "omitted"), [(40, ()), (5000, ("check@*.service",))])
+def test_many_failed_instances_displace_no_other_unit(instances: int, omitted: tuple[str, ...]) -> None:
+    bus = ScriptedBus()
+    probe = UnitProbe(bus)
+    fail(bus, "nginx.service")
+    probe.poll(0)
+    fail(bus, *(f"check@{number}.service" for number in range(instances)))
+    probe.poll(30)
+    before = probe.latest.failed
+    fail(bus, "apache.service")
+    probe.poll(60)
+    # A controller of release 0.6 reads only `failed`, and takes a name that leaves it for a recovery.
+    assert ("nginx.service" in before, probe.latest.failed) == (True, before)
+    assert ("apache.service" in probe.latest.more_failed, probe.latest.omitted) == (True, omitted)
+    assert len(msgspec.json.encode(probe.latest)) < 5000
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "root_type", "is_reported"),
+    [
+        ("smartmontools.service", 17, "ext4", False),
+        ("smartmontools.service", 2, "ext4", True),
+        ("systemd-remount-fs.service", 1, "overlay", False),
+        ("systemd-remount-fs.service", 1, "ext4", True),
+    ],
+)
+def test_failure_counts_unless_the_service_does_not_apply(tmp_path: Path, name, status, root_type, is_reported) -> None:
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/mountinfo").write_text(f"1 0 0:20 / / ro - {root_type} root rw\n")
+    bus = ScriptedBus()
+    bus.properties["ExecMainStatus"] = status
+    fail(bus, name)
+    probe = UnitProbe(bus, str(tmp_path))
+    probe.poll(0)
+    assert probe.latest.failed == (name,) * is_reported
+
+
+def test_aliases_of_running_and_failed_services_are_reported(tmp_path: Path) -> None:
+    directory = tmp_path / "etc/systemd/system"
+    directory.mkdir(parents=True)
+    links = {"sshd": "ssh", "mysql": "mariadb", "vpn@": "openvpn@", "ntp": "stopped", "k3s": "k3s"}
+    for alias, name in links.items():
+        (directory / f"{alias}.service").symlink_to(f"/lib/systemd/system/{name}.service")
+    bus = ScriptedBus()
+    bus.units |= dict.fromkeys(("ssh.service", "openvpn@home.service"), ("active", "running"))
+    fail(bus, "mariadb.service")
+    probe = UnitProbe(bus, str(tmp_path))
+    probe.poll(0)
+    assert probe.latest.active.aliases == {
+        "sshd.service": "ssh.service",
+        "mysql.service": "mariadb.service",
+        "vpn@home.service": "openvpn@home.service",
+    }
+
+
+def test_new_agent_does_not_vouch_for_services_that_have_restarted_or_are_starting() -> None:
+    bus = ScriptedBus()
+    bus.properties["NRestarts"], bus.units["backup.service"] = 9, ("activating", "start")
+    probe = UnitProbe(bus)
+    probe.poll(0)
+    assert probe.latest.undecided == ("backup.service", "k3s.service")
+    bus.units["backup.service"] = ("inactive", "dead")
+    probe.poll(30)
+    assert probe.latest.undecided == ("k3s.service",)
+    probe.poll(3600)
+    assert probe.latest.undecided == ()

@@ -1,0 +1,16 @@
+"""Says which systemd units an agent watches. The controller needs this to refuse rules about other units."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+# Units that exist for one login, connection, command, container or health check, and the kernel's own mounts.
+_SHORT_LIVED: Final = re.compile(
+    r"(user|user-runtime-dir|(\w+-)?getty|autovt|sshd?|systemd-coredump|vagus-netmap)@|console-getty\."
+    r"|run-[a-z][0-9a-f]+[-.]|[0-9a-f]{64}|.*\.scope$|(run|sys|proc|dev|snap|var-lib-(docker|kubelet|containers))-.*mount$"
+)
+
+
+def is_watched(unit: str) -> bool:
+    return not _SHORT_LIVED.match(unit)
