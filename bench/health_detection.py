@@ -12,9 +12,8 @@ import health_traces as traces
 import table
 from health_traces import DAY, HOUR, STEP_S, DiskTrace
 from vagus_controller.core.detect.machine.cpu import CpuWatch
-from vagus_controller.core.detect.machine.disks import DiskWatch
-from vagus_controller.core.detect.machine.symptoms import SymptomTracker
-from vagus_lab.offline.messages import system
+from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_lab.offline.messages import report, system
 from vagus_protocol.messages import Disk
 
 _HEALTHY_DAYS: Final = 100
@@ -26,15 +25,14 @@ Figures = dict[str, dict[str, float]]
 
 
 def _vagus_disk(trace: DiskTrace) -> Iterator[bool]:
-    tracker = SymptomTracker()
-    watch = DiskWatch(tracker)
+    detector = MachineDetector()
     for minute, free in enumerate(trace.free):
         # The forecast takes one sample in five minutes, so more reports would only slow the benchmark down.
         if minute % 5 == 0:
             now, disk = minute * STEP_S, Disk(mount="/", used=1 - free / trace.size, free_bytes=int(free))
-            symptoms = watch.symptoms(system(disks=(disk,)), None, now, is_refused=False)
-            tracker.update(symptoms, lambda _: False, 5 * STEP_S, now)
-        yield bool(tracker.faults)
+            detector.on_report("pi", report("pi", minute, system=system(disks=(disk,)), interval_s=5 * STEP_S), now)
+            detector.pop_updates()
+        yield bool(detector.verdicts("pi"))
 
 
 def _threshold_disk(trace: DiskTrace) -> Iterator[bool]:

@@ -81,8 +81,8 @@ def test_faults_of_services_and_mounts_are_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "mount -o remount,ro /mnt/card; umount /mnt/usb; cd /mnt/files; touch $(seq 94)")
     wait_for(
         vps,
-        *("broken.service has failed", "web.service must be running", "127.0.0.1:8000 refused the connection"),
-        *("/mnt/card has turned read-only", "is mounted on /mnt/usb", "/mnt/files has used 95% of its inodes"),
+        *("broken.service failed", "web.service is not running", "the check site fails"),
+        *("/mnt/card turned read-only", "/mnt/usb is not mounted", "/mnt/files is running out of inodes"),
     )
 
 
@@ -92,12 +92,12 @@ def test_restart_loop_and_full_disk_are_notified(vps: JoinedFleet) -> None:
 
     until(lambda: "looping.service" in subjects(), "the restart loop", timeout_s=TIMEOUT_S, every_s=10)
     vps.run_on("austin", "head -c 5M /dev/zero > /mnt/data/ballast", fails=True)
-    wait_for(vps, "critical", "/mnt/data is 100% full", "looping.service keeps restarting")
+    wait_for(vps, "critical", "/mnt/data is full", "looping.service keeps restarting")
     assert subjects() == {"broken.service", "looping.service", "web.service", "check:site", *MOUNTS}
 
 
 def test_recovery_is_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "rm /run/fault; systemctl start broken web")
     vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
-    wait_for(vps, "austin has recovered")
-    assert not vps.ctl_json("nodes")[0]["health"]
+    wait_for(vps, "/mnt/data on austin has room again", "/mnt/card on austin is writable again")
+    until(lambda: not vps.ctl_json("nodes")[0]["health"], "all faults to end", timeout_s=TIMEOUT_S, every_s=10)

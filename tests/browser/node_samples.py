@@ -73,5 +73,5 @@ def failing_hardware() -> FleetView:
     )
     for now in (0.0, 20.0, 40.0):
         machines.on_report(OSAKA, report, now)
-    node = replace(node, report=report, machine=verdict_view(machines.verdicts[OSAKA], 60.0))
+    node = replace(node, report=report, machine=verdict_view(next(iter(machines.verdicts(OSAKA))), 60.0))
     return replace(fleet, nodes=tuple(node if entry.name == OSAKA else entry for entry in fleet.nodes))

@@ -111,13 +111,15 @@ def test_degraded_raid_and_file_system_errors(machine):
     machine.run(DAMAGE_PHOTO)
     wait_for(
         machine,
-        "RAID /dev/md0 runs on 1 of 2 disks",
-        "/mnt/ext4 has turned read-only",
-        "the file system on /mnt/btrfs has recorded",
+        "RAID /dev/md0 is degraded",
+        "/mnt/ext4 turned read-only",
+        "/mnt/btrfs has errors",
     )
     machine.run("mdadm /dev/md0 --add /dev/loop1; rm /mnt/btrfs/photo; btrfs device stats -z /mnt/btrfs")
     machine.run("umount /mnt/ext4; e2fsck -fy /dev/loop2 || [ $? = 1 ]; mount /dev/loop2 /mnt/ext4")
-    wait_for(machine, "pi has recovered")
+    wait_for(
+        machine, "/dev/md0 on pi is no longer degraded", "/mnt/ext4 on pi is writable", "/mnt/btrfs on pi reports no"
+    )
 
 
 def test_process_that_is_killed_for_lack_of_memory(machine):

@@ -36,11 +36,11 @@ def test_pressure_not_ready_and_a_hung_api_server():
         conditions = [{"type": kind, "status": "True"} for kind in ("DiskPressure", "Ready")]
         server.api("/api/v1/nodes/pi1/status", {"status": {"conditions": conditions}}, method="PATCH")
         server.set_ready("pi2", "False")
-        wait_for("Kubernetes reports DiskPressure")
+        wait_for("has DiskPressure")
         wait_for("Kubernetes starts no pods on pi2")
 
         server.process.freeze()
-        wait_for("vps cannot query Kubernetes")
+        wait_for("vps cannot reach the Kubernetes API")
         assert "This problem is over" not in inbox.read_text()
 
         server.process.thaw()

@@ -68,18 +68,18 @@ def test_full_conntrack_table(lab):
     add_input_rule(pi, "ct state established accept")
     pi.run(["sysctl", "net.netfilter.nf_conntrack_udp_timeout=900"])
     pi.run([sys.executable, "-c", FILL_CONNTRACK])
-    assert "pi-b" in lab.wait_for("conntrack table is 93% full", minutes=10)
+    assert "pi-b" in lab.wait_for("conntrack table is nearly full", minutes=10)
     pi.run(["conntrack", "--flush"])
-    lab.wait_for(": pi-b has recovered", minutes=10)
+    lab.wait_for("on pi-b has room again", minutes=10)
 
 
 def test_lost_coordination_server(lab):
     lab.wait_for("Tailscale on vps cannot reach its coordination server", minutes=45)
     lab["vps"].run(["nft", "delete table ip test"])
-    lab.wait_for(": vps has recovered", minutes=10)
+    lab.wait_for("vps reaches its coordination server again", minutes=10)
 
 
 def test_wrong_clock(lab):
     assert "pi-a" in lab.wait_for("10 min behind", minutes=60)
     (lab.dir / "clock").write_text("+0\n")
-    lab.wait_for(": pi-a has recovered", minutes=10)
+    lab.wait_for("the clock on pi-a is right again", minutes=10)

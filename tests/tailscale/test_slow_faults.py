@@ -62,7 +62,7 @@ def test_busy_cpu_and_filling_disk(tmp_path):
             with log.open("ab") as file:
                 share = (time.monotonic() - started_at) / FULL_AFTER_S
                 os.posix_fallocate(file.fileno(), 0, 1 + int(DISK_BYTES * share))
-            phrases = (r"all cores have been busy for [^,]+, and python\S* uses the most CPU", "will be full in about")
+            phrases = (r"cores have been in use for [^,]+, and python\S* uses the most", "will be full in about")
             return all(re.search(phrase, inbox.read_text()) for phrase in phrases)
 
         until(fill_and_look, inbox.read_text, timeout_s=0.85 * FULL_AFTER_S, every_s=5)

@@ -74,7 +74,7 @@ class LiveOperator:
         return delivery_faults(self._notifications.channels(), self._heartbeat.view)
 
     def agent(self, node: str) -> AgentView:
-        return agent_view(self._engine.fleet, node, self._engine.machines.health.active_services(node))
+        return agent_view(self._engine.fleet, node, self._engine.machines.active_services(node))
 
     def explain(self, pair: str) -> tuple[CheckView, ...]:
         return explain_pair(self._engine, pair, monotonic())

@@ -46,7 +46,7 @@ from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.machine.detector import MachineDetector, store_verdict
-from vagus_controller.core.detect.machine.health import HealthMonitor, Surroundings
+from vagus_controller.core.detect.machine.observation import Surroundings
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import Verdict
@@ -172,7 +172,7 @@ class Engine:
         self.failover = FailoverPolicy(config.failover, self.links)
         self.quorum = QuorumDetector(config)
         self.load = LoadDetector(config, self._thresholds)
-        self.machines = MachineDetector(self._thresholds, HealthMonitor(config.health, self.fleet.site_of))
+        self.machines = MachineDetector(self._thresholds, config.health, self.fleet.site_of)
         self.cluster = KubernetesDetector()
         self.certificates = CertificateDetector(config.fleet, now)
         self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, self.outbox)
@@ -241,7 +241,7 @@ class Engine:
         """
         self.config = self.fleet.config = config
         self._thresholds.reconfigure(config.thresholds)
-        self.machines.health.reconfigure(config.health)
+        self.machines.reconfigure(config.health)
         self.failover.reconfigure(config.failover)
         self.liveness.reconfigure(config.liveness.blind_share)
         self.links.reconfigure(config.failover)
@@ -317,7 +317,7 @@ class Engine:
         if self._settled:
             return
         self._settled = True
-        self.machines.health.retain(self.fleet.nodes)
+        self.machines.retain(self.fleet.nodes)
         self.certificates.retain(self.fleet.nodes)
         if not self.leadership.leads:
             # Publish this controller's status. If another controller is the leader, that controller answers by
@@ -713,10 +713,12 @@ class Engine:
             self.outbox.event("controller", "kubernetes", difference.node, *kubernetes.event(difference, began=began))
         for text in self.quorum.pop_updates():
             self.outbox.event("controller", "quorum", self.config.fleet, text, Severity.INFO)
+        restored = self.incidents.tracker.pop_restored()
+        self.machines.adopt(restored)
         verdicts = (
             *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
-            *self._conditions.evaluate(self.drills.unfit(), self.incidents.tracker.pop_restored(), now),
+            *self._conditions.evaluate(self.drills.unfit(), restored, now),
         )
         self._assessor.update(verdicts, now)
         self.outbox.verdicts(self._grace.filter(verdicts, now))

@@ -97,13 +97,17 @@ class EventLog:
         if an earlier state of the same subject was recorded. The caller may omit unchanged subjects.
         """
         for verdict in verdicts:
-            key = (verdict.kind, verdict.subject)
+            key = verdict.key
             previous = self._verdicts.get(key)
             self._verdicts[key] = verdict
             if previous is not None and (previous.state, previous.severity) == (verdict.state, verdict.severity):
                 continue
             unrecorded = previous is None or key in self._unrecorded
-            if unrecorded and verdict.severity in (_QUIET if previous is None else (Severity.OK,)):
+            if verdict.fault:
+                # A machine's fault has verdicts only while it exists, so all of them are news.
+                if verdict.severity is Severity.OK:
+                    del self._verdicts[key]
+            elif unrecorded and verdict.severity in (_QUIET if previous is None else (Severity.OK,)):
                 self._unrecorded.add(key)
                 continue
             self._unrecorded.discard(key)

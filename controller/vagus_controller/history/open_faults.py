@@ -6,43 +6,66 @@ faults, it would announce a recovery.
 
 from __future__ import annotations
 
-from typing import Final, get_args
+from typing import Any, Final
 
 import msgspec
 
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
-from vagus_controller.core.detect.machine.facts import HealthCode, MachineProblem
-from vagus_controller.core.detect.machine.health import HealthMonitor
-from vagus_controller.core.detect.machine.symptoms import Symptom
+from vagus_controller.core.detect.machine.check import Check
+from vagus_controller.core.detect.machine.checks import CHECKS
+from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_controller.core.detect.machine.tracker import Evidence
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Certificate
 
-_PROBLEM_TYPES: Final = {kind.__name__: kind for kind in get_args(MachineProblem)}
+_CHECKS: Final = {(check.code, check.facts.__name__): check for check in CHECKS}
+# Release 0.6 rejects the whole list `machines` if it has a fault other than these.
+_KNOWN_TO_0_6: Final = {
+    "full-disk": ("LowSpace", "LowInodes", "FullDisk"),
+    "low-disk-space": ("LowSpace", "LowInodes"),
+    "read-only-disk": ("ReadOnlyDisk",),
+    "missing-mount": ("MissingMount",),
+    "disk-errors": ("DiskErrors",),
+    "degraded-raid": ("DegradedRaid",),
+    "full-conntrack-table": ("FullConntrack",),
+    "dns-failure": ("DnsFailure",),
+    "failed-service": ("FailedUnit", "RestartingUnit", "StoppedUnit"),
+    "failing-check": ("FailingCheck",),
+    "unknown-service-state": ("UnknownUnit",),
+    "kubernetes-api-failure": ("ApiServerDown",),
+    "kubernetes-pressure": ("NodePressure",),
+    "busy-cpu": ("BusyCpu",),
+    "wrong-clock": ("WrongClock",),
+    "no-coordination-server": ("NoCoordination",),
+}
 
 
 class _SavedFault(msgspec.Struct, frozen=True):
-    """`kind` is the name of the class of `problem`."""
+    """`problem` holds the facts, and `kind` is the name of their class. Only 0.6 reads `severity` and `clear_s`."""
 
     node: str
-    code: HealthCode
+    code: str
     subject: str
     severity: Severity
     clear_s: float
     age_s: float
     kind: str
     problem: object
+    at_joining: bool = False
 
     @classmethod
-    def of(cls, node: str, fault: Symptom, age_s: float) -> _SavedFault:
-        kind = type(fault.problem).__name__
-        return cls(node, fault.code, fault.subject, fault.severity, fault.clear_s, age_s, kind, fault.problem)
+    def of(cls, node: str, fault: Evidence, now: float) -> _SavedFault:
+        check = fault.check
+        return cls(
+            *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
+            *(check.facts.__name__, fault.facts, fault.at_joining),
+        )
 
-    def symptom(self) -> Symptom:
-        if self.kind not in _PROBLEM_TYPES:
-            raise msgspec.ValidationError(f"unknown kind of problem {self.kind!r}")
-        problem = msgspec.convert(self.problem, _PROBLEM_TYPES[self.kind])
-        return Symptom(self.code, self.subject, problem, severity=self.severity, clear_s=self.clear_s)
+    def evidence(self, now: float) -> Evidence:
+        check: Check[Any] = _CHECKS[self.code, self.kind]
+        facts = msgspec.convert(self.problem, check.facts)
+        return Evidence(check, self.subject, facts, now - self.age_s, is_fault=True, at_joining=self.at_joining)
 
 
 class _SavedCertificates(msgspec.Struct, frozen=True):
@@ -54,11 +77,12 @@ class _SavedCertificates(msgspec.Struct, frozen=True):
 class _Saved(msgspec.Struct, frozen=True):
     machines: list[_SavedFault]
     certificates: list[_SavedCertificates]
+    more_machines: list[_SavedFault] = []
 
 
 class OpenFaults:
-    def __init__(self, health: HealthMonitor, certificates: CertificateDetector) -> None:
-        self._health = health
+    def __init__(self, machines: MachineDetector, certificates: CertificateDetector) -> None:
+        self._machines = machines
         self._certificates = certificates
         self._saved_keys: set[tuple[str, ...]] = set()
 
@@ -68,19 +92,25 @@ class OpenFaults:
 
     def dump_state(self, now: float) -> bytes:
         self._saved_keys = self._keys()
-        machines = [_SavedFault.of(node, fault, now - at) for node, fault, at in self._health.open_faults()]
+        older: list[_SavedFault] = []
+        newer: list[_SavedFault] = []
+        for node, fault in self._machines.open_faults():
+            saved = _SavedFault.of(node, fault, now)
+            (older if saved.kind in _KNOWN_TO_0_6.get(saved.code, ()) else newer).append(saved)
         expiring = [_SavedCertificates(node, tuple(each), now - at) for node, each, at in self._certificates.reports()]
-        return msgspec.json.encode(_Saved(machines, expiring))
+        return msgspec.json.encode(_Saved(older, expiring, newer))
 
     def restore(self, state: bytes, now: float) -> str:
         """Restore the result of `dump_state`. If it is corrupt, restore nothing and return the error."""
         try:
             saved = from_json(state, _Saved)
-            faults = [(each.node, each.symptom(), now - each.age_s) for each in saved.machines]
+            # Skip a fault that only a newer release knows.
+            known = (each for each in (*saved.machines, *saved.more_machines) if (each.code, each.kind) in _CHECKS)
+            faults = [(each.node, each.evidence(now)) for each in known]
         except msgspec.MsgspecError as error:
             return str(error)
-        for node, fault, began_at in faults:
-            self._health.restore_fault(node, fault, began_at)
+        for node, fault in faults:
+            self._machines.restore_fault(node, fault)
         for report in saved.certificates:
             self._certificates.observe(report.node, report.certificates, now - report.age_s)
         self._saved_keys = self._keys()
@@ -89,6 +119,9 @@ class OpenFaults:
     def _keys(self) -> set[tuple[str, ...]]:
         reports = self._certificates.reports()
         return {
-            *((node, fault.id, fault.severity) for node, fault, _ in self._health.open_faults()),
+            *(
+                (node, each.check.code, each.check.facts.__name__, each.subject)
+                for node, each in self._machines.open_faults()
+            ),
             *((node, each.role, each.where) for node, certificates, _ in reports for each in certificates),
         }

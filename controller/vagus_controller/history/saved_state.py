@@ -26,7 +26,7 @@ class StatePersistence:
         self._engine = engine
         self._availability = availability
         self._incidents: bytes | None = None
-        self._faults = OpenFaults(engine.machines.health, engine.certificates)
+        self._faults = OpenFaults(engine.machines, engine.certificates)
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
 
@@ -41,7 +41,7 @@ class StatePersistence:
         engine.interrupted.add(self._store.open_entries(OPEN))
         if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):
             log.error("load baselines are corrupt (%s): relearning them", error)
-        if (saved := load("health")) is not None and (error := engine.machines.health.restore(saved, monotonic())):
+        if (saved := load("health")) is not None and (error := engine.machines.restore(saved, monotonic())):
             log.error("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
         if (saved := load("faults")) is not None and (error := self._faults.restore(saved, monotonic())):
             log.error("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
@@ -83,7 +83,7 @@ class StatePersistence:
         """
         self._baselines_due = now + _BASELINE_SAVE_INTERVAL_S
         self._store.save_state("load", self._engine.load.dump_state(now))
-        self._store.save_state("health", self._engine.machines.health.dump_state(now))
+        self._store.save_state("health", self._engine.machines.dump_state(now))
         self._store.save_state("faults", self._faults.dump_state(now))
         self._store.save_state("availability", self._availability.dump())
 

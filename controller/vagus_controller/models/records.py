@@ -193,8 +193,8 @@ class CauseView(View, frozen=True, kw_only=True):
     """The cause of an incident.
 
     `kind` is controller, liveness, link, load, quorum, stuck or machine. "stuck" means that a pair must move but
-    cannot, or that the pair failed its last drill. "machine" normally means a problem with a node's disk, voltage or
-    temperature. With the scope "fleet", "machine" means the controller's own disk. If the target is "certificates",
+    cannot, or that the pair failed its last drill. "machine" normally means one fault of a node, such as a full
+    disk. With the scope "fleet", "machine" means the controller's own disk. If the target is "certificates",
     "machine" means the certificates of the broker and the controller. The targets "pods", "kubernetes", "routes"
     and "access" stand for those problems on any node.
 
@@ -271,6 +271,8 @@ class IncidentBrief(View, frozen=True, kw_only=True):
 
     `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's problems that have
     not cleared yet. `causes` counts how many of these problems are causes. The other problems are consequences.
+    `blocks_upgrade` is false if the incident holds only faults of a machine that an upgrade cannot affect. It is None
+    if the controller is older than 0.7.
     """
 
     id: int
@@ -283,6 +285,7 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     troubles: int
     causes: int = 1
     acknowledged_by: str
+    blocks_upgrade: bool | None = None
 
 
 class IncidentView(View, frozen=True, kw_only=True):

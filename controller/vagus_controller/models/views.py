@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from vagus_controller.models.records import (
     DrillRequest,
@@ -503,7 +503,7 @@ class FaultView(View, frozen=True, kw_only=True):
     pairs: int = 0
     since_s: float | None = None
     incident: int | None = None
-    advice_by_node: dict[str, str] = {}
+    advice_by_node: dict[str, str] = field(default_factory=dict)
 
 
 class AvailabilitySlot(View, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from vagus_controller.core.detect.machine.fault import CODE_ONLY
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FleetView, NodeView, PairView
 from vagus_protocol import topics
@@ -181,10 +182,7 @@ def _node_state(node: NodeView) -> dict[str, Any]:
 
 def _machine_faults(node: NodeView) -> list[str]:
     """Return codes and subjects. A description has figures that would cause an update with every report."""
-    if node.machine is None or node.machine.severity is Severity.INFO:
-        return []
-    faults = [f"{fault.code} {fault.subject}" for fault in node.health]
-    return faults if any(fault.code == node.machine.state for fault in node.health) else [node.machine.state, *faults]
+    return [fault.code if fault.code in CODE_ONLY else f"{fault.code} {fault.subject}" for fault in node.health]
 
 
 def _pair_state(pair: PairView) -> dict[str, Any]:

@@ -16,7 +16,8 @@ from typing import Any
 ApiSnapshot = dict[str, Any]
 
 # These warnings about a machine can stay open for days, and an upgraded agent may be the first to report them. They
-# neither block an upgrade nor count as its failure.
+# neither block an upgrade nor count as its failure. The list is for controllers of release 0.6. Later ones mark each
+# incident themselves.
 UNRELATED_WARNINGS = (
     *("read-only-disk", "missing-mount", "disk-errors", "degraded-raid", "low-disk-space", "full-conntrack-table"),
     *("failed-service", "failing-check", "unknown-service-state", "kubernetes-pressure", "busy-cpu", "wrong-clock"),
@@ -68,6 +69,8 @@ def observer_problem(snapshot: ApiSnapshot) -> str:
 
 
 def _is_unrelated(incident: ApiSnapshot) -> bool:
+    if incident.get("blocks_upgrade") is not None:
+        return not incident["blocks_upgrade"]
     state = incident.get("cause", {}).get("state")
     return state in UNRELATED_WARNINGS and incident["severity"] == "warning" and incident["troubles"] <= 1
 

@@ -162,10 +162,9 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[FaultDraft]:
 
     for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in ALERTING)):
         yield _node_fault(engine, "load", same, text.load(same))
-    for same in _by_state(
-        current(each for each in engine.machines.verdicts.values() if each.severity is not Severity.OK)
-    ):
-        yield _node_fault(engine, "machine", same, text.machine(same))
+    for each in current(each for node in sorted(engine.fleet.nodes) for each in engine.machines.verdicts(node)):
+        node, problems = (each.subject,), _problems(engine, "machine", [each.key[1]])
+        yield FaultDraft("machine", problems, text.machine(each), "node", node, node, each.since)
     if drift := list(engine.assessment.of_kind("drift")):
         nodes = tuple(problem.verdict.subject for problem in drift)
         yield FaultDraft("drift", drift, text.drift(nodes, drift[0].verdict), "node", nodes, nodes)

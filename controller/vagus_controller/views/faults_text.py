@@ -343,10 +343,9 @@ def load(verdicts: Sequence[Verdict]) -> FaultText:
     return FaultText(f"Load spike on {nodes}", advice, label="Load spike")
 
 
-def machine(verdicts: Sequence[Verdict]) -> FaultText:
-    first, nodes = verdicts[0], join_names([verdict.subject for verdict in verdicts])
-    label = _capitalize(state_name(first.state))
-    return FaultText(f"{label} on {nodes}", f"On {first.subject}, {first.reason}.", label=label)
+def machine(verdict: Verdict) -> FaultText:
+    title, advice = (phrases.sentence(each, [verdict.subject]) for each in (verdict.facts.brief, verdict.facts.remedy))
+    return FaultText(title.removesuffix("."), advice, label=_capitalize(state_name(verdict.state)))
 
 
 def drift(nodes: Sequence[str], first: Verdict) -> FaultText:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.machine.checks.hardware import HEAT
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import (
     AvailabilitySlot,
@@ -31,7 +32,6 @@ from vagus_controller.models.views import (
 from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
-_HOT: Final = ("high-temperature", "thermal-throttling")
 # The kinds of problem that are detected from a node's system metrics. When the node stops reporting, these problems are
 # out of date and do not count toward its severity.
 _BASED_ON_FIGURES: Final = ("load", "machine")
@@ -123,18 +123,15 @@ def faults_by_node(faults: Iterable[FaultView]) -> dict[str, list[FaultView]]:
 
 
 def rate_node(
-    node: NodeView, faults: Sequence[FaultView], problems: Collection[str], *, silent: bool, blind: bool
+    node: NodeView, faults: Sequence[FaultView], codes: Collection[str], *, silent: bool, blind: bool
 ) -> NodeView:
     """Return a copy of `node` with `severity`, `label`, `stale`, `hot`, `low_memory` and `full_disk` filled in.
 
-    `faults` are the faults that name this node. `problems` lists all of the machine's problems, such as a full disk.
-    The list is needed because `node.machine.state` names only the first problem. `silent` is True if the node has
-    stopped reporting. `blind` is True if the controller has lost contact with the fleet.
+    `faults` are the faults that name this node. `codes` has the codes of the machine's faults. `silent` is True if the
+    node has stopped reporting. `blind` is True if the controller has lost contact with the fleet.
     """
     stale = node.report is not None and (silent or node.liveness.state in _GONE)
-    current = (
-        () if stale or node.machine is None else (node.machine.state, *problems, *(fault.code for fault in node.health))
-    )
+    current = () if stale else codes
     if blind:
         severity, label = Severity.UNKNOWN, "Unknown"
     else:
@@ -146,7 +143,7 @@ def rate_node(
         label=label,
         stale=stale,
         health=() if stale else node.health,
-        hot=any(problem in _HOT for problem in current),
+        hot=any(code in HEAT for code in current),
         low_memory="low-memory" in current,
         full_disk="full-disk" in current or "low-disk-space" in current,
     )

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine import text as machine_text
+from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
@@ -19,6 +20,7 @@ from vagus_controller.core.fleet import monitoring, unprotected
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.unprotected_text import describe
 from vagus_controller.core.incidents.mutes import active_mutes
+from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import IncidentBrief, Severity
 from vagus_controller.models.views import (
     AgentView,
@@ -124,11 +126,10 @@ class EngineSnapshot:
 
     def node(self, name: str) -> NodeView:
         engine = self._engine
-        view, machine = _node_view(engine, name, self._now), engine.machines.verdicts.get(name)
         return rate_node(
-            view,
+            _node_view(engine, name, self._now),
             self._faults_by_node.get(name, ()),
-            machine.facts.problems if machine is not None else (),
+            [verdict.state for verdict in engine.machines.verdicts(name)],
             silent=is_silent(engine, name, self._now),
             blind=engine.observer.state == "blind",
         )
@@ -203,17 +204,15 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
     )
     load = engine.load.verdicts.get(name)
     system = report.system if report is not None else None
-    liveness, machine = engine.liveness.verdicts.get(name), engine.machines.verdicts.get(name)
-    rules = engine.machines.health.rules(name)
+    liveness, faults = engine.liveness.verdicts.get(name), list(engine.machines.verdicts(name))
+    rules = engine.machines.rules(name)
     return NodeView(
         name=name,
         site=state.site,
         online=presence is not None and presence.online,
         liveness=verdict_view(_dated(engine, liveness), now) if liveness is not None else unknown,
         load=verdict_view(_dated(engine, load), now) if load is not None else unknown,
-        machine=verdict_view(_dated(engine, machine), now)
-        if machine is not None and machine.severity is not Severity.OK
-        else None,
+        machine=_machine_view(faults, now) if faults else None,
         version=presence.version if presence is not None else "",
         reflex=presence.reflex if presence is not None else "",
         addresses=presence.addresses if presence is not None else (),
@@ -227,20 +226,33 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         drift=observed.drift if observed is not None else (),
         report=report,
         relaying=_relaying(engine, name, now),
-        health=tuple(
-            HealthFaultView(
-                code=each.code.value,
-                subject=each.subject,
-                severity=each.severity,
-                text=machine_text.describe([each.problem]),
-            )
-            for each in engine.machines.health.faults(name)
-        ),
+        health=tuple(_fault_view(engine, each, now) for each in faults if each.severity is not Severity.INFO),
         ignored=rules.ignored,
         required=rules.required,
         temperature_limit_c=engine.machines.temperature_limit(name, system)
         if system is not None and system.temperature_c is not None
         else None,
+    )
+
+
+def _machine_view(faults: Sequence[Verdict], now: float) -> VerdictView:
+    """Sum up a machine's faults in one verdict, which has the state of the most serious."""
+    return verdict_view(replace(faults[0], reason=" ".join(limit_lines([each.reason for each in faults]))), now)
+
+
+def _fault_view(engine: Engine, verdict: Verdict, now: float) -> HealthFaultView:
+    fault = verdict.facts
+    assert isinstance(fault, MachineFault)
+    return HealthFaultView(
+        code=verdict.state,
+        subject=fault.subject,
+        severity=verdict.severity,
+        text=verdict.reason,
+        title=fault.brief,
+        detail=machine_text.detail(fault),
+        advice=machine_text.advice(fault),
+        since_s=max(now - verdict.since, 0.0),
+        incident=engine.incidents.tracker.incident_of(verdict.key),
     )
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.text import CONDITIONS
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.machine.fault import IGNORED
 from vagus_controller.core.detect.quorum.text import STATES
 from vagus_controller.models import verdict_event
 from vagus_controller.models.phrases import join_and, path_name, sentence
@@ -81,6 +82,8 @@ def _controller_event(row: EventEntry, names: Container[str]) -> str:
     state, reason = verdict_event.decode(row.text)
     if not reason:
         return row.text
+    if row.kind == "machine":
+        return f"now ignored: {reason}" if state == IGNORED else reason
     if row.kind == "controller" or (row.kind == "quorum" and state in _QUORUM_STATES):
         # These reasons already name the state.
         return reason

@@ -47,6 +47,9 @@ def incident_code(view: IncidentView) -> str:
     return " ".join(item for item in (cause.kind, location, cause.state, *consequences) if item)
 
 
+_NOT_THROTTLED = Throttling()
+
+
 class IncidentHarness:
     """A fleet whose nodes report every 2 s, and immediately when one of their links changes.
 
@@ -185,7 +188,7 @@ class IncidentHarness:
                     runnable=40 if busy else 1,
                     blocked=0,
                     temperature_c=86.4 if name in self.throttling else 55.0,
-                    throttling=self.throttling.get(name),
+                    throttling=self.throttling.get(name, _NOT_THROTTLED),
                     wifi="wlan0" if name in self.wifi else "",
                 ),
                 stalls=tuple(
@@ -226,9 +229,11 @@ class IncidentHarness:
             *self.links.updates,
         )
         for verdict in verdicts:
-            self.verdicts[verdict.kind, verdict.subject] = verdict
+            self.verdicts[verdict.key] = verdict
         self.decide()
-        conditions = self.conditions.evaluate(self.unfit, self.incidents.pop_restored(), self.now)
+        restored = self.incidents.pop_restored()
+        self.machines.adopt(restored)
+        conditions = self.conditions.evaluate(self.unfit, restored, self.now)
         self.feed(*map(self.transform_verdict, verdicts), *conditions)
         changed = self.incidents.tick(self.now, WALL + self.now)
         self.published += changed
@@ -284,7 +289,8 @@ class IncidentHarness:
         self.links, self.liveness = LinkDetector(self.config), LivenessDetector(self.config)
         self.failover.links = self.links
         self.load, self.quorum = LoadDetector(self.config), QuorumDetector(self.config)
-        self.machines = MachineDetector()
+        trends, self.machines = self.machines.dump_state(self.now), MachineDetector()
+        assert self.machines.restore(trends, self.now) == ""
         self.verdicts.clear()
         self.incidents = self.new_incident_tracker()
         assert self.incidents.restore(saved, self.now) == ""

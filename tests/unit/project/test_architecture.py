@@ -527,11 +527,16 @@ def find_prose(code: ast.AST, known_codes: set[str]) -> list[ast.Constant]:
 
 
 def test_controller_core_contains_no_human_readable_text() -> None:
-    """Text for people belongs in the modules named `text` or `*_text`."""
+    """Text for people belongs in the modules named `text` or `*_text`.
+
+    The table of machine checks is exempt, so that a new check is one row.
+    """
     core = {
         module: tree
         for module, tree in trees().items()
-        if is_in(module, "vagus_controller.core") and not module.endswith((".text", "_text"))
+        if is_in(module, "vagus_controller.core")
+        and not module.endswith((".text", "_text"))
+        and not is_in(module, "vagus_controller.core.detect.machine.checks")
     }
     known_codes = {
         code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in find_codes(tree)

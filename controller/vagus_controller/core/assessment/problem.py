@@ -61,7 +61,7 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def key(self) -> Key:
-        return self.verdict.kind, self.verdict.subject
+        return self.verdict.key
 
     @property
     def rating(self) -> tuple[object, ...]:
@@ -118,4 +118,4 @@ def nodes_of(key: Key) -> tuple[str, ...]:
     kind, subject = key
     if kind in ("link", "stuck"):
         return parse_link(subject)[0]
-    return (subject,) if kind == "liveness" or kind in SELF_REPORTED else ()
+    return (subject.partition("/")[0],) if kind == "liveness" or kind in SELF_REPORTED else ()

@@ -26,7 +26,6 @@ from vagus_controller.core.assessment.traffic import PairImpact, measure_pair
 from vagus_controller.core.detect.link.status import UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.detector import is_restarting
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.machine.health import EFFECT_WITHIN_S, can_stop_services
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -53,9 +52,9 @@ class Assessor:
     def update(self, verdicts: Iterable[Verdict], now: float) -> None:
         for verdict in verdicts:
             if verdict.severity is Severity.OK:
-                self._verdicts.pop((verdict.kind, verdict.subject), None)
+                self._verdicts.pop(verdict.key, None)
             else:
-                self._verdicts[verdict.kind, verdict.subject] = verdict
+                self._verdicts[verdict.key] = verdict
         if self._topology != self._fleet.topology:
             self._topology = self._fleet.topology
             self._verdicts = {key: each for key, each in self._verdicts.items() if not is_removed(self._fleet, key)}
@@ -100,7 +99,6 @@ def assess(
     for key, problem in problems.items():
         if liveness and problem.traffic is not None:
             problems[key] = _with_node_cause(problem, problems, fleet, now)
-    _disk_causes(problems)
     traffic_flows = (
         all(impact.traffic is PairTraffic.FLOWS and not impact.cut_by_move for impact in impacts.values())
         and not any(problem.is_outage for key, problem in problems.items() if key[0] in ("liveness", "pods"))
@@ -191,11 +189,3 @@ def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
             problems[outage.key] = replace(outage, since=min(starts))
         if (kubelet := problems.get(("kubelet", node))) is not None:
             problems[kubelet.key] = replace(kubelet, cause=last.key)
-
-
-def _disk_causes(problems: dict[Key, FleetProblem]) -> None:
-    """Mark a Node that turned NotReady soon after its disk failed as implied. Both are in the node's incident."""
-    for (kind, node), kubelet in problems.items():
-        disk = problems.get(("machine", node)) if kind == "kubelet" and kubelet.cause is None else None
-        if disk and can_stop_services(disk.verdict) and 0 <= kubelet.since - disk.verdict.since <= EFFECT_WITHIN_S:
-            problems[kubelet.key] = replace(kubelet, implied=True)

@@ -162,7 +162,7 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     """A detector's conclusion about one subject.
 
     `subject` is a node name, a link ("a--b/path"), or the name of the fleet or controller. `since` is the monotonic
-    time at which the current state began.
+    time at which the current state began. A machine has a verdict for each of its faults, which `fault` tells apart.
     """
 
     kind: VerdictKind
@@ -173,6 +173,12 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     evidence: tuple[str, ...]
     since: float
     facts: Facts = _NO_FACTS
+    fault: str = ""
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """What the verdict is about, such as ("link", "a--b/backup") or ("machine", "a/missing-mount:/mnt/usb")."""
+        return self.kind, f"{self.subject}/{self.fault}" if self.fault else self.subject
 
 
 def next_verdict(

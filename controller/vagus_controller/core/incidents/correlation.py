@@ -16,6 +16,8 @@ incident of the cause. These causes are recognised. The words in quotes are stor
 - High load on a node that is now silent belongs to the node's outage ("silent node").
 - A node has high load because a quorum or link problem keeps its processes busy ("extra work").
 - A machine is hot because it has high load ("load").
+- A service or a Kubernetes Node has failed because of another fault of its machine, such as a full disk ("machine
+  fault"). An incident that an operator has acknowledged takes no such consequence, which would otherwise go unnoticed.
 - A pair cannot fail over because its links are bad ("bad path"), or because one end is silent ("silent node").
 
 A trouble without such a cause can still share an incident with similar troubles. They share one if they affect the same
@@ -39,13 +41,12 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.machine.health import can_stop_services
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import partitions
+from vagus_controller.core.incidents import machine_causes, partitions
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import IncidentEvent
 from vagus_controller.core.incidents.scopes import KIND_ORDER, Because, IncidentCause, Scopes, Trouble, own_cause
@@ -66,7 +67,6 @@ _MAX_PARTITION_LINKS: Final = 200
 # Tailscale needs this many seconds to restore its direct connections after a node returns. The node's link problems in
 # this time still belong to the incident of the node's outage.
 _RECONNECT_GRACE_S: Final = 60.0
-_HEAT: Final = ("thermal-throttling", "high-temperature")
 # Links in these states cannot cause quorum problems or high load.
 _HARMLESS: Final = ("up", "unproven", "riding-backup", "overloaded")
 # These processes work harder when a link is bad or etcd keeps electing leaders. High load from these processes, or from
@@ -168,6 +168,8 @@ class Correlation:
                 self._absorb_consequences(trouble, incident, at)
             elif trouble.key[0] == "load":
                 self._absorb_overloaded(trouble, incident, at)
+            elif trouble.key[0] == "machine":
+                self._absorb_effects(trouble, at)
         self._detect_partitions({trouble.key for trouble in new_troubles if trouble.key[0] == "link"}, now, at)
         quorum = self.active_trouble(("quorum", self._fleet.config.fleet))
         if quorum is not None and now - quorum.detected_at <= _QUORUM_SETTLE_S:
@@ -186,7 +188,7 @@ class Correlation:
         self.assign(troubles, now, at, released=True)
         if not source.record.id and source.acted:
             source.acted, self._incident_by_key[troubles[0].key].acted = False, True
-        if released := [trouble.key[1] for trouble in troubles if self._incident_by_key[trouble.key] is not source]:
+        if released := [_name(trouble) for trouble in troubles if self._incident_by_key[trouble.key] is not source]:
             source.add_event(IncidentEvent.RELEASED, at, detail=join_limited(released))
 
     def has_new_cause(self, trouble: Trouble) -> bool:
@@ -345,8 +347,21 @@ class Correlation:
                 cause = self._incident_by_key[key].cause
                 if cause.kind == "link" and (cause.scope not in ("pair", "node") or cause.target == subject):
                     yield key, because
-        elif trouble.state in _HEAT and self.active_trouble(("load", subject)) is not None:
-            yield ("load", subject), "load"
+        elif kind in ("machine", "kubelet"):
+            yield from self._machine_causes(trouble)
+
+    def _machine_troubles(self, node: str) -> list[Trouble]:
+        """Return the node's ongoing faults, and the problem of its Kubernetes Node."""
+        keys = (key for key in self._incident_by_key if key[0] in ("machine", "kubelet") and node in nodes_of(key))
+        return list(filter(None, map(self.active_trouble, keys)))
+
+    def _machine_causes(self, trouble: Trouble) -> Iterator[tuple[Key, Because]]:
+        load = self.active_trouble(("load", trouble.subject))
+        if load is not None and machine_causes.is_heat(trouble) and self._incident_by_key[load.key].is_unanswered:
+            yield load.key, "load"
+        for cause in self._machine_troubles(trouble.subject):
+            if machine_causes.can_cause(cause, trouble) and self._incident_by_key[cause.key].is_unanswered:
+                yield cause.key, "machine fault"
 
     def _silent_nodes(self, nodes: Iterable[str], unplaced: Collection[Key]) -> Iterator[tuple[Key, Because]]:
         for node in nodes:
@@ -409,8 +424,8 @@ class Correlation:
         missing = self._missing() if trouble.state != "churning" else frozenset()
         concerned = missing or frozenset(members)
         keys: list[Key] = [(kind, node) for node in members if node in concerned for kind in ("liveness", "load")]
-        machines = filter(None, (self.active_trouble(("machine", node)) for node in sorted(missing)))
-        keys += [each.key for each in machines if each.verdict is not None and can_stop_services(each.verdict)]
+        faults = (fault for node in sorted(missing) for fault in self._machine_troubles(node))
+        keys += [fault.key for fault in faults if machine_causes.can_stop_etcd(fault)]
         pairs = [(a, b) for index, a in enumerate(members) for b in members[index + 1 :]]
         keys += [
             key for key, _ in self._troubled_links(("",), *(pair for pair in pairs if not concerned.isdisjoint(pair)))
@@ -434,7 +449,7 @@ class Correlation:
                     )
                 )
         for node in trouble.facts.oom_killed if isinstance(trouble.facts, QuorumFacts) else ():
-            if (candidate := self.active_trouble(("machine", node))) is not None:
+            for candidate in filter(machine_causes.is_out_of_memory, self._machine_troubles(node)):
                 candidates.append(
                     (
                         False,
@@ -594,6 +609,16 @@ class Correlation:
                 ):
                     self._move_to_busy_node(trouble, target, at)
 
+    def _absorb_effects(self, cause: Trouble, at: float) -> None:
+        """Merge the incidents of the faults that a machine's new fault explains into the incident of that fault."""
+        target = self._incident_by_key[cause.key]
+        for effect in self._machine_troubles(cause.subject):
+            source = self._incident_by_key[effect.key]
+            is_separate = source is not target and source.cause == own_cause(effect.key)
+            if is_separate and source.is_unanswered and machine_causes.can_cause(cause, effect):
+                effect.because = "machine fault"
+                self._merge(source, target, at, whole=True)
+
     def _absorb_consequences(self, trouble: Trouble, target: Incident, at: float) -> None:
         """Move the problems that a silent node has caused into the node's incident.
 
@@ -692,3 +717,7 @@ class Correlation:
                 IncidentEvent.MERGED, at, source.record.worst, who=str(source.record.id), detail=source.record.title
             )
             self.merged.append((source, target))
+
+
+def _name(trouble: Trouble) -> str:
+    return trouble.fault.brief if trouble.fault is not None else trouble.subject

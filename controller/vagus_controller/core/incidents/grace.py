@@ -62,7 +62,7 @@ class GracePeriods:
         if self._awaited:
             arrivals = (state.first_seen for state in self._fleet.nodes.values() if state.first_seen is not None)
             self._last_arrival = max(arrivals, default=-math.inf)
-        pending = self._held | {(verdict.kind, verdict.subject): verdict for verdict in verdicts}
+        pending = self._held | {verdict.key: verdict for verdict in verdicts}
         self._held = {}
         passed = []
         for key, verdict in pending.items():

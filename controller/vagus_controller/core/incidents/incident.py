@@ -10,6 +10,9 @@ import msgspec
 
 from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.detect.link.status import condition_rank
+from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.checks import BY_CODE
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
@@ -172,6 +175,11 @@ class Incident:
     def is_open(self) -> bool:
         return self.record.state == "open" and self.record.id != 0
 
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether no operator has acknowledged or resolved the incident."""
+        return self.record.state == "open" and not self.record.acknowledged_by
+
     def shift_time(self, by_s: float, since: float) -> None:
         """Add `by_s` seconds to every timestamp at or after `since`. Call this when the wall clock was corrected."""
         self.record = shift_timestamps(self.record, by_s, since)
@@ -189,6 +197,9 @@ class Incident:
     def is_cause(self, trouble: Trouble) -> bool:
         if self.cause.scope == "apart":
             return self.cause.separates(trouble.key)
+        if self.cause == IncidentCause("machine", "node", trouble.subject):
+            # Before release 0.7, all faults of a node shared one incident.
+            return trouble.key[0] in ("machine", "kubelet")
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
     def no_longer_explains(self, trouble: Trouble) -> bool:
@@ -289,7 +300,7 @@ class Incident:
             # When an incident ends, it gets the title and explanation from its worst moment, so save both whenever the
             # incident is worse than ever before. The final title should name the root cause. A moment when the root
             # cause was active therefore always outranks a moment when only consequences remained.
-            replaces = self.cause.kind == "machine" or record.called == "node down"
+            replaces = self.cause[:2] == ("machine", "fleet") or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
             if renamed or explained or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
@@ -449,7 +460,7 @@ class Incident:
     def add_verdict_step(self, trouble: Trouble, at: float) -> None:
         """Queue a timeline entry for a problem that is new or has changed state."""
         heading, line = timeline.problem(trouble)
-        self.add_step("verdict", heading, trouble.key[1], line, trouble.severity, at)
+        self.add_step("verdict", heading, trouble.subject, line, trouble.severity, at)
 
     def _combine(self, topic: str, steps: list[IncidentStep]) -> IncidentStep:
         worst = max((step.severity for step in steps), key=SEVERITY_ORDER.index)
@@ -524,6 +535,7 @@ class Incident:
 
     def report(self, now: float, episodes: blips.Episodes, *, traffic_flows: bool) -> IncidentReport:
         active = self.active_troubles()
+        causes = filter(self.is_cause, self.troubles.values())
         faults = {
             ":".join(trouble.key): IncidentFault(
                 *trouble.key,
@@ -532,7 +544,7 @@ class Incident:
                 lingers=trouble.lingers,
                 is_cause=self.is_cause(trouble),
                 in_use=trouble.rated.in_use,
-                implied=trouble.rated.implied or (trouble.because == "silent node" and not trouble.measured),
+                implied=self._is_implied(trouble),
                 severity=trouble.rated.severity,
                 traffic=trouble.rated.traffic,
                 measured=trouble.measured,
@@ -548,6 +560,7 @@ class Incident:
             **msgspec.structs.asdict(self.view(now)),
             faults=faults,
             harmless=self.is_harmless,
+            at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
             ending="" if active else self._ending(),
             lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
@@ -560,6 +573,11 @@ class Incident:
             awaiting=tuple(sorted(map("--".join, self.awaiting))),
             as_of=now,
         )
+
+    def _is_implied(self, trouble: Trouble) -> bool:
+        if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
+            return trouble.rated.implied or not self.is_cause(trouble)
+        return trouble.rated.implied or (trouble.because == "silent node" and not trouble.measured)
 
     def brief(self, now: float) -> IncidentBrief:
         record = self.record
@@ -574,15 +592,16 @@ class Incident:
             troubles=sum(trouble.ended_at is None for trouble in self.troubles.values()),
             causes=self.causes,
             acknowledged_by=record.acknowledged_by,
+            blocks_upgrade=any(map(_blocks_upgrade, self.active_troubles() or self.troubles.values())),
         )
 
     def _sort_key(self, trouble: Trouble) -> tuple[bool, bool, int]:
         return (trouble.ended_at is not None, not self.is_cause(trouble), -SEVERITY_ORDER.index(trouble.severity))
 
     def _trouble_view(self, trouble: Trouble, now: float) -> TroubleView:
-        return TroubleView(
+        view = TroubleView(
             kind=trouble.key[0],
-            subject=trouble.key[1],
+            subject=trouble.subject,
             state=trouble.state,
             severity=trouble.severity,
             reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
@@ -591,6 +610,16 @@ class Incident:
             is_cause=self.is_cause(trouble),
             because="" if self.is_cause(trouble) else trouble.because,
         )
+        if trouble.key[0] != "machine":
+            return view
+        fault = trouble.fault
+        return msgspec.structs.replace(
+            view,
+            name=parse_fault(trouble.key[1])[2],
+            title=text.machine_fault(trouble),
+            detail=fault_text.detail(fault) if fault is not None else "",
+            advice=fault_text.advice(fault) if fault is not None else "",
+        )
 
     def _ending(self) -> str:
         return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))
@@ -598,6 +627,12 @@ class Incident:
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
         return text.title(self.cause, self.record.called, self.record.most, active, causes, whole=whole)
+
+
+def _blocks_upgrade(trouble: Trouble) -> bool:
+    if trouble.key[0] != "machine" or trouble.state not in BY_CODE:
+        return True
+    return (trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]).blocks_upgrade
 
 
 def _reported_grade(trouble: Trouble) -> str:

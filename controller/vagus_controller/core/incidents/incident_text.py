@@ -14,7 +14,8 @@ from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
-from vagus_controller.core.detect.machine.text import state_name
+from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet.fleet import Fleet
@@ -196,7 +197,7 @@ def _describe_active(
             cause = cause._replace(path=paths.pop())
             total = sum(parse_link(trouble.key[1])[1] == cause.path for trouble in causes)
     if cause.kind == "machine":
-        return describe_cause(cause, state, len(same), same[0])
+        return describe_cause(cause, state, len(same), max(same, key=lambda each: SEVERITY_ORDER.index(each.severity)))
     text = describe_cause(cause, state, peak_count, same[0])
     if len(same) < MIN_SCOPE_SHARE * total:
         remaining = [_subject(trouble.key, cause) for trouble in same]
@@ -218,8 +219,11 @@ def recovered(cause: IncidentCause) -> str:
             return f"{place} is back"
         case "load":
             return f"the load spike on {place} has ended"
+        case "machine" if cause.path == "kubelet":
+            return f"the Kubernetes Node {place} is Ready again"
         case "machine" if cause.scope == "node":
-            return f"{place} has recovered"
+            code, _, subject = cause.path.partition(":")
+            return fault_text.recovery(code, place, subject)
         case "machine":
             return _FLEET_RECOVERIES.get(cause.target, "the problem is gone")
         case "stuck":
@@ -235,7 +239,10 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     if any(trouble.ending is Ending.THRESHOLD_CHANGED for trouble in causes):
         return f"a threshold for {_link(cause.subject) or 'the fleet'} was changed"
     if any(trouble.ending is Ending.IGNORED for trouble in causes):
-        return f"the fault on {cause.target} is now ignored"
+        ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
+        return f"now ignored: {join_limited(ignored)}"
+    if any(trouble.ending is Ending.REPLACED for trouble in causes):
+        return f"the fault on {cause.target} now has a separate incident"
     if {trouble.state for trouble in causes} == {"needs-approval"}:
         return f"no move of {_pair(cause.target)} is waiting for approval"
     removed = [trouble for trouble in causes if trouble.ending is Ending.UNCONFIGURED]
@@ -244,7 +251,7 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         cause = cause._replace(path=paths.pop())
     if not removed:
         return recovered(cause)
-    names = [_link(trouble.key[1]) for trouble in removed]
+    names = list(dict.fromkeys(_link(trouble.subject) for trouble in removed))
     return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
 
 
@@ -310,14 +317,22 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
         return f"load spikes {place}" + (f", on {count(total, 'node')}" if total else "")
     if cause.kind == "machine" and cause.scope == "fleet":
         return f"{f'controller {first.key[1]}' if first else 'the controller'} cannot save its history"
+    if cause.kind == "machine" and first is not None and first.key[0] == "machine":
+        return machine_fault(first)
     if cause.kind == "machine":
-        return f"{state_name(state) or 'hardware problem'} on {cause.target}"
+        return fault_text.title_of(state, cause.target, cause.path.partition(":")[2])
     if cause.kind == "stuck":
         return _PAIR_PHRASES.get(state, _PAIR_PHRASES["stuck"]).format(" and ".join(cause.target.split("--")))
     if cause.kind == "controller":
         alone = first is not None and isinstance(first.facts, ControllerFacts) and not first.facts.has_session
         return f"the controller lost {'its MQTT broker' if alone else 'contact with the fleet'}"
     return quorum_name(state, first.facts if first is not None else Facts())
+
+
+def machine_fault(trouble: Trouble) -> str:
+    """Return the title of a machine's fault. After a restart, the fault's facts are missing until its node reports."""
+    node, _, subject = parse_fault(trouble.key[1])
+    return trouble.facts.brief or fault_text.title_of(trouble.state, node, subject)
 
 
 def _subject(key: Key, within: IncidentCause) -> str:
@@ -395,6 +410,8 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble]) -> tuple[str, str
         case "quorum":
             facts = first.facts
             return _quorum(first), facts.unmoved if isinstance(facts, QuorumFacts) and not facts.finding_leads else ""
+    if first.key[0] == "machine":
+        return join_limited(map(machine_fault, roots)), fault_text.detail(first.fault) if first.fault else ""
     if first.key[0] in NODE_CONDITIONS:
         reason = first.rated.verdict.reason
         return describe_cause(cause, first.state, len(roots), first), "" if reason == first.brief else reason
@@ -424,7 +441,7 @@ def _consequence(group: list[Trouble]) -> str:
             phrase = _NODE_PHRASES.get(first.state, "is not reporting")
             return f"{join_limited(names)} {phrase if len(names) == 1 else _NODES_PHRASES.get(first.state, phrase)}"
         case "machine":
-            return f"{join_limited(names)} reported {first.state.replace('-', ' ')}"
+            return join_limited(map(machine_fault, group))
         case "stuck" if first.state in ("stuck", "unfit"):
             pairs = _pair(names[0]) if len(names) == 1 else count(len(names), "pair")
             if first.state == "unfit":

@@ -44,7 +44,9 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.machine.facts import IGNORED, HealthCode
+from vagus_controller.core.detect.machine.checks import BY_CODE
+from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
+from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -53,7 +55,7 @@ from vagus_controller.core.incidents import blips, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
-from vagus_controller.core.incidents.saved import SavedIncident, from_saved, to_saved
+from vagus_controller.core.incidents.saved import SavedIncident, from_saved, split_machines, to_saved
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
@@ -62,9 +64,9 @@ from vagus_controller.models.records import (
     LedgerEntry,
     Refused,
     Severity,
+    rank,
 )
 from vagus_protocol.json_text import from_json
-from vagus_protocol.metrics import SENSORS
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
@@ -77,9 +79,8 @@ _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
 MAX_HOLD_S: Final = 900.0
 REOPEN_S: Final = 900.0
-# Some problems take minutes to detect: etcd's leader changes are counted over five minutes, and a high temperature is
-# reported after four minutes. A controller that has just restarted cannot know yet whether such a problem continues. It
-# therefore keeps the problem open for at least this many seconds after the restart.
+# etcd's leader changes are counted over five minutes. A controller that has just restarted cannot know yet whether they
+# continue, so it keeps that problem open for at least this many seconds.
 _CHURN_S: Final = 300.0
 # When a cause ends, its consequences get this many seconds to end too, because tunnels recover one by one. A
 # consequence that lasts longer gets its own incident. Packet loss and load are measured over a minute, so they get the
@@ -90,6 +91,8 @@ _LINGERS_S: Final = 120.0
 # recovering path. It is moved to an incident of its own only after it has lasted this many seconds.
 _FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
+# Reminders quote the measurements of a machine's fault, so its incident takes over new ones after this many seconds.
+_REDESCRIBE_S: Final = 600.0
 # A problem that returns more than this many seconds after it ended counts as a new problem.
 _SAME_TROUBLE_S: Final = 30.0
 # Seconds that an ended incident stays in memory, to accept notes and record late actions such as a failback.
@@ -110,19 +113,8 @@ _RECOUNT_S: Final = 15.0
 _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
-# After a restart of the controller or an agent, these problem states take several minutes to be detected again.
-_SLOW_TO_DETECT: Final = (
-    "churning",
-    "undervoltage",
-    "thermal-throttling",
-    "high-temperature",
-    "network-stalls",
-    "low-memory",
-    "out-of-memory",
-    # An agent must watch a service for minutes to find a restart loop.
-    HealthCode.FAILED_SERVICE,
-    *(each.state for each in SENSORS),
-)
+# The states of a machine's last verdict on a fault that are no recovery.
+_FAULT_ENDINGS: Final = {IGNORED: Ending.IGNORED, REPLACED: Ending.REPLACED}
 
 
 class Incidents:
@@ -176,7 +168,7 @@ class Incidents:
 
     def on_verdicts(self, verdicts: Iterable[Verdict]) -> None:
         for verdict in verdicts:
-            self._pending[(verdict.kind, verdict.subject)] = verdict
+            self._pending[verdict.key] = verdict
 
     def on_action(self, entry: LedgerEntry, now: float) -> None:
         """Queue an entry from the controller's decision log, such as a failover, for an incident's timeline.
@@ -243,8 +235,7 @@ class Incidents:
                     incident.changed = True
                 # Lost traffic reopens an incident that an operator has resolved.
                 incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
-                is_unreported = self._no_contact or ("liveness", trouble.key[1]) in assessment.problems
-                if problem is None and is_unreported and trouble.state in _SLOW_TO_DETECT:
+                if problem is None and self._no_contact and trouble.state == "churning":
                     self._unconfirmed[trouble.key] = now + _CHURN_S
 
     def _end_episode(self, trouble: Trouble, now: float) -> None:
@@ -266,10 +257,14 @@ class Incidents:
         """Return the operator's thresholds that may have caused the problem."""
         if trouble.state == "over-threshold":
             return self._thresholds.for_pair(*nodes_of(trouble.key))
-        return self._thresholds.for_node(trouble.key[1]) if trouble.key[0] in ("load", "machine") else NO_LIMITS
+        if trouble.key[0] == "machine" and trouble.state in BY_CODE:
+            check = trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]
+            limits = self._thresholds.for_node(trouble.subject)
+            return {key: value for key, value in limits.items() if key == check.threshold}
+        return self._thresholds.for_node(trouble.subject) if trouble.key[0] == "load" else NO_LIMITS
 
     def _apply_verdict(self, verdict: Verdict, new_troubles: list[Trouble], now: float, at: float) -> None:
-        key, health = (verdict.kind, verdict.subject), classify_verdict(verdict)
+        key, health = verdict.key, classify_verdict(verdict)
         if verdict.kind == "liveness":
             if verdict.state == "late":
                 self._late.add(verdict.subject)
@@ -278,7 +273,7 @@ class Incidents:
         incident = self._correlation.incident_for(key)
         trouble = incident.troubles[key] if incident is not None else None
         self._deferred.pop(key, None)
-        if verdict.kind == "machine" and verdict.facts.remedy != (trouble.facts.remedy if trouble else ""):
+        if (verdict.kind, verdict.state) == ("machine", OUT_OF_MEMORY):
             self._explain_links_again(verdict.subject)
         if health == "unsure":
             return
@@ -287,7 +282,7 @@ class Incidents:
             return
         if health == "good":
             has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
-            ending = Ending.IGNORED if verdict.state == IGNORED else verdict
+            ending = _FAULT_ENDINGS.get(verdict.state, verdict) if verdict.kind == "machine" else verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))
@@ -307,8 +302,13 @@ class Incidents:
                 incident.joined = incident.joined or not {trouble.state, *trouble.problems}.issuperset(
                     verdict.facts.problems
                 )
+            if verdict.kind == "machine" and (incident.changed or now - trouble.described_at >= _REDESCRIBE_S):
+                incident.changed, trouble.described_at = True, now
             has_new_oom = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
             trouble.verdict, trouble.problems = verdict, verdict.facts.problems
+            if verdict.kind == "machine" and rank(verdict.severity) > rank(trouble.severity):
+                # An operator who has acknowledged a nearly full disk must still be reminded of a full one.
+                incident.record.acknowledged_by, incident.record.acknowledged_at = "", None
             if not same:
                 trouble.state, trouble.severity = verdict.state, verdict.severity
                 trouble.limits = self._limits(trouble)
@@ -334,8 +334,8 @@ class Incidents:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
             self._end_episode(trouble, now)
             self._correlation.on_ended(trouble, at)
-            heading, line = timeline_text.recovery(key[0], ending)
-            incident.add_step("verdict", heading, key[1], line, Severity.OK, at)
+            heading, line = timeline_text.recovery(trouble, ending)
+            incident.add_step("verdict", heading, trouble.subject, line, Severity.OK, at)
 
     def _end_removed_links(self, now: float, at: float) -> None:
         """End the problems of links that have been removed from the configuration."""
@@ -389,7 +389,7 @@ class Incidents:
         if now - self._restored_at < MAX_SETTLE_S:
             return
         for trouble in incident.active_troubles():
-            kind, node = trouble.key
+            kind, node = trouble.key[0], trouble.subject
             if trouble.verdict is None and kind in ("liveness", *SELF_REPORTED) and node not in self._fleet.nodes:
                 self._end_trouble(trouble.key, Ending.UNCONFIGURED, now, at)
 
@@ -760,7 +760,7 @@ class Incidents:
 
     def started_at(self, verdict: Verdict) -> float:
         """Return when the verdict's problem began. Unlike `verdict.since`, this survives a restart."""
-        trouble = self._correlation.active_trouble((verdict.kind, verdict.subject))
+        trouble = self._correlation.active_trouble(verdict.key)
         if trouble is None or trouble.detected_at > self._restored_at or classify_verdict(verdict) == "good":
             return verdict.since
         return min(trouble.started_at, verdict.since)
@@ -804,13 +804,13 @@ class Incidents:
             incident.since = now - (entry.age_s if entry.lasted_s is None else entry.lasted_s)
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
-            for saved_trouble in entry.troubles:
+            for saved_trouble in split_machines(entry.troubles):
                 trouble = from_saved(saved_trouble, entry.severity, now)
                 trouble.limits = self._limits(trouble) if saved_trouble.limits is None else saved_trouble.limits
                 incident.add_trouble(trouble)
                 if trouble.ended_at is None:
                     self._restored.append(trouble.rated.verdict)
-                    if trouble.state in _SLOW_TO_DETECT:
+                    if trouble.state == "churning":
                         self._unconfirmed[trouble.key] = now + _CHURN_S
             if (
                 entry.kept.id
@@ -858,6 +858,8 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
     if causes := spikes.causes(new, include_all=True):
         return set(causes) != set(spikes.causes(old, include_all=True))
     if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _title_facts(old) != _title_facts(new):
+        return True
+    if isinstance(old, MachineFault) and isinstance(new, MachineFault) and old.is_hidden != new.is_hidden:
         return True
     if isinstance(old, LinkFacts) and isinstance(new, LinkFacts) and old.unproven_ends != new.unproven_ends:
         return True

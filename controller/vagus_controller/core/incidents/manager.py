@@ -107,7 +107,8 @@ class IncidentManager:
     def on_delivered(self, notification: Notification, wall: float) -> None:
         """Add a delivered notification to its incident's timeline."""
         text = timeline_text.notified(notification.channel, notification.title)
-        self.tracker.remark(notification.incident, text, wall)
+        for incident in (notification.incident, *notification.other_incidents):
+            self.tracker.remark(incident, text, wall)
 
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 

@@ -46,14 +46,14 @@ from msgspec import Struct
 
 from vagus_controller import config
 from vagus_controller.core.assessment.problem import PairTraffic, nodes_of
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
-from vagus_controller.core.incidents import blips
+from vagus_controller.core.incidents import blips, bundles
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
-from vagus_controller.core.incidents.machine_changes import ended_problems, new_faults
 from vagus_controller.core.incidents.mutes import active_mutes, is_muted
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
@@ -115,6 +115,8 @@ class Notification(Struct, frozen=True, kw_only=True):
     advice: tuple[str, ...] = ()
     # For the warning about repeated brief outages, their number. No recovery follows that warning.
     blips: int = 0
+    # The other incidents that the same message reports (see `bundles.py`).
+    other_incidents: tuple[int, ...] = ()
 
 
 class _SentRecord(Struct, kw_only=True):
@@ -256,19 +258,36 @@ class NotificationPolicy:
         ]
         if leads and not notifications:
             notifications = self._summarise(now, wall)
+        latest = {(each.channel, each.incident): each for each in notifications}.values()
+        notifications = [self._bundle(same, now) for same in bundles.group(latest, self._incidents)]
         self._prune(now)
-        notifications = list({(each.channel, each.incident): each for each in notifications}.values())
         # Send the most serious notification first, in case the recipient reads only one.
         return sorted(
             notifications,
             key=lambda each: (each.what == "over", not each.quorum_lost, -SEVERITY_ORDER.index(each.severity)),
         )
 
+    def _bundle(self, same: list[Notification], now: float) -> Notification:
+        first = same[0]
+        if len(same) == 1:
+            return first
+        views = [self._incidents[each.incident].aged(now) for each in same]
+        title, body = text.describe_bundle(views, first.what, self._url)
+        return msgspec.structs.replace(
+            first,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            faults={key: state for each in same for key, state in each.faults.items()},
+            recovered=tuple(key for each in same for key in each.recovered),
+            other_incidents=tuple(each.incident for each in same[1:]),
+        )
+
     def on_dropped(self, notification: Notification, now: float) -> None:
         """Record that a channel's full queue dropped a notification, and schedule a summary of the open incidents."""
         self._summaries[notification.channel] = now + _CONFIRM_S
-        if sent := self._sent.get((notification.channel, notification.incident)):
-            sent.unconfirmed, sent.at = True, now
+        for incident in (notification.incident, *notification.other_incidents):
+            if sent := self._sent.get((notification.channel, incident)):
+                sent.unconfirmed, sent.at = True, now
 
     def _apply_changes(self, changed: list[IncidentReport]) -> None:
         merged = {view.id: view.merged_into for view in changed if view.state == "merged"}
@@ -468,9 +487,8 @@ class NotificationPolicy:
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in _reported_faults(view)}
         return IncidentChanges(
-            new=tuple(new_faults(listed, previous)),
+            new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
             recovered=tuple(key for key in previous if not self._is_still_active(channel, key, closing=kind == "over")),
-            ended=tuple(ended_problems(listed, previous)),
             advice=frozenset(_advice(view) - sent.advice),
             more_severe=_is_more_severe(view, sent),
             quorum_lost=view.quorum_lost and not self._was_notified_of(channel, QUORUM, now),
@@ -607,7 +625,8 @@ class NotificationPolicy:
                 sent.faults[key] = fault.grade
             else:
                 urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
-                waits[key] = _NEW_FAULT_DELAY_S if urgent and not fault.lingers else slow
+                is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
+                waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
                 waits[key] = max(waits[key], blips.full_wait_s(channel.wait_s) * fault.can_be_blip)
         if wanted:
             waits |= dict.fromkeys(_advice(view) - sent.advice, _NEW_FAULT_DELAY_S)
@@ -814,6 +833,21 @@ class NotificationPolicy:
         self._summaries = dict.fromkeys(names.intersection(state.summaries), now + _CONFIRM_S)
         self._spikes, self.epoch = Spikes(state.spikes, now), state.epoch
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
+        for (_, incident), sent in self._sent.items():
+            if sent.faults and incident in self._incidents:
+                sent.faults = _with_machine_faults(sent.faults, self._incidents[incident])
+
+
+def _with_machine_faults(reported: dict[str, str], view: IncidentReport) -> dict[str, str]:
+    """Convert a record from before release 0.7, which had one entry with the codes of all of a machine's faults."""
+    converted = {key: grade for key, grade in reported.items() if not key.startswith("machine:") or "/" in key}
+    for key, fault in view.faults.items():
+        node, _, subject = parse_fault(fault.subject)
+        listed = reported.get(f"machine:{node}", "").split("+")
+        has_subjects = any(each.startswith(f"{fault.state} ") for each in listed)
+        if fault.kind == "machine" and (f"{fault.state} {subject}" if has_subjects else fault.state) in listed:
+            converted[key] = fault.grade
+    return converted
 
 
 def _unsent(view: IncidentReport, now: float) -> _SentRecord:

@@ -10,10 +10,11 @@ from vagus_controller.config import Channel, SshTunnel
 from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
-from vagus_controller.core.detect.machine.text import state_name
+from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.verdict import LoadFacts, lockouts_of
 from vagus_controller.core.fleet import unprotected_text
-from vagus_controller.core.incidents import spikes
+from vagus_controller.core.incidents import machine_text, spikes
 from vagus_controller.core.incidents.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, location, quorum_name
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
@@ -46,7 +47,6 @@ _SUBJECTS: Final = {
     "stuck": "traffic between {pair}",
     "quorum": "etcd",
     "load": "the load on {subject}",
-    "machine": "the hardware of {subject}",
     "pods": "the pod network of {subject}",
     "kubelet": "the Kubernetes Node {subject}",
     "cluster": "the Kubernetes routes and addresses of {subject}",
@@ -94,16 +94,14 @@ def describe(
     else:
         label = "new problem, still " if kind == "worse" and not changes.more_severe else _LABEL.get(kind, "")
         title, lines = f"{label}{view.severity.value}: {view.title}", []
+        if view.is_about_machine and view.faults:
+            return title, machine_text.describe(view, changes.recovered, url)
         parts = {
             "Impact": impact(view),
             "To do": remedy(view),
             "Failover": f"{response} {_next_step(view)}".strip(),
             "New": _sentences(view, *limit_lines(list(dict.fromkeys(_faults(changes.new))), _MAX_LISTED)),
             "Recovered": join_limited(map(_subject, changes.recovered)),
-            "No longer reported": join_limited(
-                f"{state_name(code)}{f' ({subject})' * bool(subject)} on {node}"
-                for node, code, subject in changes.ended
-            ),
             "Details": view.why,
             "Also": _sentences(view, *limit_lines(list(etcd_facts(view).others), 3)),
             "Note": _RECURRING_SPIKE
@@ -120,6 +118,15 @@ def describe(
         elif url:
             lines.append(f"Without Tailscale: run `{tunnel.command}`, then open {tunnel.url}/incidents/{view.id}")
     return title, "\n".join(lines)
+
+
+def describe_bundle(views: Sequence[IncidentReport], kind: NotificationKind, url: str) -> tuple[str, str]:
+    """Return the title and body of one notification about several faults of a machine."""
+    what, body = machine_text.summarise(views, url, is_over=kind == "over")
+    if kind != "over":
+        return f"{_LABEL.get(kind, '')}{views[0].severity.value}: {what}", body
+    outcome = "resolved" if views[0].recovered else "closed"
+    return f"{outcome} after {seconds(views[0].lasted_s or views[0].duration_s)}: {what}", body
 
 
 def _is_tailscale_down(view: IncidentReport) -> bool:
@@ -189,18 +196,19 @@ def _faults(faults: Sequence[IncidentFault]) -> Iterator[str]:
         cause = own_cause((fault.kind, fault.subject))
         if fault.kind == "quorum":
             yield quorum_name(fault.state, fault.facts)
-        elif fault.kind in NODE_CONDITIONS and fault.facts.brief:
+        elif fault.kind in ("machine", *NODE_CONDITIONS) and fault.facts.brief:
             yield fault.facts.brief
         elif fault.kind == "link" and (pairs := links[cause.path, link_problem(fault.state)]) > 1:
             yield f"{path_name(cause.path)} {link_problem(fault.state)} for {pairs} pairs"
         else:
-            codes = dict.fromkeys(problem.partition(" ")[0] for problem in fault.facts.problems)
-            problems = ", ".join(codes) if fault.kind == "machine" else ""
-            yield describe_cause(cause, problems or fault.state, 1, None)
+            yield describe_cause(cause, fault.state, 1, None)
 
 
 def _subject(fault: str) -> str:
     kind, _, subject = fault.partition(":")
+    if kind == "machine":
+        node, code, name = parse_fault(subject)
+        return fault_text.title_of(code, node, name)
     pair, path = parse_link(subject)
     return _SUBJECTS.get(kind, "{subject}").format(subject=subject, pair=" and ".join(pair), path=path_name(path))
 

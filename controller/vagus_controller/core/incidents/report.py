@@ -77,13 +77,28 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     can_be_blip: bool = False
     # For how many seconds each of its problems has lasted each time in the last hour.
     episodes: dict[str, tuple[float, ...]] = field(default_factory=dict)
+    # Whether the cause is a fault that its node already had when it joined the fleet.
+    at_joining: bool = False
+
+    @property
+    def is_about_machine(self) -> bool:
+        """Whether the cause is a fault of one machine, and affects nothing beyond that node."""
+        first = self.troubles[0].kind if self.troubles else ""
+        is_local = all(fault.kind in ("machine", "kubelet") for fault in self.faults.values())
+        return (self.cause.kind, first) == ("machine", "machine") and is_local
 
     def aged(self, now: float) -> IncidentReport:
         """Return the report with its durations brought up to `now`. A new report is made only after a change."""
         if self.state != "open" or self.as_of is None or self.lasted_s is None:
             return self
         passed_s = now - self.as_of
-        return replace(self, duration_s=self.duration_s + passed_s, lasted_s=self.lasted_s + passed_s, as_of=now)
+        return replace(
+            self,
+            duration_s=self.duration_s + passed_s,
+            lasted_s=self.lasted_s + passed_s,
+            troubles=tuple(replace(each, since_s=each.since_s + passed_s) for each in self.troubles),
+            as_of=now,
+        )
 
     def view(self) -> IncidentView:
         """Return the plain `IncidentView` that is stored and displayed."""
@@ -96,8 +111,6 @@ class IncidentChanges(NamedTuple):
     new: tuple[IncidentFault, ...] = ()
     # The keys of the faults that have cleared.
     recovered: tuple[str, ...] = ()
-    # The node, code and subject of each ended problem of a machine that still has others.
-    ended: tuple[tuple[str, str, str], ...] = ()
     # The keys of the approvals and diagnoses that the channel has not had yet.
     advice: frozenset[str] = frozenset()
     more_severe: bool = False
@@ -126,6 +139,7 @@ class Ending(Enum):
     UNCONFIGURED = auto()
     THRESHOLD_CHANGED = auto()
     IGNORED = auto()
+    REPLACED = auto()
 
 
 class IncidentEvent(Enum):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import cast
 
 import msgspec
@@ -10,6 +11,8 @@ from vagus_controller.core.assessment.problem import (
     NODE_CONDITIONS,
     Key,
 )
+from vagus_controller.core.detect.machine.checks import BY_CODE
+from vagus_controller.core.detect.machine.fault import CODE_ONLY
 from vagus_controller.core.detect.verdict import Verdict, VerdictKind
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.incident import Incident, IncidentRecord
@@ -45,18 +48,43 @@ class SavedIncident(msgspec.Struct):
 
 
 def _saved_key(key: Key) -> Key:
-    """Save newer kinds as problems of an unknown machine, which release 0.5 simply ends after a rollback."""
+    """Save newer kinds as problems of an unknown machine, which an older release simply ends after a rollback."""
+    if key[0] == "machine":
+        # Release 0.6 takes a colon for the end of such a kind.
+        return key[0], key[1].replace("%", "%25").replace(":", "%3A")
     return ("machine", ":".join(key)) if key[0] in NODE_CONDITIONS else key
 
 
+def split_machines(troubles: Iterable[_SavedTrouble]) -> Iterator[_SavedTrouble]:
+    """Yield the troubles, with one for each fault of a machine. Before release 0.7, a machine had only one in all."""
+    for saved in troubles:
+        if saved.kind != "machine" or saved.over_s is not None or {"/", ":"} & set(saved.subject):
+            yield saved
+            continue
+        # Each problem is a code, which in release 0.6 may be followed by a subject.
+        faults = [problem.partition(" ")[::2] for problem in saved.problems]
+        if all(code != saved.state for code, _ in faults):
+            faults.append((saved.state, ""))
+        for code, subject in sorted(faults, key=lambda fault: fault[0] != saved.state):
+            family = BY_CODE[code].family if code in BY_CODE else code
+            name = f"{saved.subject}/{family}:{subject or CODE_ONLY.get(code, '')}"
+            severity = saved.severity if code == saved.state else Severity.WARNING
+            changes = {"state": code, "severity": severity, "rated_as": severity, "problems": (), "limits": None}
+            yield msgspec.structs.replace(saved, subject=_saved_key(("machine", name))[1], **changes)
+
+
 def from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) -> Trouble:
-    kind, _, subject = saved.subject.rpartition(":") if saved.kind == "machine" else ("", "", saved.subject)
+    kind, subject, fault = saved.kind, saved.subject, ""
+    if kind == "machine" and ":" in subject:
+        kind, _, subject = subject.rpartition(":")
+    elif kind == "machine":
+        subject, _, fault = subject.replace("%3A", ":").replace("%25", "%").partition("/")
     severity = saved.rated_as or saved.severity
     if saved.kind in ("link", "stuck") and saved.rated_as is None and incident_severity is not Severity.CRITICAL:
         # Releases before 0.6 saved only the detector's severity, which is critical for any dead link.
         severity = min(severity, Severity.WARNING, key=rank)
     started_at = now - saved.age_s
-    verdict = Verdict(cast("VerdictKind", kind or saved.kind), subject, saved.state, severity, "", (), started_at)
+    verdict = Verdict(cast("VerdictKind", kind), subject, saved.state, severity, "", (), started_at, fault=fault)
     trouble = Trouble(verdict, started_at)
     trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
     trouble.ended_at = None if saved.over_s is None else now - saved.over_s

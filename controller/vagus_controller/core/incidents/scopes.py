@@ -30,6 +30,7 @@ from typing import Final, Literal, NamedTuple
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, SiteLayout, has_failed
 from vagus_controller.core.assessment.problem import FleetProblem, Key, PairTraffic, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet
@@ -45,11 +46,14 @@ CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck",
 CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
 # The reason why a problem counts as a consequence of another problem. "" means that the problem is part of the root
 # cause.
-Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load"]
+Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load", "machine fault"]
 
 
 class IncidentCause(NamedTuple):
-    """The root cause of an incident: what kind of thing failed, and where. `records.CauseView` explains the fields."""
+    """The root cause of an incident: what kind of thing failed, and where. `records.CauseView` explains the fields.
+
+    For a fault of a node's machine, `path` holds the fault's ID, so that each fault has its own incident.
+    """
 
     kind: CauseKind
     scope: CauseScope
@@ -57,7 +61,8 @@ class IncidentCause(NamedTuple):
     path: str = ""
 
     def view(self, state: str) -> CauseView:
-        return CauseView(kind=self.kind, scope=self.scope, target=self.target, path=self.path, state=state)
+        path = "" if self.kind == "machine" else self.path
+        return CauseView(kind=self.kind, scope=self.scope, target=self.target, path=path, state=state)
 
     @property
     def subject(self) -> str:
@@ -108,7 +113,7 @@ class Trouble:
     """
 
     def __init__(self, verdict: Verdict, now: float) -> None:
-        self.key: Key = (verdict.kind, verdict.subject)
+        self.key: Key = verdict.key
         self.verdict: Verdict | None = verdict
         self.state = verdict.state
         self.severity = verdict.severity
@@ -131,6 +136,8 @@ class Trouble:
         # The start and the latest sighting of the last outage.
         self._outage = (-math.inf, -math.inf)
         self.previous_detected_at = -math.inf
+        # When the incident last got this problem's measurements.
+        self.described_at = now
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()
@@ -159,6 +166,16 @@ class Trouble:
     def facts(self) -> Facts:
         """The details that the detector reported about the problem. After a restart, empty until it reports again."""
         return self.verdict.facts if self.verdict is not None else Facts()
+
+    @property
+    def fault(self) -> MachineFault | None:
+        facts = self.facts
+        return facts if isinstance(facts, MachineFault) else None
+
+    @property
+    def subject(self) -> str:
+        """The node, link or pair that has the problem."""
+        return self.rated.verdict.subject
 
     @property
     def relays(self) -> tuple[str, ...]:
@@ -205,7 +222,8 @@ def own_cause(key: Key) -> IncidentCause:
     if kind == "load":
         return IncidentCause("load", "node", subject)
     if kind in ("machine", "kubelet"):
-        return IncidentCause("machine", "node", subject)
+        node, _, fault = subject.partition("/")
+        return IncidentCause("machine", "node", node, fault or kind)
     if kind in FLEET_CAUSES:
         return FLEET_CAUSES[kind]
     return IncidentCause("quorum" if kind == "quorum" else "controller", "fleet")

@@ -7,7 +7,7 @@ from typing import Final
 from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, recovered
+from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, machine_fault, recovered
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, ResponseCounts
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.core.moves.plans import OPEN
@@ -20,6 +20,7 @@ _ENDINGS: Final = {
     Ending.THRESHOLD_CHANGED: "no longer reported, after a threshold was changed",
     Ending.IGNORED: "no longer reported, because it is now ignored",
     Ending.UNCONFIGURED: "no longer configured",
+    Ending.REPLACED: "now reported in a separate incident",
 }
 _HEADINGS: Final = {
     "node down": "unreachable",
@@ -59,6 +60,8 @@ def problem(trouble: Trouble) -> tuple[str, str]:
     kind, subject = trouble.key
     reason = trouble.verdict.reason if trouble.verdict is not None else ""
     name = describe_cause(own_cause(trouble.key), trouble.state, 1, trouble)
+    if kind == "machine":
+        return name, name
     if kind == "link":
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
@@ -71,8 +74,12 @@ def problem(trouble: Trouble) -> tuple[str, str]:
     return heading, f"{name}. {sentence(reason, (subject, *trouble.nodes))}" if reason and reason != name else name
 
 
-def recovery(kind: str, ending: Verdict | Ending) -> tuple[str, str]:
+def recovery(trouble: Trouble, ending: Verdict | Ending) -> tuple[str, str]:
     """Return (heading, text) for the timeline entry about a recovery."""
+    kind = trouble.key[0]
+    if kind == "machine":
+        line = f"{machine_fault(trouble)}: {_ENDINGS[ending]}" if isinstance(ending, Ending) else ending.reason
+        return line, line
     if isinstance(ending, Ending):
         return _ENDINGS[ending], _ENDINGS[ending]
     if kind == "stuck":

@@ -16,7 +16,7 @@ from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import NOON
-from vagus_protocol.messages import ActiveServices, Disk, Kubernetes, KubernetesNode, System, Units
+from vagus_protocol.messages import ActiveServices, Disk, Kubernetes, KubernetesNode, System, Throttling, Units
 
 # Returns the fields of `Report` or `System` that differ from a healthy node's, or None if the node is silent. The
 # arguments are the node's name and the seconds since the fault began.
@@ -55,17 +55,17 @@ class HealthHarness(ControllerHarness):
         self.engine.reconfigure(self.config)
 
     def restart(self, removed: str = "") -> None:
-        health = self.engine.machines.health.dump_state(self.now)
+        health = self.engine.machines.dump_state(self.now)
         faults = self.open_faults.dump_state(self.now)
         self.engine = Engine(self.config, KEY, "s2", self.outbox, self.now, removed=removed.split())
         assert self.engine.incidents.restore(self.outbox.incident_state, self.now) == ""
-        assert self.engine.machines.health.restore(health, self.now) == ""
+        assert self.engine.machines.restore(health, self.now) == ""
         assert self.open_faults.restore(faults, self.now) == ""
         self.connect()
 
     @property
     def open_faults(self) -> OpenFaults:
-        return OpenFaults(self.engine.machines.health, self.engine.certificates)
+        return OpenFaults(self.engine.machines, self.engine.certificates)
 
     def restart_agent(self, node: str) -> None:
         self.receive(node, "presence", build.goodbye(node))
@@ -80,6 +80,8 @@ class HealthHarness(ControllerHarness):
             self.seq += 1
             fields = {"links": self.links(node), "units": HEALTHY_UNITS, "kubernetes": cluster(), "disks": disk(0.4)}
             fields |= {"cpu_user": 0.1, "cpu_system": 0.02, "memory_bytes": 4 << 30, "memory_available_bytes": 2 << 30}
+            fields |= {"temperature_c": 50.0, "throttling": Throttling(), "conntrack_used": 0.01}
+            fields |= {"sensors": {"nvme_temperature": 40.0}, "oom_kills": 0}
             fields |= changes
             clock = round(NOON + self.now + fields.pop("clock_ahead_s", 0))
             system = build.system(**{key: fields.pop(key) for key in fields.keys() & System.__struct_fields__})

@@ -142,7 +142,7 @@ def test_address_that_the_controller_refuses_is_one_warning_and_no_outage() -> N
     harness.restore_links()
     harness.run(1)
     assert len(harness.engine.fleet.pairs()) == 3
-    assert harness.engine.machines.verdicts["a"].state == "well"
+    assert not harness.engine.machines.verdicts("a")
 
 
 def test_pairs_stay_managed_if_the_refused_card_only_adds_an_address() -> None:

@@ -18,7 +18,7 @@ from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import Fault, HealthHarness, cluster, disk, on_a, on_all
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import HealthRule
-from vagus_controller.core.detect.machine.facts import HealthCode
+from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.home_assistant_messages import retained
 from vagus_controller.upgrade import health_gate
@@ -80,27 +80,27 @@ CASES = (
     Case("hardware", "power supply", on_a(throttling=Throttling(undervoltage=True))),
     Case("etcd", "NOSPACE", etcd("NOSPACE"), healthy=etcd()),
     Case("expiry", "expires", on_a(certificates=(Certificate(where="vps:8883", expires_s=5 * 86400),))),
-    Case("disk space", "/mnt/my-data is 93% full", on_a(disks=disk(0.93))),
-    Case("disk space", "critical: full disk on a", on_a(disks=disk(1.0)), 30),
-    Case("disk space", "95% of its inodes", on_a(disks=disk(0.4, inodes_used=0.95))),
-    Case("disk space", "100% of its inodes", on_a(disks=disk(0.4, inodes_used=1.0)), 30),
+    Case("disk space", "is filling up on a\nIt is 93% full", on_a(disks=disk(0.93))),
+    Case("disk space", "critical: disk /mnt/my-data is full on a", on_a(disks=disk(1.0)), 30),
+    Case("disk space", "running out of inodes", on_a(disks=disk(0.4, inodes_used=0.95))),
+    Case("disk space", "is out of inodes", on_a(disks=disk(0.4, inodes_used=1.0)), 30),
     Case("disk space", "will be full in about 60 min", runaway_log, 3900),
-    Case("mounts", "has turned read-only", on_a(disks=disk(0.4, read_only=True))),
+    Case("mounts", "turned read-only", on_a(disks=disk(0.4, read_only=True))),
     Case("mounts", "recorded 3 errors", on_a(disks=disk(0.4, errors=3))),
     Case("mounts", "sudo mount '/my usb'", on_a(unread=(Unread(what="/my usb", cause="not-mounted"),))),
     Case("mounts", "sudo mount /mnt/my-nas", on_a(units=Units(failed=("mnt-my\\x2dnas.mount",)))),
     Case("mounts", "1 of 2 disks", on_a(degraded_raids=(DegradedRaid(device="/dev/md0", disks=2, working=1),))),
     Case("services", "journalctl -eu my-backup.service", on_a(units=FAILED)),
     Case("services", "k3s.service keeps restarting", on_a(units=Units(restarting=("k3s.service",)))),
-    Case("services", "failing check on a", lambda node, _: {} if node == "a" else {"services": REFUSED}),
+    Case("services", "the check web fails on a", lambda node, _: {} if node == "a" else {"services": REFUSED}),
     Case("services", "the check db", on_a(services=(Service(name="db", ok=False),))),
     Case("CPU", "ffmpeg uses the most", BUSY, 3700),
     Case("Kubernetes", "MemoryPressure", on_all(kubernetes=cluster(pressures=("MemoryPressure",)))),
     Case("Kubernetes", "does not answer", on_all(kubernetes=Kubernetes(error="the API server does not answer")), 300),
     Case("Kubernetes", "Ready", on_all(kubernetes=cluster(ready=False))),
-    Case("network", "conntrack table is 95% full", on_a(conntrack_used=0.95)),
-    Case("network", "a, b, c cannot reach its coordination server", on_all(tailscale=OFFLINE), 1900),
-    Case("network", "DNS lookups fail on a, b, c", on_all(dns=False), healthy=on_all(dns=True)),
+    Case("network", "conntrack table is nearly full", on_a(conntrack_used=0.95)),
+    Case("network", "coordination server\nThis also affects b, c.", on_all(tailscale=OFFLINE), 1900),
+    Case("network", "DNS lookups fail on a\nThis also affects b, c.", on_all(dns=False), healthy=on_all(dns=True)),
     Case("clock", "90 s behind", on_a(clock_ahead_s=-90), 2500),
 )
 
@@ -134,7 +134,7 @@ def test_every_row_of_the_manual_has_a_case_and_a_test_with_a_real_fault() -> No
 
 def test_every_code_is_in_the_reference() -> None:
     page = (REPOSITORY / "docs/reference/health.md").read_text()
-    assert [code for code in HealthCode if f"`{code}`" not in page] == []
+    assert [code for code in BY_CODE if f"`{code}`" not in page] == []
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.phrase)
@@ -180,7 +180,7 @@ def test_stopped_service_is_a_fault_only_while_it_is_required() -> None:
 
 def test_required_service_on_an_old_agent_is_reported_as_unknown() -> None:
     [sent] = HealthHarness(REQUIRE_K3S).live(960, on_a(units=None))
-    assert "its state is unknown" in sent.text
+    assert "the state of k3s.service on a is unknown" in sent.title
 
 
 def test_ignoring_ends_the_incident_of_that_node_only() -> None:
@@ -198,32 +198,6 @@ def test_fault_does_not_end_while_systemd_cannot_be_read() -> None:
     assert harness.live(600, on_a(units=Units(error="no answer"))) == []
 
 
-def test_second_failed_unit_is_notified() -> None:
-    harness = HealthHarness()
-    harness.live(400, on_a(units=FAILED))
-    [sent] = harness.live(400, on_a(units=Units(failed=(*FAILED.failed, "k3s.service"))))
-    assert "k3s.service has failed" in sent.text
-
-
-def test_update_lists_new_and_ended_faults_separately() -> None:
-    harness, damaged = HealthHarness(), disk(0.4, errors=1)
-    harness.live(400, on_a(disks=damaged))
-    [added] = harness.live(400, on_a(disks=damaged, units=FAILED))
-    assert "New: Failed service on a." in added.text
-    assert "No longer reported" not in added.text
-    [repaired] = harness.live(600, on_a(units=FAILED))
-    assert "No longer reported: disk errors (/mnt/my-data) on a\n" in repaired.text
-    assert "New:" not in repaired.text
-
-
-def test_disk_that_fills_up_is_not_listed_as_ended() -> None:
-    harness = HealthHarness()
-    harness.live(400, on_a(disks=disk(0.93)))
-    [sent] = harness.live(400, on_a(disks=disk(1.0)))
-    assert "New: Full disk on a." in sent.text
-    assert "No longer reported" not in sent.text
-
-
 @pytest.mark.parametrize("has_etcd", [False, True])
 def test_full_disk_that_stops_k3s_is_one_incident_that_names_the_disk(has_etcd: bool) -> None:
     def fault(node: str, elapsed_s: float) -> dict[str, object]:
@@ -239,7 +213,7 @@ def test_full_disk_that_stops_k3s_is_one_incident_that_names_the_disk(has_etcd: 
 
     harness = HealthHarness()
     sent = harness.live(600, fault)
-    assert "/mnt/my-data is 100% full" in sent[0].text
+    assert "disk /mnt/my-data is full on a" in sent[0].title
     # The risk to etcd's quorum concerns the whole cluster, and gets an update.
     assert [each.incident for each in sent] == [sent[0].incident] * (1 + has_etcd)
     assert kinds(harness.live(600, etcd() if has_etcd else None)) == ["over"]
@@ -250,6 +224,7 @@ def test_faults_that_a_node_already_has_arrive_in_one_notification() -> None:
     harness.live(30, on_a(units=None, disks=disk(0.93, errors=1)))
     [sent] = harness.live(600, on_a(units=FAILED, disks=disk(0.93, errors=1), services=REFUSED))
     assert all(phrase in sent.text for phrase in ("93% full", "1 error", "my-backup.service", "check web"))
+    assert len(sent.faults) == len(harness.view.incidents) == 4
 
 
 def test_fault_reaches_prometheus_and_home_assistant_but_blocks_no_upgrade() -> None:
@@ -268,4 +243,4 @@ def test_fault_reaches_prometheus_and_home_assistant_but_blocks_no_upgrade() -> 
     assert blockers() == []
     harness.live(30, on_a(disks=disk(1.0)))
     assert len(blockers()) == 1
-    assert set(health_gate.UNRELATED_WARNINGS) < set(HealthCode)
+    assert set(health_gate.UNRELATED_WARNINGS) < set(BY_CODE)

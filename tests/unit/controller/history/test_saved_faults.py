@@ -21,20 +21,20 @@ def store(opened, tmp_path):
 def restored_faults(store):
     engine = HealthHarness().engine
     StatePersistence(store, engine, Availability()).restore()
-    return [fault.problem for fault in engine.machines.health.faults("a")]
+    return [fault.facts for _, fault in engine.machines.open_faults()]
 
 
 def test_fault_and_recovery_are_saved_without_a_clean_shutdown(store):
     harness = HealthHarness()
     harness.outbox.save_incidents = StatePersistence(store, harness.engine, Availability()).save_incidents
     harness.live(180, READ_ONLY)
-    [fault] = harness.engine.machines.health.faults("a")
-    assert [repr(problem) for problem in restored_faults(store)] == [repr(fault.problem)]
+    [(_, fault)] = harness.engine.machines.open_faults()
+    assert [repr(problem) for problem in restored_faults(store)] == [repr(fault.facts)]
     harness.live(180)
     assert restored_faults(store) == []
 
 
-@pytest.mark.parametrize(("old", "new"), [(b"ReadOnlyDisk", b"Unknown"), (b'["/mnt/my-data"]', b"[1]"), (b"}", b"")])
+@pytest.mark.parametrize(("old", "new"), [(b'["/mnt/my-data"]', b"[1]"), (b"}", b"")])
 def test_corrupt_faults_are_skipped(store, caplog, old, new):
     harness = HealthHarness()
     harness.live(180, READ_ONLY)

@@ -1,1 +1,1 @@
-"""Detects problems with a node's disk, power, temperature or memory."""
+"""Detects the faults of each node's machine. `checks/` has the table of everything that is checked."""

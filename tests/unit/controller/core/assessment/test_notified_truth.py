@@ -64,7 +64,7 @@ FAULTS = {
     "stuck": (failback_needs_approval, "vagusctl approve a--b"),
     "quorum": (lambda fleet: fleet.run_etcd(alarms=("NOSPACE on a",)), "critical: etcd needs attention"),
     "load": (reports(system=build.system(runnable=40)), "warning: load spike on a"),
-    "machine": (reports(system=build.system(throttling=Throttling(undervoltage=True))), "undervoltage on a"),
+    "machine": (reports(system=build.system(throttling=Throttling(undervoltage=True))), "under-voltage on a"),
     "store": (lambda fleet: fleet.engine.on_disk_problems(["the disk is full"], fleet.now), "cannot save"),
     "certificate": (reports(certificates=(Certificate(where="broker:8883", expires_s=5 * 86_400.0),)), "certificate"),
     "pods": (reports(pods=pods("down")), "critical: pods on a cannot reach those on b"),

@@ -47,8 +47,9 @@ class ThresholdHarness(ControllerHarness):
             self.receive(node, "report", message)
 
     def machine_verdict(self) -> tuple[str, str]:
-        node = EngineSnapshot(self.engine, self.now).full_view().nodes[0]
-        return (node.machine.state, node.machine.reason) if node.machine is not None else ("", "")
+        """Return the code and the details of node a's worst fault, or two empty strings."""
+        faults = EngineSnapshot(self.engine, self.now).full_view().nodes[0].health
+        return (faults[0].code, faults[0].detail) if faults else ("", "")
 
 
 def test_most_specific_threshold_wins_for_each_metric() -> None:
@@ -77,7 +78,7 @@ def test_a_disk_that_fills_is_reported_until_there_is_room() -> None:
     assert harness.machine_verdict() == ("", "")
     harness.set_thresholds(Threshold(disk_used=0.9))
     harness.run(5)
-    assert harness.machine_verdict() == ("full-disk", "/ is 91% full (threshold 90%): free some space there")
+    assert harness.machine_verdict() == ("full-disk", "It is 91% full (threshold 90%).")
     harness.system_overrides = {"disks": (Disk(mount="/", used=0.89, free_bytes=1),)}
     harness.run(5)
     assert harness.machine_verdict()[0] == "full-disk", "the warning must not flap near the threshold"
@@ -93,7 +94,7 @@ def test_temperature_over_threshold_is_reported_only_when_it_lasts() -> None:
     harness.run(30)
     assert harness.machine_verdict() == ("", "")
     harness.run(60)
-    assert harness.machine_verdict() == ("high-temperature", "74 °C (threshold 70 °C): improve its cooling")
+    assert harness.machine_verdict() == ("high-temperature", "It is 74 °C (threshold 70 °C).")
     harness.system_overrides = {"temperature_c": 60.0}
     harness.run(90)
     assert harness.machine_verdict() == ("", "")
@@ -108,11 +109,11 @@ def test_sensor_uses_its_default_threshold_unless_one_is_configured() -> None:
     harness.run(60)
     assert harness.machine_verdict() == (
         "high-nvme-temperature",
-        "NVMe temperature is 74 °C (threshold 70 °C): cool the drive",
+        "It is 74 °C (threshold 70 °C).",
     )
     harness.set_thresholds(Threshold(scope="node", target="a", nvme_temperature_c=80.0, fan_speed_rpm=7000.0))
     harness.run(90)
-    assert harness.machine_verdict() == ("high-fan-speed", "Fan speed is 8000 rpm (threshold 7000 rpm)")
+    assert harness.machine_verdict() == ("high-fan-speed", "It is 8000 rpm (threshold 7000 rpm).")
 
 
 def test_load_threshold_applies_only_to_its_target_node() -> None:

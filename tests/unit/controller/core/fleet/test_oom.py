@@ -35,8 +35,8 @@ def cluster() -> EtcdHarness:
 def test_low_memory_is_a_warning_that_does_not_flap(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(0.99))
     [opened] = cluster.collect_notifications(40)
-    assert opened.startswith("[test] warning: low memory on a\nImpact: The kernel may soon kill a process on a")
-    assert "Memory use reached 99%, with 20 MiB available (threshold 95%)" in opened
+    assert opened.startswith("[test] warning: low memory on a\n")
+    assert "use reached 99%, with 20 MiB available (threshold 95%)" in opened
     for used, seconds in ((0.94, 120), (0.5, 20), (0.96, 20)):
         cluster.add_report_fields("a", system=memory(used))
         assert not cluster.collect_notifications(seconds)
@@ -71,7 +71,7 @@ def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None
     assert cluster.notifications[-1].cause == CauseView(
         kind="machine", scope="node", target="a", path="", state="out-of-memory"
     )
-    assert "The kernel killed 2 processes for lack of memory (OOM): free memory" in opened
+    assert "The kernel killed 2 processes" in opened
     assert "journalctl -k" in opened
     assert len(cluster.collect_notifications(330)) == 1
     assert cluster.notifications[-1].what == "over"
@@ -92,7 +92,8 @@ def test_oom_kill_is_named_as_the_cause_of_a_stopped_member(
     cluster.run(abs(counter_lag_s))
     second()
     cluster.run(40)
-    [incident] = cluster.incidents.open(cluster.now)
+    incident, *older = cluster.incidents.open(cluster.now)
+    assert [each.title for each in older] == ["low memory on a"] * low_before
     assert incident.title == "etcd quorum is at risk (out of memory on a)"
     assert "which is probably why etcd stopped" in incident.why
     assert not incident.doubts
@@ -163,7 +164,7 @@ def test_agent_restart_is_blamed_on_oom_unless_stopped_cleanly(cluster: EtcdHarn
         cluster.revive("a")
     cluster.add_report_fields("a", system=memory(kills=1), session="a-s2")
     cluster.run(2)
-    verdict = cluster.engine.machines.verdicts["a"]
+    [verdict] = cluster.engine.machines.verdicts("a")
     assert verdict.state == "out-of-memory"
     assert (AGENT in verdict.reason) is not goodbye
 

@@ -222,4 +222,4 @@ def test_overheating_and_hung_disks_are_notified_without_configured_thresholds(
     harness = PagingHarness()
     harness.extra["a"] = {"system": build.system(**metrics)}
     assert len(harness.collect_notifications(duration_s)) == (state is not None)
-    assert state in (None, harness.engine.machines.verdicts["a"].state)
+    assert state in (None, *(verdict.state for verdict in harness.engine.machines.verdicts("a")))

@@ -34,7 +34,7 @@ class ThrottlingHarness(ControllerHarness):
 
 @pytest.mark.parametrize(
     ("flags", "severity", "expected"),
-    [(HOT, Severity.INFO, "Thermal throttling on a"), (UNDERVOLTAGE, Severity.WARNING, "Undervoltage on a")],
+    [(HOT, Severity.INFO, "Heat slows down the CPU on a"), (UNDERVOLTAGE, Severity.WARNING, "Under-voltage on a")],
 )
 def test_fleet_summary_shows_current_throttling_and_undervoltage(
     flags: Throttling, severity: Severity, expected: str
@@ -83,7 +83,7 @@ def test_throttling_caused_by_undervoltage_is_not_reported_as_heat() -> None:
     harness.throttling["a"] = Throttling(undervoltage=True, throttled=True)
     harness.run(400)
     assert incident_code(harness.only_incident()) == "machine a undervoltage"
-    assert "thermal-throttling" not in harness.machines.verdicts["a"].facts.problems
+    assert [verdict.state for verdict in harness.machines.verdicts("a")] == ["undervoltage"]
 
 
 def test_unwritable_disk_is_an_incident_until_writes_succeed() -> None:
@@ -121,7 +121,7 @@ def test_incident_about_overheating_survives_a_controller_restart() -> None:
     assert harness.open == ()
     harness.run(120)
     assert incident_code(harness.only_incident()) == "machine a thermal-throttling"
-    assert "(86 °C)" in harness.only_incident().why
+    assert "86 °C" in harness.only_incident().why
     harness.restart()
     harness.run(400)
     assert harness.only_incident().reopened == 0
@@ -133,16 +133,16 @@ def test_incident_about_overheating_survives_a_controller_restart() -> None:
 @pytest.mark.parametrize(
     ("wifi", "stall_counts", "node", "expected"),
     [
-        ({"a"}, {("a", "b"): (8, 8)}, "a", "packets to b are delayed by up to 2.0 s on all paths"),
+        ({"a"}, {("a", "b"): (8, 8)}, "a", "Packets to b are delayed by up to 2.0 s on all paths"),
         (
             {"b"},
             {("a", "b"): (8, 1)},
             "b",
-            " Wi-Fi is the likely cause, so use a cable, or try `sudo iw dev wlan0 set power_save off`",
+            "Wi-Fi is the likely cause, so use a cable, or try `sudo iw dev wlan0 set power_save off`",
         ),
-        ({"a"}, {("a", "b"): (8, 8), ("a", "c"): (1, 5)}, "a", "packets to b, c are delayed by"),
+        ({"a"}, {("a", "b"): (8, 8), ("a", "c"): (1, 5)}, "a", "Packets to b, c are delayed by"),
         (set(), {("a", "b"): (8, 8), ("a", "c"): (8, 8)}, "a", "or for an upload that saturates the uplink"),
-        ({"a", "b", "c"}, {("a", "b"): (8, 8), ("b", "c"): (8, 8)}, "b", "packets to a, c are delayed by"),
+        ({"a", "b", "c"}, {("a", "b"): (8, 8), ("b", "c"): (8, 8)}, "b", "Packets to a, c are delayed by"),
     ],
 )
 @pytest.mark.slow
@@ -152,7 +152,7 @@ def test_network_stalls_are_attributed_to_a_single_node(
     harness = IncidentHarness(THREE_NODES)
     harness.wifi, harness.stall_counts = wifi, stall_counts
     harness.run(100)
-    verdicts = [verdict for verdict in harness.machines.verdicts.values() if verdict.state != "well"]
+    verdicts = [verdict for name in NODES for verdict in harness.machines.verdicts(name)]
     assert [(verdict.subject, verdict.severity) for verdict in verdicts] == [(node, Severity.INFO)]
     assert expected in verdicts[0].reason
     assert harness.published == []
@@ -167,7 +167,7 @@ def test_occasional_network_stalls_are_not_reported() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.stall_counts = {("a", "b"): (3, 3)}
     harness.run(400)
-    assert all(verdict.state == "well" for verdict in harness.machines.verdicts.values())
+    assert not any(map(harness.machines.verdicts, NODES))
 
 
 def test_throttling_during_a_load_spike_is_part_of_the_same_incident() -> None:

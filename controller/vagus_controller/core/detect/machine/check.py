@@ -1,0 +1,106 @@
+"""Defines a row of the table of checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.records import Severity
+
+F = TypeVar("F")
+# Decides from the subjects of two faults whether the first can cause the second.
+Relation = Callable[[str, str], bool]
+
+# Consequences that other detectors find: the Kubernetes Node is NotReady, and the node's etcd member is missing.
+NOT_READY: Final = "kubelet"
+ETCD_MEMBER: Final = "etcd-member"
+# Some measurements need up to this many seconds after a restart of the agent or the controller.
+WARM_UP_S: Final = 300.0
+
+
+class Timing(NamedTuple):
+    """When a condition becomes a fault, and when that fault ends.
+
+    A fault begins after `hold_s` seconds of evidence, and ends after `clear_s` seconds without any. The default hold
+    outlasts the restart of a service during a package upgrade. From `notice_s` on, the page shows the condition as
+    information.
+
+    Time without the condition normally takes evidence away, so a service that works for a moment between two crashes
+    still becomes a fault. If the condition `comes_and_goes`, a gap of up to `clear_s` counts as evidence instead.
+    """
+
+    hold_s: float = 120.0
+    clear_s: float = 60.0
+    notice_s: float | None = None
+    comes_and_goes: bool = False
+    # Most conditions are normal while a machine mounts its disks and starts its services.
+    counts_during_boot: bool = False
+
+
+LASTING: Final = Timing()
+AT_ONCE: Final = Timing(hold_s=0.0)
+WHILE_REPORTED: Final = Timing(hold_s=0.0, clear_s=0.0)
+
+
+def always(_cause: str, _effect: str) -> bool:
+    return True
+
+
+def same_subject(cause: str, effect: str) -> bool:
+    return cause == effect
+
+
+def lacks_metrics(seen: Observation, _subject: str) -> bool:
+    return seen.system is None
+
+
+def never(_seen: Observation, _subject: str) -> bool:
+    return False
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Check(Generic[F]):
+    """One thing that vagus checks on every machine.
+
+    Several rows can share a code, such as a unit that has failed and one that keeps restarting. They then describe the
+    same fault, and the first row whose condition holds applies.
+    """
+
+    code: str
+    # The condition. It yields the subject and the facts of each occurrence. The owner ignores a fault by its subject.
+    find: Callable[[Observation], Iterable[tuple[str, F]]]
+    facts: type[F]
+    # Whether the condition cannot be checked for a subject now. An open fault does not end then.
+    is_hidden: Callable[[Observation, str], bool] = lacks_metrics
+    # Whether the subject has stopped being watched. An open fault then ends at once, but not as a recovery.
+    is_unwatched: Callable[[Observation, str], bool] = never
+    # The key of the owner's threshold that the condition uses.
+    threshold: str = ""
+
+    timing: Timing = LASTING
+    # Returns a shorter hold time for a case that needs less evidence, or None.
+    shorter_hold: Callable[[Observation], float | None] | None = None
+    severity: Severity = Severity.WARNING
+    # The code of a milder stage of the same fault. A disk that fills up completely keeps its incident.
+    stage_of: str = ""
+
+    # `title` and `recovery` are templates with {node} and {subject}. The other texts are clauses that repeat neither.
+    title: str
+    recovery: str
+    detail: Callable[[F], str] | None = None
+    impact: str = ""
+    remedy: Callable[[F], str]
+    # Whether the remedy is carried out on the node. Its text then starts with "On NODE,".
+    is_remedy_local: bool = True
+
+    # The codes of the faults that this one can cause. They join its incident, and send no notification of their own.
+    explains: Mapping[str, Relation] = field(default_factory=dict)
+    # False for a fault that can stay open for days and has nothing to do with the release.
+    blocks_upgrade: bool = False
+
+    @property
+    def family(self) -> str:
+        """The code that all stages of the fault share."""
+        return self.stage_of or self.code

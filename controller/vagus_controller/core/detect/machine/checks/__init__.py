@@ -1,0 +1,25 @@
+"""The table of everything that vagus checks on a machine. `check.py` explains the columns.
+
+To add a check, add a row to the module for its subject. The events, the incident, the notifications, the page, the
+metric and the rule that ignores it need no further code.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from vagus_controller.core.detect.machine.check import Check
+from vagus_controller.core.detect.machine.checks import hardware, memory, mounts, network, services, space, system
+
+# A node's faults of the same severity are listed in this order, so causes come before their effects.
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    *space.CHECKS,
+    *mounts.CHECKS,
+    *memory.CHECKS,
+    *hardware.CHECKS,
+    *network.CHECKS,
+    *services.CHECKS,
+    *system.CHECKS,
+)
+# The first row of each code.
+BY_CODE: Final = {check.code: check for check in reversed(CHECKS)}

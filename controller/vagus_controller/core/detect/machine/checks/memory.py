@@ -1,0 +1,87 @@
+"""The checks of memory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import WARM_UP_S, WHILE_REPORTED, Check, Timing
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.core.fleet.oom import SERVICE
+from vagus_controller.models.phrases import join_limited
+from vagus_protocol.metrics import MEMORY_USED, memory_used
+
+OUT_OF_MEMORY: Final = "out-of-memory"
+# Once memory is low, its used share must fall this far below the threshold to end the fault.
+_CLEAR_MARGIN: Final = 0.02
+
+
+class LowMemory(NamedTuple):
+    used: float
+    available_bytes: int
+    threshold: float
+
+
+class OutOfMemory(NamedTuple):
+    """OOM kills on a node. `victims` are the programs and services that stopped at about the same time."""
+
+    kills: int
+    victims: tuple[str, ...]
+
+
+def _low(seen: Observation) -> Iterator[tuple[str, LowMemory]]:
+    if seen.system is None or (used := memory_used(seen.system)) is None:
+        return
+    threshold, shortage = seen.limits.get("memory_used", MEMORY_USED), seen.faults.get(("low-memory", "memory"))
+    if used >= threshold:
+        yield "memory", LowMemory(used, seen.system.memory_available_bytes or 0, threshold)
+    elif isinstance(shortage, LowMemory) and used >= threshold - _CLEAR_MARGIN:
+        # Keep the figures that were above the threshold.
+        yield "memory", shortage
+
+
+def _killed(seen: Observation) -> Iterator[tuple[str, OutOfMemory]]:
+    if (oom := seen.trends.oom).is_recent(seen.now):
+        yield "oom", OutOfMemory(oom.kills, tuple(sorted(oom.victims)))
+
+
+def _describe_kills(oom: OutOfMemory) -> str:
+    killed = f"the kernel killed {'1 process' if oom.kills == 1 else f'{oom.kills} processes'} (OOM)"
+    victims = join_limited(name.replace(SERVICE, "service ", 1) for name in oom.victims)
+    return f"{killed}, which is probably why {victims} stopped" if victims else killed
+
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code=OUT_OF_MEMORY,
+        find=_killed,
+        facts=OutOfMemory,
+        # A new controller process does not know when the last kill was.
+        is_hidden=lambda seen, _: not seen.trends.oom.kills and seen.trends.watched_s < WARM_UP_S,
+        timing=WHILE_REPORTED,
+        title="out of memory on {node}",
+        recovery="no more processes were killed on {node}",
+        detail=_describe_kills,
+        remedy=lambda oom: (
+            "run `sudo journalctl -k -g oom` to see what was killed, and free memory or raise its limit"
+            + ". Make sure that it came back" * bool(oom.victims)
+        ),
+        blocks_upgrade=True,
+    ),
+    Check(
+        code="low-memory",
+        find=_low,
+        facts=LowMemory,
+        is_hidden=lambda seen, _: seen.system is None or memory_used(seen.system) is None,
+        threshold="memory_used",
+        timing=Timing(hold_s=30.0, counts_during_boot=True),
+        title="low memory on {node}",
+        recovery="{node} has enough memory again",
+        detail=lambda memory: (
+            f"its use reached {memory.used:.0%}, with {memory.available_bytes / 2**20:.0f} MiB available "
+            f"(threshold {memory.threshold:.0%})"
+        ),
+        impact="the kernel may soon kill a process",
+        remedy=lambda _: "run `top -o %MEM`, and stop or move a workload",
+    ),
+)

@@ -1,0 +1,180 @@
+"""The checks of a node's own networking. Links have their own detector."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import join_limited
+from vagus_protocol import claims_text
+from vagus_protocol.messages import LinkState, RefusedClaim
+
+# The used shares of the conntrack table at which the fault begins and ends.
+_CONNTRACK: Final = 0.9, 0.8
+
+
+class FalseClaim(NamedTuple):
+    """An address or a network that the node may not use. `refused_by` names the nodes, or "" for the controller."""
+
+    claim: RefusedClaim
+    refused_by: tuple[str, ...]
+
+
+class FullConntrack(NamedTuple):
+    used: float
+
+
+class DnsFailure(NamedTuple):
+    nodes: tuple[str, ...]
+    # Whether tailscaled, which usually is the name server, does not answer either.
+    tailscaled_silent: bool
+
+
+class NoCoordination(NamedTuple):
+    nodes: tuple[str, ...]
+
+
+class Stalled(NamedTuple):
+    """Repeated brief delays of the node's packets to `peers`. `wifi` is its Wi-Fi interface, or "" if it has none."""
+
+    peers: tuple[str, ...]
+    longest_s: float
+    wifi: str
+
+
+def nodes_without(seen: Observation, code: str, server: str, *, is_lost: bool) -> tuple[str, ...]:
+    """Return all nodes that have lost a server that the fleet shares, if the fault belongs to this node."""
+    is_lost = is_lost and not seen.rules.ignores(server)
+    return seen.witnesses.sharing(server, seen.node, seen.now, is_lost=is_lost, is_open=seen.is_open(code, server))
+
+
+def other_nodes(nodes: tuple[str, ...]) -> str:
+    return f"this also affects {join_limited(nodes[1:])}" if nodes[1:] else ""
+
+
+def _refused(seen: Observation) -> Iterator[tuple[str, FalseClaim]]:
+    if seen.refusals:
+        claim = seen.refusals[0].claim
+        yield "address", FalseClaim(claim, tuple(each.node for each in seen.refusals if each.claim == claim))
+
+
+def _conntrack(seen: Observation) -> Iterator[tuple[str, FullConntrack]]:
+    used = seen.system.conntrack_used if seen.system is not None else None
+    if used is not None and used >= _CONNTRACK[seen.is_open("full-conntrack-table", "conntrack")]:
+        yield "conntrack", FullConntrack(used)
+
+
+def _no_dns(seen: Observation) -> Iterator[tuple[str, DnsFailure]]:
+    """If all of the node's links are down too, their incident covers this."""
+    report = seen.report
+    is_lost = report.dns is False and {link.state for link in report.links} != {LinkState.DOWN}
+    if nodes := nodes_without(seen, "dns-failure", "dns", is_lost=is_lost):
+        yield "dns", DnsFailure(nodes, bool(report.tailscale and report.tailscale.error))
+
+
+def _no_coordination(seen: Observation) -> Iterator[tuple[str, NoCoordination]]:
+    """If all of Tailscale's links are down too, their incident covers this."""
+    tailscale = seen.report.tailscale
+    is_lost = (
+        tailscale is not None
+        and tailscale.offline
+        and {link.state for link in seen.report.links if link.path == tailscale.path} != {LinkState.DOWN}
+    )
+    if nodes := nodes_without(seen, "no-coordination-server", "tailscale", is_lost=is_lost):
+        yield "tailscale", NoCoordination(nodes)
+
+
+def _may_lack_coordination(seen: Observation, _subject: str) -> bool:
+    state = seen.report.tailscale
+    return state is not None and (state.offline or bool(state.error) or state.backend_state != "Running")
+
+
+def _stalls(seen: Observation) -> Iterator[tuple[str, Stalled]]:
+    if stalls := seen.witnesses.stalls_caused_by(seen.node):
+        longest_s = max(each.longest_s for each in stalls.values())
+        yield "stalls", Stalled(tuple(sorted(stalls)), longest_s, seen.system.wifi if seen.system else "")
+
+
+REFUSED_ADDRESS: Final = Check(
+    code="refused-address",
+    find=_refused,
+    facts=FalseClaim,
+    is_hidden=never,
+    timing=WHILE_REPORTED,
+    title="refused address on {node}",
+    recovery="the addresses of {node} are accepted",
+    detail=lambda refusal: (
+        f"{claims_text.describe(refusal.claim)} "
+        f"(reported by {join_limited(node or 'the controller' for node in refusal.refused_by)})"
+    ),
+    impact="its traffic may not fail over or arrive",
+    remedy=lambda refusal: claims_text.remedy(refusal.claim),
+    is_remedy_local=False,
+    blocks_upgrade=True,
+)
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    REFUSED_ADDRESS,
+    Check(
+        code="full-conntrack-table",
+        find=_conntrack,
+        facts=FullConntrack,
+        is_hidden=lambda seen, _: seen.system is None or seen.system.conntrack_used is None,
+        title="the conntrack table is nearly full on {node}",
+        recovery="the conntrack table on {node} has room again",
+        detail=lambda table: f"it is {table.used:.0%} full",
+        impact="new connections may time out",
+        remedy=lambda _: "run `sudo conntrack -L` to find their source, or raise `net.netfilter.nf_conntrack_max`",
+        explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "dns-failure"), always),
+    ),
+    Check(
+        code="dns-failure",
+        find=_no_dns,
+        facts=DnsFailure,
+        is_hidden=lambda seen, _: not seen.report.dns,
+        title="DNS lookups fail on {node}",
+        recovery="DNS lookups work again on {node}",
+        detail=lambda dns: other_nodes(dns.nodes),
+        remedy=lambda dns: (
+            "run `sudo systemctl restart tailscaled`, because tailscaled does not answer either"
+            if dns.tailscaled_silent
+            else "run `tailscale dns status` and `cat /etc/resolv.conf`, and check the name servers that they list"
+        ),
+        explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),
+    ),
+    Check(
+        code="no-coordination-server",
+        find=_no_coordination,
+        facts=NoCoordination,
+        is_hidden=_may_lack_coordination,
+        # Existing connections work without the coordination server, so a short outage needs no attention.
+        timing=Timing(hold_s=1800.0),
+        title="Tailscale on {node} cannot reach its coordination server",
+        recovery="Tailscale on {node} reaches its coordination server again",
+        detail=lambda lost: other_nodes(lost.nodes),
+        impact="Tailscale learns of no changes",
+        remedy=lambda _: "run `tailscale status` and `tailscale netcheck`",
+    ),
+    Check(
+        code="network-stalls",
+        find=_stalls,
+        facts=Stalled,
+        is_hidden=lambda seen, _: seen.trends.watched_s < WARM_UP_S,
+        # The reports of other peers can shift the blame to another node, so wait for them before showing anything.
+        timing=Timing(hold_s=240.0, notice_s=60.0, comes_and_goes=True),
+        title="network stalls on {node}",
+        recovery="the network stalls on {node} have ended",
+        detail=lambda stalls: (
+            f"packets to {join_limited(stalls.peers)} are delayed by up to {seconds(stalls.longest_s)} on all paths, "
+            "without loss"
+        ),
+        remedy=lambda stalls: (
+            f"Wi-Fi is the likely cause, so use a cable, or try `sudo iw dev {stalls.wifi} set power_save off`"
+            if stalls.wifi
+            else "check both ends for Wi-Fi, or for an upload that saturates the uplink"
+        ),
+    ),
+)

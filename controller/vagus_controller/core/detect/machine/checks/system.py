@@ -1,0 +1,114 @@
+"""The checks of Kubernetes, the CPU and the clock."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
+from vagus_controller.core.detect.machine.checks.network import nodes_without, other_nodes
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import join_and
+
+# A clock's error in seconds at which the fault begins and ends.
+_CLOCK_ERROR_S: Final = 5.0, 3.0
+
+
+class ApiServerDown(NamedTuple):
+    error: str
+    nodes: tuple[str, ...]
+
+
+class NodePressure(NamedTuple):
+    conditions: tuple[str, ...]
+
+
+class BusyCpu(NamedTuple):
+    busy_s: float
+    process: str
+
+
+class WrongClock(NamedTuple):
+    ahead_s: float
+
+
+def _no_api_server(seen: Observation) -> Iterator[tuple[str, ApiServerDown]]:
+    error = seen.around.api_error
+    if nodes := nodes_without(seen, "kubernetes-api-failure", "kubernetes", is_lost=bool(error)):
+        yield "kubernetes", ApiServerDown(error, nodes)
+
+
+def _busy_cpu(seen: Observation) -> Iterator[tuple[str, BusyCpu]]:
+    """A load spike has its own incident, which names the same process."""
+    cpu, system = seen.trends.cpu, seen.system
+    if system is not None and cpu.is_unusual and (not seen.around.has_load_spike or seen.is_open("busy-cpu", "cpu")):
+        top = max((*system.busiest, *system.processes), key=lambda process: process.cpu, default=None)
+        yield "cpu", BusyCpu(cpu.busy_s, top.name if top is not None and top.cpu >= system.cores / 5 else "")
+
+
+def _wrong_clock(seen: Observation) -> Iterator[tuple[str, WrongClock]]:
+    if (clock := seen.report.clock) is None:
+        return
+    error_s = seen.witnesses.clock.error_s(seen.node, clock, seen.around.wall_offset, seen.now)
+    if error_s is not None and abs(error_s) >= _CLOCK_ERROR_S[seen.is_open("wrong-clock", "clock")]:
+        yield "clock", WrongClock(round(error_s))
+
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code="kubernetes-api-failure",
+        find=_no_api_server,
+        facts=ApiServerDown,
+        is_hidden=lambda seen, _: bool(seen.around.api_error),
+        # k3s needs minutes to restart on a Pi.
+        timing=Timing(hold_s=240.0),
+        title="{node} cannot reach the Kubernetes API",
+        recovery="{node} reaches the Kubernetes API again",
+        detail=lambda api: ", and ".join(filter(None, (api.error, other_nodes(api.nodes)))),
+        impact="pods may not start or move",
+        remedy=lambda _: "run `sudo kubectl get --raw /readyz` on a server, and check the log of k3s or the kubelet",
+        is_remedy_local=False,
+        blocks_upgrade=True,
+    ),
+    Check(
+        code="kubernetes-pressure",
+        find=lambda seen: [("kubernetes", NodePressure(seen.around.pressures))] if seen.around.pressures else [],
+        facts=NodePressure,
+        is_hidden=lambda seen, _: seen.around.pressures is None,
+        title="Kubernetes is short of resources on {node}",
+        recovery="Kubernetes has enough resources on {node} again",
+        detail=lambda node: f"the Node has {join_and(list(node.conditions))}",
+        impact="pods may be evicted",
+        remedy=lambda _: "run `sudo kubectl describe nodes` on a server to see what has run low",
+        is_remedy_local=False,
+    ),
+    Check(
+        code="busy-cpu",
+        find=_busy_cpu,
+        facts=BusyCpu,
+        # `cpu.py` has already waited for an hour or more.
+        timing=AT_ONCE,
+        title="the CPU stays busy on {node}",
+        recovery="the CPU on {node} is no longer busy",
+        detail=lambda cpu: (
+            f"all cores have been in use for {seconds(cpu.busy_s)}"
+            + f", and {cpu.process} uses the most" * bool(cpu.process)
+        ),
+        remedy=lambda _: "run `top`, and stop a process that is stuck",
+    ),
+    Check(
+        code="wrong-clock",
+        find=_wrong_clock,
+        facts=WrongClock,
+        is_hidden=lambda seen, _: seen.report.clock is None,
+        # systemd-timesyncd asks its server at least every 34 minutes.
+        timing=Timing(hold_s=2400.0),
+        title="the clock is wrong on {node}",
+        recovery="the clock on {node} is right again",
+        detail=lambda clock: (
+            f"it is {seconds(abs(clock.ahead_s))} {'ahead of' if clock.ahead_s > 0 else 'behind'} the fleet's"
+        ),
+        remedy=lambda _: "run `sudo timedatectl set-ntp true`. If its time is right, check the controller's clock",
+    ),
+)

@@ -1,0 +1,67 @@
+"""Defines a fault of a machine, and the key under which the assessment and the incidents know it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from vagus_controller.core.detect.machine.check import LASTING, Check
+from vagus_controller.core.detect.verdict import Facts
+from vagus_protocol.metrics import SENSORS
+
+# The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it
+# has. The other two are no recoveries: a rule ended the fault, or it continues under its subject's name.
+WELL, RECOVERED, IGNORED, REPLACED = "well", "recovered", "ignored", "replaced"
+# A fault counts as the result of another if it began at most this many seconds after it. A disk that stays full must
+# not hide every later fault.
+_EFFECT_WITHIN_S: Final = 1800.0
+# The faults that releases before 0.7 named by their code alone, with the subjects that they have now.
+CODE_ONLY: Final = {
+    "undervoltage": "power",
+    "thermal-throttling": "temperature",
+    "high-temperature": "temperature",
+    "low-memory": "memory",
+    "out-of-memory": "oom",
+    "network-stalls": "stalls",
+    "refused-address": "address",
+    "unwritable-disk": "agent-state",
+    "unresponsive-device": "",
+    **{sensor.state: sensor.name for sensor in SENSORS},
+}
+
+
+class MachineFault(Facts, frozen=True, gc=False, kw_only=True):
+    """One fault of one machine, as the facts of its verdict.
+
+    `facts` has the type that `check` names. It is None if only the fault's incident survived a restart of the
+    controller. `at_joining` is true if the node already had the fault when it joined the fleet. `is_hidden` is true
+    while the fault cannot be checked.
+    """
+
+    node: str
+    check: Check[Any]
+    subject: str
+    facts: object
+    at_joining: bool = False
+    is_hidden: bool = False
+
+
+def fault_id(check: Check[Any], subject: str) -> str:
+    return f"{check.family}:{subject}"
+
+
+def parse_fault(name: str) -> tuple[str, str, str]:
+    """Split the second part of a problem's key, "NODE/CODE:SUBJECT", into those three."""
+    node, _, fault = name.partition("/")
+    code, _, subject = fault.partition(":")
+    return node, code, subject
+
+
+def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, later_s: float) -> bool:
+    """Return whether a fault can have caused the fault (`code`, `subject`), which began `later_s` seconds after it.
+
+    The agent reads some things only now and then, so an effect can be seen shortly before its cause.
+    """
+    is_related = cause.explains.get(code)
+    return (
+        is_related is not None and is_related(cause_subject, subject) and -LASTING.hold_s <= later_s <= _EFFECT_WITHIN_S
+    )

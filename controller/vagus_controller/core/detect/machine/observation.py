@@ -1,0 +1,65 @@
+"""The input to the checks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from vagus_controller.core.detect.machine.rules import NodeRules
+from vagus_controller.core.detect.machine.trends import Trends
+from vagus_controller.core.detect.machine.witnesses import Witnesses
+from vagus_controller.core.detect.thresholds import Limits
+from vagus_controller.core.fleet.facts import ClaimRefusal
+from vagus_protocol.messages import Disk, Report, System, Unread
+
+
+class Surroundings(NamedTuple):
+    """What other detectors know about a node.
+
+    `pressures` are the conditions of its Kubernetes Node, or None if they are unknown. `api_error` is why the node
+    cannot read the API server. `wall_offset` is the controller's wall clock minus its monotonic time.
+    """
+
+    pressures: tuple[str, ...] | None = None
+    api_error: str = ""
+    has_load_spike: bool = False
+    wall_offset: float | None = None
+
+
+class Observation(Struct, frozen=True, kw_only=True):
+    """A node's latest report, and everything else that is known about the node at that moment.
+
+    `limits` are the owner's thresholds. `faults` holds the facts of the node's open faults, by code and subject.
+    """
+
+    report: Report
+    now: float
+    around: Surroundings
+    limits: Limits
+    rules: NodeRules
+    trends: Trends
+    witnesses: Witnesses
+    refusals: Sequence[ClaimRefusal]
+    faults: Mapping[tuple[str, str], object]
+
+    @property
+    def node(self) -> str:
+        return self.report.node
+
+    @property
+    def system(self) -> System | None:
+        return self.report.system
+
+    @property
+    def disks(self) -> tuple[Disk, ...]:
+        return self.report.system.disks if self.report.system is not None else ()
+
+    @property
+    def unread(self) -> tuple[Unread, ...]:
+        return self.report.system.unread if self.report.system is not None else ()
+
+    def is_open(self, code: str, subject: str) -> bool:
+        """Return whether the fault exists already. A condition uses this to end at a lower limit than it begins."""
+        return (code, subject) in self.faults

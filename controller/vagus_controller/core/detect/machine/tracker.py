@@ -1,0 +1,147 @@
+"""Turns the conditions that the checks find on one node into faults, once they have lasted."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from vagus_controller.core.detect.machine.check import WARM_UP_S, Check
+from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, explains, fault_id
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.records import Severity
+
+# Seconds after a boot in which most conditions do not count.
+_BOOT_S: Final = 180.0
+# A condition that is found within this many seconds of a node's first report was there before the node joined.
+_JOINING_S: Final = 60.0
+# Such faults wait for each other, so that they share one notification, but only this long after the first report.
+_SUMMARY_S: Final = 330.0
+# A cause that is due within this many seconds becomes a fault together with its effect.
+_NEARLY_DUE_S: Final = 60.0
+
+
+@dataclass(slots=True)
+class Evidence:
+    """The evidence for one condition. `is_fault` is true once there is enough."""
+
+    check: Check[Any]
+    subject: str
+    facts: object
+    began_at: float
+    is_fault: bool = False
+    at_joining: bool = False
+    is_hidden: bool = False
+    present_s: float = 0.0
+    absent_s: float = 0.0
+    # The evidence that is still missing, in seconds. A record without any missing may still wait for a summary.
+    due_in_s: float = math.inf
+
+    @property
+    def severity(self) -> Severity:
+        if self.is_fault:
+            return self.check.severity
+        notice_s = self.check.timing.notice_s
+        return Severity.INFO if notice_s is not None and self.present_s >= notice_s else Severity.OK
+
+
+class FaultTracker:
+    """`joined_at` is the time of the node's first report, or None if an earlier controller process knew the node."""
+
+    def __init__(self) -> None:
+        self.joined_at: float | None = None
+        self.records: dict[tuple[str, str], Evidence] = {}
+
+    @property
+    def faults(self) -> dict[tuple[str, str], object]:
+        """The facts of the open faults, by code and subject."""
+        return {key: record.facts for key, record in self.records.items() if record.is_fault}
+
+    def update(self, seen: Observation, checks: Sequence[Check[Any]], step_s: float) -> dict[str, str]:
+        """Run `checks` on an observation that covers `step_s` seconds.
+
+        Return the state of each fault that has ended without recovering, by the fault's ID.
+        """
+        found: dict[tuple[str, str], tuple[Check[Any], object]] = {}
+        for check in checks:
+            for subject, facts in check.find(seen):
+                if not seen.rules.ignores(subject):
+                    found.setdefault((check.code, subject), (check, facts))
+        if not (found or self.records):
+            return {}
+        is_booting = seen.system is not None and 0 < seen.system.uptime_s < _BOOT_S
+        at_joining = self.joined_at is not None and seen.now - self.joined_at <= _JOINING_S
+        for key, (check, facts) in found.items():
+            if (record := self.records.get(key)) is None:
+                record = self.records[key] = Evidence(check, key[1], facts, seen.now, at_joining=at_joining)
+            elif check.timing.counts_during_boot or not is_booting:
+                record.present_s += step_s + record.absent_s * check.timing.comes_and_goes
+            record.check, record.facts, record.absent_s, record.is_hidden = check, facts, 0.0, False
+            shorter_s = check.shorter_hold(seen) if check.shorter_hold is not None else None
+            record.due_in_s = (check.timing.hold_s if shorter_s is None else shorter_s) - record.present_s
+        dropped = {}
+        for key, record in list(self.records.items()):
+            if key in found or record.check not in checks:
+                continue
+            if reason := self._reason_to_drop(record, seen):
+                dropped[fault_id(record.check, record.subject)] = reason
+            counts = record.check.timing.counts_during_boot or not is_booting
+            if reason or self._has_ended(record, seen, step_s * counts):
+                del self.records[key]
+        pending = (record for key, record in self.records.items() if key in found or record.due_in_s <= 0)
+        self._confirm([record for record in pending if not record.is_fault], seen)
+        return dropped
+
+    def _reason_to_drop(self, record: Evidence, seen: Observation) -> str:
+        if seen.rules.ignores(record.subject) or record.check.is_unwatched(seen, record.subject):
+            return IGNORED
+        # Older releases saved some faults without their subject.
+        is_named = not record.subject and any(subject for code, subject in self.faults if code == record.check.code)
+        return REPLACED if is_named else ""
+
+    def _has_ended(self, record: Evidence, seen: Observation, step_s: float) -> bool:
+        """Count `step_s` seconds without the condition, and return whether the record can go."""
+        check, timing = record.check, record.check.timing
+        if record.is_fault:
+            is_unconfirmed = record.facts is None and seen.trends.watched_s < WARM_UP_S
+            record.is_hidden = is_unconfirmed or check.is_hidden(seen, record.subject)
+            if record.is_hidden or self._has_pending_stage(record):
+                return False
+        elif record.due_in_s <= 0:
+            return False
+        record.absent_s += step_s
+        if timing.comes_and_goes:
+            # One report without the condition proves little, however rarely the node reports.
+            return record.absent_s > max(timing.clear_s, 2 * seen.report.interval_s)
+        record.present_s -= step_s
+        return record.absent_s >= timing.clear_s if record.is_fault else record.present_s <= 0
+
+    def _has_pending_stage(self, record: Evidence) -> bool:
+        """Return whether the fault is turning into another stage, as a full disk that is now only nearly full does."""
+        return any(
+            not other.is_fault and (other.check.family, other.subject) == (record.check.family, record.subject)
+            for other in self.records.values()
+        )
+
+    def _confirm(self, pending: list[Evidence], seen: Observation) -> None:
+        """Turn those of the `pending` conditions into faults that have lasted long enough."""
+        due = [record for record in pending if record.due_in_s <= 0]
+        if self._awaits_summary(pending, seen.now):
+            due = [record for record in due if not record.at_joining or record.check.severity is Severity.CRITICAL]
+        causes = [record for record in pending if 0 < record.due_in_s <= _NEARLY_DUE_S and _causes_any(record, due)]
+        for record in (*due, *causes):
+            record.is_fault = True
+
+    def _awaits_summary(self, pending: list[Evidence], now: float) -> bool:
+        if self.joined_at is None:
+            return False
+        left_s = self.joined_at + _SUMMARY_S - now
+        return any(record.at_joining and 0 < record.due_in_s <= left_s for record in pending)
+
+
+def _causes_any(cause: Evidence, effects: Iterable[Evidence]) -> bool:
+    return any(
+        explains(cause.check, cause.subject, effect.check.code, effect.subject, effect.began_at - cause.began_at)
+        for effect in effects
+    )

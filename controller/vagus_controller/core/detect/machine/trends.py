@@ -1,0 +1,66 @@
+"""Keeps what the checks know about a node from its earlier reports."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from vagus_controller.core.detect.machine.cpu import CpuWatch, SavedCpu
+from vagus_controller.core.detect.machine.forecast import DiskForecast, SavedForecast
+from vagus_controller.core.detect.machine.units import UnitWatch
+from vagus_controller.core.fleet.oom import OomHistory
+from vagus_protocol.messages import Report
+
+# A report counts as current for at least this many seconds.
+_CURRENT_S: Final = 60.0
+
+
+class SavedTrends(msgspec.Struct, frozen=True):
+    cpu: SavedCpu
+    disks: dict[str, SavedForecast]
+
+
+class Trends:
+    """`step_s` is the time that the latest report covers. It is 0 after a gap in the reports.
+
+    `watched_s` is for how long this controller has had reports from the same run of the agent, without a gap.
+    """
+
+    def __init__(self) -> None:
+        self.units = UnitWatch()
+        self.cpu = CpuWatch()
+        self.oom = OomHistory()
+        self.forecasts: dict[str, DiskForecast] = {}
+        self.step_s = self.watched_s = 0.0
+        self.reported_at: float | None = None
+        self._valid_until = 0.0
+        self._session = ""
+
+    def is_current(self, now: float) -> bool:
+        return self.reported_at is not None and now <= self._valid_until
+
+    def observe(self, report: Report, now: float) -> None:
+        is_continuous = self.is_current(now)
+        self.step_s = now - (self.reported_at or 0.0) if is_continuous else 0.0
+        self.watched_s = self.watched_s + self.step_s if is_continuous and report.session == self._session else 0.0
+        self.reported_at, self._session = now, report.session
+        self._valid_until = now + max(_CURRENT_S, 2 * report.interval_s)
+        self.units.observe(report)
+        self.oom.observe(report, now)
+        if (system := report.system) is None:
+            return
+        if system.cpu_user is not None and system.cpu_system is not None:
+            self.cpu.observe(system.cpu_user + system.cpu_system, self.step_s, now)
+        mounts = (*(disk.mount for disk in system.disks), *(entry.what for entry in system.unread))
+        self.forecasts = {mount: self.forecasts.get(mount) or DiskForecast() for mount in mounts}
+        for disk in system.disks:
+            self.forecasts[disk.mount].observe(disk.free_bytes, now)
+
+    def save(self, now: float) -> SavedTrends:
+        """Return what takes long to learn: the usual CPU jobs and the history of the disks."""
+        return SavedTrends(self.cpu.save(now), {mount: each.save(now) for mount, each in self.forecasts.items()})
+
+    def restore(self, saved: SavedTrends, now: float) -> None:
+        self.cpu.restore(saved.cpu, now)
+        self.forecasts = {mount: DiskForecast.restored(each, now) for mount, each in saved.disks.items()}

@@ -1,0 +1,104 @@
+"""Combines the reports of several nodes, for faults that one node's report cannot show or place."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from vagus_controller.core.detect.machine.clocks import FleetClock
+from vagus_protocol.messages import LinkState, Report, Service, Stalls
+
+# Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
+_MIN_STALLS: Final = 4
+
+
+class Witnesses:
+    """`removed` names the nodes that have left the fleet, and so cannot report that a check passes again."""
+
+    def __init__(self, is_reporting: Callable[[str, float], bool]) -> None:
+        self.clock = FleetClock()
+        self.removed: set[str] = set()
+        self._is_reporting = is_reporting
+        # The failing checks in each node's last report, and those that failed only because their peer was unreachable.
+        self._failing: dict[str, list[Service]] = {}
+        self._blocked: dict[str, set[str]] = {}
+        # For each node, the nodes that have had a failing check of it.
+        self._checked_by: defaultdict[str, set[str]] = defaultdict(set)
+        # For each server that the fleet shares, the nodes that cannot reach it, in the order in which they lost it.
+        self._cut_off: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        self._on_wifi: set[str] = set()
+        # Network stalls by reporting node and then by peer.
+        self._stalls: dict[str, dict[str, Stalls]] = {}
+
+    def observe(self, report: Report) -> None:
+        node = report.node
+        self.removed.discard(node)
+        failed = [check for check in report.services if not check.ok]
+        self._blocked[node] = {check.name for check in failed if _is_unreachable(report, check.peer)}
+        self._failing[node] = [check for check in failed if not _is_unreachable(report, check.peer)]
+        for check in self._failing[node]:
+            self._checked_by[check.peer].add(node)
+        if report.system is not None and report.system.wifi:
+            self._on_wifi.add(node)
+        else:
+            self._on_wifi.discard(node)
+        if stalls := {entry.peer: entry for entry in report.stalls if entry.count >= _MIN_STALLS}:
+            self._stalls[node] = stalls
+        else:
+            self._stalls.pop(node, None)
+
+    def on_agent_stopped(self, node: str) -> None:
+        self._stalls.pop(node, None)
+
+    def failing_checks(self, node: str, now: float) -> Iterator[tuple[str, Service]]:
+        """Yield each failing check that counts as a fault of `node`, with the node that runs it.
+
+        A check belongs to the peer that it names, unless that peer does not report.
+        """
+        yield from ((node, check) for check in self._failing[node] if not self._is_reporting(check.peer, now))
+        for source in sorted(self._checked_by.get(node, ())):
+            if self._is_reporting(source, now):
+                yield from ((source, check) for check in self._failing[source] if check.peer == node)
+
+    def has_result(self, source: str, check: str, now: float) -> bool:
+        """Return whether `source` has recently run the check, and could reach its peer."""
+        return self._is_reporting(source, now) and check not in self._blocked[source]
+
+    def sharing(self, server: str, node: str, now: float, *, is_lost: bool, is_open: bool) -> tuple[str, ...]:
+        """Record whether `node` has lost a server that the fleet shares. Return all such nodes if it was the first.
+
+        The first node gets the fault, so that one failed server causes one incident. `is_open` is true if `node`
+        already has that fault.
+        """
+        affected = self._cut_off[server]
+        if not is_lost:
+            affected.pop(node, None)
+            return ()
+        if is_open and node not in affected:
+            affected = self._cut_off[server] = {node: None, **affected}
+        affected[node] = None
+        reporting = (name for name in affected if self._is_reporting(name, now))
+        return (node, *reporting) if next(reporting) == node else ()
+
+    def stalls_caused_by(self, node: str) -> dict[str, Stalls]:
+        """Return the network stalls that are blamed on `node`, by peer.
+
+        Both nodes of a pair see the same stalls. If only one of them is on Wi-Fi, that node is blamed. Otherwise the
+        node that has stalls with more peers is blamed.
+        """
+        stalls = self._stalls_by_peer(node)
+        return {peer: each for peer, each in stalls.items() if (self._rank(node), node) > (self._rank(peer), peer)}
+
+    def _stalls_by_peer(self, node: str) -> dict[str, Stalls]:
+        of_peers = {peer: reported[node] for peer, reported in self._stalls.items() if node in reported}
+        return of_peers | self._stalls.get(node, {})
+
+    def _rank(self, node: str) -> tuple[bool, int]:
+        return node in self._on_wifi, len(self._stalls_by_peer(node))
+
+
+def _is_unreachable(report: Report, peer: str) -> bool:
+    links = [link for link in report.links if link.peer == peer]
+    in_use = [link for link in links if link.current] or links
+    return bool(in_use) and all(link.state is LinkState.DOWN for link in in_use)

@@ -1,0 +1,70 @@
+"""Text for the notifications about a machine's faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import count, join_limited, printable
+from vagus_controller.models.records import TroubleView
+
+# A summary gives details and advice for this many faults, and only the names of the others.
+_MAX_DETAILED: Final = 4
+
+
+def describe(view: IncidentReport, recovered: Iterable[str], url: str) -> str:
+    """Return the body of a notification about an open incident. `recovered` holds the keys of the ended faults."""
+    first, *others = _ongoing(view)
+    ended = (parse_fault(key.partition(":")[2]) for key in recovered if key.startswith("machine:"))
+    lines = [
+        first.detail,
+        _labelled("Recovered", join_limited(fault_text.title_of(code, node, name) for node, code, name in ended)),
+        *(_line(other) for other in others if other.is_cause),
+        _labelled("Probably as a result", _effects(others)),
+        _labelled("To do", first.advice),
+        f"Incident {view.id}, began {seconds(first.since_s)} ago",
+        url and f"{url}/incidents/{view.id}",
+    ]
+    return "\n".join(filter(None, lines))
+
+
+def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tuple[str, str]:
+    """Return the title and body of one notification about several incidents of the same node."""
+    node = views[0].cause.target
+    lines = []
+    for view in views[:_MAX_DETAILED]:
+        if is_over or not (ongoing := _ongoing(view)):
+            lines.append(f"- {view.ending or view.title}.")
+        else:
+            effects = _labelled(" Probably as a result", _effects(ongoing[1:]))
+            lines.append(_line(ongoing[0]) + effects)
+    rest = (
+        printable(trouble.name or trouble.title)
+        for view in views[_MAX_DETAILED:]
+        for trouble in view.troubles
+        if is_over or not trouble.over
+    )
+    lines += [_labelled("Also", ", ".join(rest)), url and f"{url}/nodes/{node}"]
+    title = (views[0].ending if is_over else "") or views[0].title
+    return f"{title}, and {count(len(views) - 1, 'more fault')}", "\n".join(filter(None, lines))
+
+
+def _ongoing(view: IncidentReport) -> list[TroubleView]:
+    return [trouble for trouble in view.troubles if not trouble.over]
+
+
+def _line(fault: TroubleView) -> str:
+    return " ".join(filter(None, (f"- {fault.title}.", fault.detail, fault.advice)))
+
+
+def _effects(troubles: Iterable[TroubleView]) -> str:
+    titles = [trouble.title or trouble.reason for trouble in troubles if not trouble.is_cause]
+    return f"{join_limited(titles, 8)}." if titles else ""
+
+
+def _labelled(label: str, text: str) -> str:
+    return f"{label}: {text}" if text else ""
