@@ -286,7 +286,7 @@ CASES = (
         "overlay loses 20 % both ways",
         lambda lab: lab.loss("overlay", 0.2, "pi1", "pi2"),
         _restore_paths,
-        r"^the overlay between pi1 and pi2 is degraded",
+        r"^the overlay between pi1 and pi2 loses packets(?! in one)",
         within_s=60.0,
         traffic=True,
     ),

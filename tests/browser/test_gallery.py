@@ -45,7 +45,7 @@ def test_each_kind_of_flaw_is_found(text: str) -> None:
 def test_move_off_a_lossy_link_is_one_fault() -> None:
     with capture.play(SITUATIONS["lossy"]._replace(sites=THREE)) as site:
         [fault] = site.operator.fleet().faults
-    assert fault.text == "Tailscale between berlin-1 and tokyo-1 is degraded; 1 pair moved to the backup"
+    assert fault.text == "Tailscale between berlin-1 and tokyo-1 loses packets; 1 pair moved to the backup"
 
 
 def test_fleet_without_tailscale_is_not_told_about_it(monkeypatch: pytest.MonkeyPatch) -> None:

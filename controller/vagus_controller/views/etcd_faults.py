@@ -36,9 +36,11 @@ def with_etcd(engine: Engine, drafts: list[FaultDraft], now: float) -> list[Faul
     cause = next((each for each in drafts if _explains(engine, each, etcd)), None)
     if cause is None or not (outcome := text.etcd_outcome(etcd)):
         return [_quorum_fault(engine, etcd), *drafts]
-    wording = cause.wording._replace(advice=f"{cause.wording.advice} {text.etcd_advice(etcd)}".rstrip())
+    advice = text.etcd_advice(etcd)
+    wording = cause.wording._replace(advice=f"{cause.wording.advice} {advice}".rstrip())
+    by_node = {node: f"{own} {advice}".rstrip() for node, own in cause.advice_by_node.items()}
     problems = [*cause.problems, *engine.assessment.of_kind("quorum")]
-    joined = cause._replace(problems=problems, wording=wording, etcd=outcome)
+    joined = cause._replace(problems=problems, wording=wording, etcd=outcome, advice_by_node=by_node)
     return [joined, *(each for each in drafts if each is not cause)]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from vagus_controller.core.assessment.problem import FleetProblem
@@ -35,6 +35,8 @@ class FaultDraft(NamedTuple):
     etcd: str = ""
     # Set if the line stands for a whole incident, which then gives it its severity.
     incident: IncidentBrief | None = None
+    # Each node's own advice, if several nodes share the line.
+    advice_by_node: Mapping[str, str] = {}
 
     @property
     def severity(self) -> Severity:

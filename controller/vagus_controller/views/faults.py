@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_controller.core.assessment.conditions import KUBERNETES_KINDS
+from vagus_controller.core.assessment.places import has_failed
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -98,6 +99,7 @@ def _view(engine: Engine, fault: FaultDraft, now: float) -> FaultView:
         pairs=fault.pairs,
         since_s=None if fault.started_at is None else max(now - fault.started_at, 0.0),
         incident=fault.incident.id if fault.incident else next(_incidents(engine, fault), None),
+        advice_by_node=dict(fault.advice_by_node) if len(fault.nodes) > 1 else {},
     )
 
 
@@ -127,31 +129,44 @@ def _node_fault(engine: Engine, kind: FaultKind, verdicts: Sequence[Verdict], wo
 
 def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[FaultDraft]:
     site_of = engine.fleet.site_of
-    absent_verdicts = (
-        verdict
-        for verdict in engine.liveness.verdicts.values()
-        if verdict.state not in (LivenessState.FRESH, LivenessState.LATE)
-    )
-    for same in _by_state(absent_verdicts):
-        sizes, absent = Counter(map(site_of, engine.fleet.nodes)), Counter(site_of(verdict.subject) for verdict in same)
-        sites = tuple(sorted(site for site, number in absent.items() if site and 1 < number == sizes[site]))
-        whole = [verdict for verdict in same if site_of(verdict.subject) in sites]
-        rest = [verdict for verdict in same if site_of(verdict.subject) not in sites]
-        parts: tuple[tuple[FaultScope, tuple[str, ...], list[Verdict]], ...] = (
-            ("site", sites, whole),
-            ("node", tuple(verdict.subject for verdict in rest), rest),
-        )
-        for scope, targets, verdicts in parts:
-            if verdicts:
-                relayed = sum(lost_relays[verdict.subject] for verdict in verdicts)
-                fault = _node_fault(engine, "liveness", verdicts, text.liveness(scope, targets, verdicts, relayed))
-                causes = {problem.key for problem in fault.problems}
-                implied = (
-                    each for each in engine.assessment.problems.values() if each.implied and each.cause in causes
-                )
-                # A node whose first report is still awaited has no problem yet, but its state is unknown.
-                problems = [*(fault.problems or map(FleetProblem.of, verdicts)), *implied]
-                yield fault._replace(problems=problems, scope=scope, targets=targets, pairs=relayed)
+    present = (LivenessState.FRESH, LivenessState.LATE)
+    absent = [verdict for verdict in engine.liveness.verdicts.values() if verdict.state not in present]
+    if not absent:
+        return
+    sizes = Counter(map(site_of, engine.fleet.nodes))
+    counts = Counter(site_of(verdict.subject) for verdict in absent)
+    failed = {site for site, number in counts.items() if site and has_failed(number, sizes[site])}
+    for same in _by_state(absent):
+        counts = Counter(site_of(verdict.subject) for verdict in same)
+        sites = sorted(site for site in failed if counts[site] > 1)
+        # Sites that have failed completely share a line. Each other site needs its own, to say how many nodes it lost.
+        whole = tuple(site for site in sites if counts[site] >= sizes[site])
+        for targets in filter(None, (whole, *((site,) for site in sites if site not in whole))):
+            verdicts = [verdict for verdict in same if site_of(verdict.subject) in targets]
+            yield _absence(engine, "site", targets, verdicts, lost_relays, sizes[targets[0]])
+        if rest := [verdict for verdict in same if site_of(verdict.subject) not in sites]:
+            yield _absence(engine, "node", tuple(verdict.subject for verdict in rest), rest, lost_relays)
+
+
+def _absence(
+    engine: Engine,
+    scope: FaultScope,
+    targets: tuple[str, ...],
+    verdicts: Sequence[Verdict],
+    lost_relays: Counter[str],
+    site_size: int = 0,
+) -> FaultDraft:
+    relayed = sum(lost_relays[verdict.subject] for verdict in verdicts)
+    fault = _node_fault(engine, "liveness", verdicts, text.liveness(scope, targets, verdicts, relayed, site_size))
+    causes = {problem.key for problem in fault.problems}
+    implied = (each for each in engine.assessment.problems.values() if each.implied and each.cause in causes)
+    # A node whose first report is still awaited has no problem yet, but its state is unknown.
+    problems = [*(fault.problems or map(FleetProblem.of, verdicts)), *implied]
+    by_node = {}
+    for verdict in verdicts:
+        place = engine.fleet.site_of(verdict.subject) if scope == "site" else verdict.subject
+        by_node[verdict.subject] = text.liveness(scope, (place,), [verdict]).advice
+    return fault._replace(problems=problems, scope=scope, targets=targets, pairs=relayed, advice_by_node=by_node)
 
 
 def _machine_faults(engine: Engine, now: float) -> Iterator[FaultDraft]:
@@ -161,13 +176,16 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[FaultDraft]:
         return (each for each in verdicts if each.subject not in gone and not is_silent(engine, each.subject, now))
 
     for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in ALERTING)):
-        yield _node_fault(engine, "load", same, text.load(same))
+        by_node = {verdict.subject: text.load([verdict]).advice for verdict in same}
+        yield _node_fault(engine, "load", same, text.load(same))._replace(advice_by_node=by_node)
     for each in current(each for node in sorted(engine.fleet.nodes) for each in engine.machines.verdicts(node)):
         node, problems = (each.subject,), _problems(engine, "machine", [each.key[1]])
         yield FaultDraft("machine", problems, text.machine(each), "node", node, node, each.since)
     if drift := list(engine.assessment.of_kind("drift")):
         nodes = tuple(problem.verdict.subject for problem in drift)
-        yield FaultDraft("drift", drift, text.drift(nodes, drift[0].verdict), "node", nodes, nodes)
+        wording = text.drift(nodes, drift[0].verdict)
+        by_node = {problem.verdict.subject: problem.verdict.facts.remedy for problem in drift}
+        yield FaultDraft("drift", drift, wording, "node", nodes, nodes, advice_by_node=by_node)
 
 
 def _cluster_faults(engine: Engine) -> Iterator[FaultDraft]:
@@ -175,7 +193,9 @@ def _cluster_faults(engine: Engine) -> Iterator[FaultDraft]:
         if same := [difference for difference in engine.cluster.differences if difference.kind is kind]:
             nodes = tuple(difference.node for difference in same)
             wording = text.FaultText(kubernetes.headline(same), kubernetes.remedy(same[0]), label=label)
-            yield FaultDraft("cluster", _problems(engine, KUBERNETES_KINDS[kind], nodes), wording, "node", nodes, nodes)
+            problems = _problems(engine, KUBERNETES_KINDS[kind], nodes)
+            by_node = {difference.node: kubernetes.remedy(difference) for difference in same}
+            yield FaultDraft("cluster", problems, wording, "node", nodes, nodes, advice_by_node=by_node)
 
 
 def _access_faults(engine: Engine) -> Iterator[FaultDraft]:
@@ -185,7 +205,8 @@ def _access_faults(engine: Engine) -> Iterator[FaultDraft]:
         problems = _problems(engine, "access", reports) if problem.severity in ALERTING else []
         cause, detail, advice, label = access_text.describe(problem, reports)
         wording = text.FaultText(cause, advice, label=label, detail=detail)
-        yield FaultDraft("machine", problems, wording, "node", tuple(reports), tuple(reports))
+        by_node = {node: access_text.describe(problem, {node: report}).advice for node, report in reports.items()}
+        yield FaultDraft("machine", problems, wording, "node", tuple(reports), tuple(reports), advice_by_node=by_node)
 
 
 def _settings_faults(engine: Engine, at: float) -> Iterator[FaultDraft]:

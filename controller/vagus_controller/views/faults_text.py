@@ -6,8 +6,9 @@ from collections.abc import Container, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.assessment import advice_text
+from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
+from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, restart_tailscaled, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.text import state_name
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
@@ -97,15 +98,14 @@ _LINK: Final[dict[str, str]] = {
     Condition.BLOCKED: "blocks new connections",
     Condition.UNPROVEN: "is not proven",
 }
-# Maps a liveness state to (phrase for one node, phrase for several nodes, label).
-_LIVENESS: Final[dict[str, tuple[str, str, str]]] = {
-    LivenessState.DOWN: ("is unreachable", "are unreachable", "Unreachable"),
-    LivenessState.OFFLINE: ("has a stopped agent", "have stopped agents", "Agent stopped"),
-    LivenessState.CUT_OFF: ("is not reporting", "are not reporting", "No reports"),
-    LivenessState.UNKNOWN: ("is not reporting", "are not reporting", "No reports"),
-    LivenessState.REBOOTED: ("rebooted unexpectedly", "rebooted unexpectedly", "Rebooted"),
-    LivenessState.CLONED: ("is a clone of another machine", "share a machine ID", "Cloned"),
-    LivenessState.DUPLICATE: ("is reported by two agents", "are each reported by two agents", "Duplicate"),
+_LIVENESS_LABELS: Final[dict[str, str]] = {
+    LivenessState.DOWN: "Unreachable",
+    LivenessState.OFFLINE: "Agent stopped",
+    LivenessState.CUT_OFF: "No reports",
+    LivenessState.UNKNOWN: "No reports",
+    LivenessState.REBOOTED: "Rebooted",
+    LivenessState.CLONED: "Cloned",
+    LivenessState.DUPLICATE: "Duplicate",
 }
 
 
@@ -167,23 +167,27 @@ def certificate(verdict: Verdict) -> FaultText:
     return FaultText(_capitalize(verdict.facts.brief), f"{_capitalize(verdict.reason)}.")
 
 
-def liveness(scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdict], unprotected: int) -> FaultText:
+def liveness(
+    scope: FaultScope, targets: Sequence[str], verdicts: Sequence[Verdict], unprotected: int = 0, site_size: int = 0
+) -> FaultText:
     """Describe nodes that are down, have stopped reporting, or share their name with another agent.
 
-    `unprotected` is the number of other pairs that lost a path because these nodes were their relay.
+    `unprotected` is the number of other pairs that lost a path because these nodes were their relay. `site_size` is the
+    number of nodes at the site, if `targets` names one site.
     """
     first, place = verdicts[0], _place(scope, targets)
-    singular, plural, label = _LIVENESS[first.state]
-    cause = f"{_capitalize(place) if scope == 'site' else place} {_inflect(len(targets), singular, plural)}"
-    if scope == "site":
-        cause += f" ({count(len(verdicts), 'node')})"
+    cause = f"{place} {absence(first.state, len(targets))}"
+    if scope == "site" and len(targets) == 1:
+        cause = _capitalize(absent_site(targets[0], first.state, len(verdicts), site_size))
+    elif scope == "site":
+        cause = f"{_capitalize(cause)} ({count(len(verdicts), 'node')})"
     if first.facts.remedy:
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
         advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
     still_work = f"{count(unprotected, 'pair')} still {_inflect(unprotected, 'works', 'work')}"
     detail = f"{still_work} but without a backup, because it went through {place}" if unprotected else ""
-    return FaultText(cause, advice, label=label, detail=detail)
+    return FaultText(cause, advice, label=_LIVENESS_LABELS[first.state], detail=detail)
 
 
 def link(
@@ -272,6 +276,11 @@ def _with_lost(fault: FaultText, traffic: TrafficSummary) -> FaultText:
     return fault._replace(advice=advice, detail=_capitalize(unprotected_text.lost(first)))
 
 
+def mostly_cut_off(scope: FaultScope, targets: Sequence[str], fault: FaultText) -> FaultText:
+    """Reword `fault` for a place where a few pairs still have a working path."""
+    return fault._replace(cause=f"No path works for most pairs of {_place(scope, targets)}")
+
+
 def only_blocked_path(scope: FaultScope, targets: Sequence[str], advice: str) -> FaultText:
     """Describe pairs whose best remaining path blocks some ports, but carries their other traffic."""
     cause = f"No path works fully for {_place(scope, targets)}"
@@ -287,13 +296,16 @@ def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
     return FaultText(cause, advice, f"{count(pairs, 'pair')} {_inflect(pairs, 'is', 'are')} cut off", "No report yet")
 
 
-def link_check(pairs: Sequence[Pair], obstacle: str, *, tailscale: bool, public_ports: Mapping[str, int]) -> str:
+def link_check(
+    pairs: Sequence[Pair], obstacle: str, hung: Sequence[str], *, tailscale: bool, public_ports: Mapping[str, int]
+) -> str:
     """Return advice on where to look for the cause of a link fault.
 
     `obstacle` is an agent's own diagnosis of why the link fails, including the remedy. It is "" if no agent has one.
+    `hung` names the nodes whose tailscaled does not answer.
     """
-    if obstacle:
-        return phrases.sentence(obstacle, pairs[0])
+    if known := list(filter(None, (restart_tailscaled(hung) if hung else "", obstacle))):
+        return " ".join(phrases.sentence(each, pairs[0]) for each in known)
     return advice_text.link(pairs, tailscale=tailscale, public_ports=public_ports)
 
 

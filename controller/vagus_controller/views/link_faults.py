@@ -12,7 +12,7 @@ from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, Pai
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.tailnet_text import connect_pair
 from vagus_controller.core.detect.link.text import obstacles
-from vagus_controller.core.detect.verdict import Lockout, lockouts_of
+from vagus_controller.core.detect.verdict import hung_tailscaled, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet import monitoring
@@ -170,10 +170,37 @@ class LinkFaults:
 
     def _link_fault(self, group: Group, path: str, state: str) -> FaultDraft:
         engine, first = self._engine, group.pairs[0]
+        traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
+        wording = self._wording(group, path, state, traffic)
+        if not path and group.scope == "node" and engine.fleet.nodes.keys().isdisjoint(group.targets):
+            wording = text.unreported(group.targets, len(group.pairs))
+        elif not path and all(map(self._uses_blocked_path, group.pairs)):
+            wording = text.only_blocked_path(group.scope, group.targets, wording.advice)
+        elif not path and not self._grouping.is_complete(group):
+            wording = text.mostly_cut_off(group.scope, group.targets, wording)
+        fault = self._fault("link", self._problems_of(group, path or None), wording, group)
+        lost = any(each.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST) for each in fault.problems)
+        by_node = {}
+        if group.scope == "node" and len(group.targets) > 1:
+            for node in engine.fleet.nodes.keys() & group.targets:
+                own = Group("node", (node,), [pair for pair in group.pairs if node in pair])
+                by_node[node] = self._wording(own, path, state, traffic, only=node).advice
+        return fault._replace(
+            started_at=self._failed_at(first, [path] if path else engine.fleet.paths_of(first)),
+            path=path,
+            hit_traffic=bool(lost or traffic.moved),
+            cut_pairs=group.pairs if lost else (),
+            advice_by_node=dict(sorted(by_node.items())),
+        )
+
+    def _wording(
+        self, group: Group, path: str, state: str, traffic: text.TrafficSummary, *, only: str = ""
+    ) -> text.FaultText:
+        """Describe the group's failing links. With `only`, the advice is about that node alone."""
+        engine, first = self._engine, group.pairs[0]
         paths = engine.fleet.paths_of(first)
-        started_at = self._failed_at(first, [path] if path else paths)
         links = (engine.links.status(engine.fleet, first, each, self._now) for each in ([path] if path else paths))
-        obstacle = next(filter(None, map(obstacles, links)), "")
+        obstacle = next(filter(None, (obstacles(link, only) for link in links)), "")
         tailscale = path == paths[0] and any(self._runs_tailscale(node) for node in first)
         is_down = state == Condition.DOWN
         is_wide = is_down and group.scope in ("node", "site", "fleet")
@@ -182,26 +209,13 @@ class LinkFaults:
             for name, end in engine.fleet.nodes.items()
             if is_wide and path in end.public_ports
         }
-        check = text.link_check(group.pairs, obstacle, tailscale=tailscale and is_down, public_ports=ports)
-        traffic = self._traffic(group.pairs if state in UNUSABLE else [], path)
-        lockouts = self._lockouts(group.pairs, paths[0]) if path in ("", paths[0]) else []
-        wording = text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check, lockouts)
-        if not path and group.scope == "node" and engine.fleet.nodes.keys().isdisjoint(group.targets):
-            wording = text.unreported(group.targets, len(group.pairs))
-        elif not path and all(map(self._uses_blocked_path, group.pairs)):
-            wording = text.only_blocked_path(group.scope, group.targets, wording.advice)
-        fault = self._fault("link", self._problems_of(group, path or None), wording, group)
-        lost = any(each.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST) for each in fault.problems)
-        return fault._replace(
-            started_at=started_at,
-            path=path,
-            hit_traffic=bool(lost or traffic.moved),
-            cut_pairs=group.pairs if lost else (),
-        )
-
-    def _lockouts(self, pairs: Sequence[Pair], path: str) -> list[Lockout]:
-        verdicts = filter(None, (self._engine.links.verdicts.get((pair, path)) for pair in pairs))
-        return sorted({lockout for verdict in verdicts for lockout in lockouts_of(verdict.facts)})
+        verdicts = (engine.links.verdicts.get((pair, paths[0])) for pair in group.pairs if path in ("", paths[0]))
+        facts = [verdict.facts for verdict in verdicts if verdict is not None]
+        hung = sorted({node for each in facts for node in hung_tailscaled(each) if only in ("", node)})
+        lockouts = sorted({lockout for each in facts for lockout in lockouts_of(each) if only in ("", lockout.node)})
+        suspects = [(only, only)] if only else group.pairs
+        check = text.link_check(suspects, obstacle, hung, tailscale=tailscale and is_down, public_ports=ports)
+        return text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check, lockouts)
 
     def _runs_tailscale(self, node: str) -> bool:
         state = self._engine.fleet.nodes.get(node)

@@ -112,6 +112,12 @@ class Grouping:
         shared = [Group(scope, tuple(sorted(targets)), members) for scope, (targets, members) in by_scope.items()]
         return [*shared, pair_by_pair(remaining)] if remaining else shared
 
+    def is_complete(self, group: Group) -> bool:
+        """Return whether the group has all pairs of the places that it names."""
+        counts = self._count(group.pairs)
+        places = ((group.scope, target) for target in group.targets or ("",))
+        return all(counts[place] >= self._sizes[place] for place in places)
+
     def _count(self, pairs: Iterable[Pair]) -> Counter[Place]:
         return Counter(place for pair in pairs for place in self._places(pair, as_evidence=True))
 

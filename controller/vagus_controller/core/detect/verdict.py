@@ -95,16 +95,24 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     unproven_ends: tuple[str, ...] = ()
     # The forwarded traffic that is known to be lost after such a move. Set under the same condition.
     lost_in_a_move: tuple[UnprotectedAt, ...] = ()
-    # For a link that is down: the codes of the causes that the agents have diagnosed, and (node, UDP port) for each end
-    # whose tunnel has a public endpoint.
+    # For a link that is down: the codes of the known causes, and (node, UDP port) for each end whose tunnel has a
+    # public endpoint.
     obstacles: tuple[str, ...] = ()
     public_ports: tuple[tuple[str, int], ...] = ()
     # The nodes of the pair that are locked out of the tailnet, if that is why the link is down.
     lockouts: tuple[Lockout, ...] = ()
+    # The nodes of the pair whose tailscaled does not answer their agent, if that is why the link is down.
+    hung_tailscaled: tuple[str, ...] = ()
+    # True if the link became slow or lossy while one of its nodes was overloaded.
+    has_busy_end: bool = False
 
 
 def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:
     return facts.lockouts if isinstance(facts, LinkFacts) else ()
+
+
+def hung_tailscaled(facts: Facts) -> tuple[str, ...]:
+    return facts.hung_tailscaled if isinstance(facts, LinkFacts) else ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

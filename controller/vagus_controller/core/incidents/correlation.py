@@ -9,7 +9,7 @@ incident of the cause. These causes are recognised. The words in quotes are stor
 - A node is silent because its whole site has failed, if nearly all nodes at the site are silent.
 - A node is cut off from the controller because the node's links have failed ("bad path").
 - A link fails because one of its ends or relays is silent ("silent node").
-- A link is slow because one of its ends is too busy to answer ("busy node").
+- A link is slow or lossy because one of its ends is too busy to answer ("busy node").
 - etcd's quorum suffers because a member is missing, or because that member's link failed recently ("etcd member"). A
   dead node is the preferred explanation.
 - etcd's quorum suffers because a member stopped when its node ran out of memory ("etcd member").
@@ -224,7 +224,7 @@ class Correlation:
                 and trouble.state != "offline"
             ):
                 self._merge(source, self._incident_by_key[trouble.key], at, whole=True)
-        elif trouble.state == "overloaded":
+        elif trouble.has_busy_end:
             busy = next((key for key, because in self._possible_causes(trouble) if because == "busy node"), None)
             if busy is not None and self._incident_by_key[busy] is not self._incident_by_key[trouble.key]:
                 self._move_to_busy_node(trouble, self._incident_by_key[busy], at)
@@ -327,7 +327,7 @@ class Correlation:
             yield from self._quorum_causes(trouble)
         elif kind == "link":
             ends = parse_link(subject)[0]
-            if trouble.state == "overloaded":
+            if trouble.has_busy_end:
                 yield from (
                     (key, "busy node") for node in ends if self.active_trouble(key := ("load", node)) is not None
                 )
@@ -398,7 +398,7 @@ class Correlation:
         candidates = []
         for key in keys:
             candidate = self.active_trouble(key)
-            if candidate is None or not self._can_cause(candidate, trouble.detected_at):
+            if candidate is None or candidate.has_busy_end or not self._can_cause(candidate, trouble.detected_at):
                 continue
             lead_s = trouble.started_at - candidate.started_at
             if (0.0 if cluster_work else _LONG_BEFORE_S) <= lead_s <= _QUORUM_AFTER_S:
@@ -474,7 +474,8 @@ class Correlation:
             return True
         pair, path = parse_link(trouble.key[1])
         intent = self._failover.intent(self._fleet, pair)
-        return trouble.state not in _HARMLESS and (path == intent.path or now - intent.since <= _QUORUM_AFTER_S)
+        is_harmless = trouble.state in _HARMLESS or trouble.because == "busy node"
+        return not is_harmless and (path == intent.path or now - intent.since <= _QUORUM_AFTER_S)
 
     # --- moving troubles between incidents ---------------------------------------------------------------------------
 
@@ -602,11 +603,7 @@ class Correlation:
         for pair in self._fleet.pairs_of(load.key[1]):
             for path in self._fleet.paths_of(pair):
                 trouble = self.active_trouble(("link", f"{'--'.join(pair)}/{path}"))
-                if (
-                    trouble is not None
-                    and trouble.state == "overloaded"
-                    and self._incident_by_key[trouble.key] is not target
-                ):
+                if trouble is not None and trouble.has_busy_end and self._incident_by_key[trouble.key] is not target:
                     self._move_to_busy_node(trouble, target, at)
 
     def _absorb_effects(self, cause: Trouble, at: float) -> None:

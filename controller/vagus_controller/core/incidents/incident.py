@@ -20,7 +20,7 @@ from vagus_controller.core.incidents import blips, spikes
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport
-from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, grade, own_cause
+from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
     IncidentBrief,
@@ -166,6 +166,10 @@ class Incident:
         self._pair_entries: dict[tuple[StepKind, str], tuple[IncidentStep, dict[str, IncidentStep]]] = {}
         # The topic of the newest step about each link.
         self._link_topics: dict[str, str] = {}
+        # The number of links or nodes that the cause covers, including those that work.
+        self._size = 0
+        # How many of them were in the title's state at the worst moment. After a restart, that is unknown.
+        self._peak_extent = math.inf
 
     @property
     def cause(self) -> IncidentCause:
@@ -256,8 +260,9 @@ class Incident:
     def _format_time(self, moment: float) -> str:
         return text.time_of_day(self.record.at + moment - self.opened)
 
-    def refresh(self, fleet: Fleet) -> None:
+    def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
+        self._size = scopes.size(self.cause) or sum(map(self.is_cause, self.troubles.values()))
         active = self.active_troubles()
         spike_causes = (
             cause
@@ -272,7 +277,7 @@ class Incident:
             if self.record.id and troubles and not (self.record.title and self.record.peak_title):
                 self._choose_title_state(troubles)
                 self.record.title = self.record.peak_title = self._title(troubles, whole=True)
-                self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time)
+                self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time, self._size)
             if self.record.id:
                 self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
@@ -290,7 +295,7 @@ class Incident:
             if not record.why or all(trouble.verdict is not None for trouble in active):
                 # After a restart, the detectors have not yet reported on the restored problems (`verdict` is None).
                 # Keep the saved explanation until they have reported on all of them.
-                record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time)
+                record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time, self._size)
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 if killed := self._tailscale_killed_on(fleet):
                     record.why, record.doubts = text.after_tailscale_oom(killed, record.why), ()
@@ -303,9 +308,19 @@ class Incident:
             replaces = self.cause[:2] == ("machine", "fleet") or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
-            if renamed or explained or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
+            extent = self._extent(active)
+            spread = height[:2] == record.peak[:2] and extent > self._peak_extent
+            if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
+                self._peak_extent = extent
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
+
+    def _extent(self, active: list[Trouble]) -> int:
+        """Return how many links or nodes of the cause are in the state that the title names."""
+        if self.cause.kind not in ("link", "liveness"):
+            return 0
+        called = grade(self.cause.kind, self.record.called)
+        return sum(trouble.grade == called and self.is_cause(trouble) for trouble in active)
 
     def _tailscale_killed_on(self, fleet: Fleet) -> list[str]:
         """Return the nodes whose links probably failed because the kernel killed their Tailscale for lack of memory."""
@@ -626,7 +641,7 @@ class Incident:
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
-        return text.title(self.cause, self.record.called, self.record.most, active, causes, whole=whole)
+        return text.title(self.cause, self.record.called, self.record.most, active, causes, self._size, whole=whole)
 
 
 def _blocks_upgrade(trouble: Trouble) -> bool:

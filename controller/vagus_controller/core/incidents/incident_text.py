@@ -7,18 +7,28 @@ cannot fail over.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sized
 from typing import Final
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE
+from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import ControllerFacts, Facts, LinkFacts, LoadFacts, QuorumFacts, lockouts_of
-from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.detect.verdict import (
+    ControllerFacts,
+    Facts,
+    LinkFacts,
+    LoadFacts,
+    QuorumFacts,
+    hung_tailscaled,
+    lockouts_of,
+)
+from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
@@ -65,7 +75,7 @@ _LINK_PHRASES: Final = {
     "down": "is down",
     "one-way": "is down in one direction",
     "direct-but-dead": "is down",
-    "degraded": "is degraded",
+    "degraded": "loses packets",
     "relayed": "goes through a relay",
     "riding-backup": "runs over the backup network",
     "overloaded": "is slow because one end is overloaded",
@@ -78,23 +88,6 @@ _LINK_PHRASES: Final = {
     "unproven": "is not proven",
     "up": "has a problem",
     "over-threshold": "is over its threshold",
-}
-_NODE_PHRASES: Final = {
-    "node down": "is unreachable",
-    "cut off": "is not reporting",
-    "unknown": "is not reporting",
-    "offline": "has a stopped agent",
-    "rebooted": "rebooted unexpectedly",
-    "duplicate": "is reported by two agents",
-    "cloned": "is a clone of another machine",
-}
-_NODES_PHRASES: Final = {
-    "node down": "are unreachable",
-    "cut off": "are not reporting",
-    "unknown": "are not reporting",
-    "offline": "have stopped agents",
-    "duplicate": "are each reported by two agents",
-    "cloned": "share a machine ID",
 }
 _PAIR_PHRASES: Final = {
     "stuck": "traffic between {} cannot fail over",
@@ -113,7 +106,14 @@ _FLEET_RECOVERIES: Final = {
 
 
 def title(
-    cause: IncidentCause, state: str, peak_count: int, active: list[Trouble], causes: list[Trouble], *, whole: bool
+    cause: IncidentCause,
+    state: str,
+    peak_count: int,
+    active: list[Trouble],
+    causes: list[Trouble],
+    size: int,
+    *,
+    whole: bool,
 ) -> str:
     """Return an incident's title, with the most serious effect first.
 
@@ -121,10 +121,16 @@ def title(
     - `peak_count` is the highest number of the root cause's problems that were active at the same time.
     - `active` holds the ongoing problems.
     - `causes` holds all problems that make up the root cause, including the problems that have ended.
+    - `size` is the number of links or nodes that the cause covers, including those that work.
     - If `whole` is true, the title describes the cause as if no part of the cause had recovered.
     """
     active_causes = list(filter(set(active).__contains__, causes))
-    if whole:
+    shown = active_causes or (causes if whole else [])
+    if shown and (cause.kind, cause.path) == ("link", ""):
+        text = ", and ".join(_describe_paths(cause, state, shown, causes, size))
+    elif shown and (cause.kind, cause.scope) == ("liveness", "site"):
+        text = _describe_site(cause, state, shown, size)
+    elif whole:
         text = describe_cause(cause, state, peak_count, next(iter(active_causes or causes), None))
     elif active_causes:
         text = _describe_active(cause, state, peak_count, active_causes, causes)
@@ -190,23 +196,63 @@ def _describe_active(
     """Describe an incident's root cause for the title, leaving out the nodes or links that have recovered."""
     total = len(causes)
     same = [trouble for trouble in active_causes if trouble.grade == grade(trouble.key[0], state)] or active_causes
-    others = [trouble for trouble in active_causes if trouble.grade != same[0].grade]
-    if cause.kind == "link" and not cause.path:
-        paths = {parse_link(trouble.key[1])[1] for trouble in same}
-        if len(paths) == 1 and len(same) < total:
-            cause = cause._replace(path=paths.pop())
-            total = sum(parse_link(trouble.key[1])[1] == cause.path for trouble in causes)
     if cause.kind == "machine":
         return describe_cause(cause, state, len(same), max(same, key=lambda each: SEVERITY_ORDER.index(each.severity)))
     text = describe_cause(cause, state, peak_count, same[0])
     if len(same) < MIN_SCOPE_SHARE * total:
-        remaining = [_subject(trouble.key, cause) for trouble in same]
+        remaining = [_subject(trouble.key) for trouble in same]
         text += (
             f" (now {f'only {join_limited(remaining)}' if len(remaining) <= _MAX_NAMED else f'{len(same)} of {total}'})"
         )
-    if others and cause.scope == "pair":
-        text += "".join(f", and {_subject(trouble.key, cause)} {link_problem(trouble.state)}" for trouble in others)
     return text
+
+
+def _describe_paths(
+    cause: IncidentCause, state: str, shown: list[Trouble], causes: list[Trouble], size: int
+) -> list[str]:
+    """Describe the links in `shown`, whose cause spans several paths. The first clause is about `state`.
+
+    Links share such a cause even if their problems differ, and if a few links still work. One clause about every path
+    is true only if all `size` links have the same problem at once. Otherwise each path's problem gets its own clause.
+    """
+    groups: dict[tuple[str, str], list[Trouble]] = {}
+    for trouble in sorted(shown, key=lambda each: (-condition_rank(each.state), each.key)):
+        groups.setdefault((parse_link(trouble.key[1])[1], trouble.grade), []).append(trouble)
+    called = grade("link", state)
+    lead, *others = sorted(
+        groups.values(), key=lambda group: (group[0].grade != called, -len(group), not lockouts_of(group[0].facts))
+    )
+    pairs = _pairs(lead)
+    is_alike = len({"down" if each.grade == "down" else each.state for each in shown}) == 1
+    first_end = min(math.inf if each.ended_at is None else each.ended_at for each in shown)
+    is_complete = len(shown) >= size and all(each.started_at <= first_end for each in shown)
+    if lead[0].grade != called or (others and not is_alike):
+        state = lead[0].state
+    if others and is_alike and is_complete and all(_pairs(group) == pairs for group in others):
+        return [describe_cause(cause, state, len(shown), lead[0])]
+
+    def clause(group: list[Trouble], state: str, *, with_pairs: bool) -> str:
+        own = _pairs(group)
+        named = join_limited(map(pair_name, own)) if len(own) <= _MAX_NAMED else count(len(own), "pair")
+        return f"{path_name(parse_link(group[0].key[1])[1])} {link_problem(state)}" + f" for {named}" * with_pairs
+
+    if len(pairs) >= MIN_SCOPE_SHARE * len(_pairs(causes)):
+        first = describe_cause(cause._replace(path=parse_link(lead[0].key[1])[1]), state, len(lead), lead[0])
+    else:
+        first = clause(lead, state, with_pairs=True)
+    return [first, *(clause(group, group[0].state, with_pairs=_pairs(group) != pairs) for group in others)]
+
+
+def _pairs(links: list[Trouble]) -> list[Pair]:
+    return sorted({parse_link(trouble.key[1])[0] for trouble in links})
+
+
+def _describe_site(cause: IncidentCause, state: str, shown: list[Trouble], size: int) -> str:
+    """Say how many of a site's `size` nodes are in `state`."""
+    state = state if any(trouble.state == state for trouble in shown) else shown[0].state
+    # A dead node stays "unknown" if all the nodes that probe it have died with it.
+    states = (state, "unknown") if state == "node down" else (state,)
+    return absent_site(cause.target, state, sum(trouble.state in states for trouble in shown), size)
 
 
 def recovered(cause: IncidentCause) -> str:
@@ -306,10 +352,8 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if (cause.kind, cause.scope) == ("machine", "fleet") and cause.target:
         return f"{cause.target}: {state.replace('-', ' ')}"
     if cause.kind == "liveness":
-        if cause.scope == "node":
-            return f"{cause.target} {_NODE_PHRASES.get(state, 'is away')}"
-        phrase = "has stopped agents" if state == "offline" else _NODE_PHRASES.get(state, "is unreachable")
-        return f"site {cause.target} {phrase}" + (f" ({count(total, 'node')})" if total else "")
+        place = cause.target if cause.scope == "node" else f"site {cause.target}"
+        return f"{place} {absence(state, 1)}"
     if cause.kind == "load":
         if cause.scope == "node":
             return f"load spike on {cause.target}"
@@ -335,27 +379,28 @@ def machine_fault(trouble: Trouble) -> str:
     return trouble.facts.brief or fault_text.title_of(trouble.state, node, subject)
 
 
-def _subject(key: Key, within: IncidentCause) -> str:
-    if key[0] not in ("link", "stuck"):
-        return key[1]
-    pair, path = parse_link(key[1])
-    return path_name(path) if within.scope == "pair" else pair_name(pair) if within.path else _link(key[1])
+def _subject(key: Key) -> str:
+    return pair_name(parse_link(key[1])[0]) if key[0] in ("link", "stuck") else key[1]
 
 
 # --- the explanation -------------------------------------------------------------------------------------------------
 
 
 def cause_chain(
-    cause: IncidentCause, troubles: list[Trouble], is_cause: Callable[[Trouble], bool], clock: Callable[[float], str]
+    cause: IncidentCause,
+    troubles: list[Trouble],
+    is_cause: Callable[[Trouble], bool],
+    clock: Callable[[float], str],
+    size: int = 0,
 ) -> str:
     """Explain an incident's cause and its consequences in a few sentences.
 
     `troubles` are the active troubles, or all troubles if none is active. `clock` formats a monotonic time as a time of
-    day.
+    day. `size` is as for `title`.
     """
     clauses = []
     if roots := [trouble for trouble in troubles if is_cause(trouble)]:
-        root, detail = _describe_root(cause, roots)
+        root, detail = _describe_root(cause, roots, size)
         clauses += [root, f"this began at {clock(_cause_start(cause, roots))} UTC", detail]
     # Leave out two kinds of problem for a dead node. Its high load is out of date, because the load was measured before
     # the node died. And it is obvious that the node's pairs cannot fail over.
@@ -394,15 +439,19 @@ def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
     return max(first.values())
 
 
-def _describe_root(cause: IncidentCause, roots: list[Trouble]) -> tuple[str, str]:
+def _describe_root(cause: IncidentCause, roots: list[Trouble], size: int) -> tuple[str, str]:
     """Return a clause that names the root cause, and a clause with details or ""."""
     first = min(roots, key=lambda item: item.started_at)
     match cause.kind:
         case "link":
             worst = max(roots, key=lambda item: condition_rank(item.state))
-            pairs = len({parse_link(item.key[1])[0] for item in roots})
-            links = f", which affects {pairs} pairs of nodes" if pairs > 1 else ""
-            return describe_cause(cause, worst.state, len(roots), None) + links, _link_detail(worst, roots)
+            if cause.path:
+                clauses = [describe_cause(cause, worst.state, len(roots), None)]
+            else:
+                clauses = _describe_paths(cause, worst.state, roots, roots, size)
+            pairs = len(_pairs(roots))
+            links = f", which affects {pairs} pairs of nodes" if pairs > 1 and len(clauses) == 1 else ""
+            return ", and ".join(clauses) + links, _link_detail(worst, roots)
         case "liveness":
             return _consequence([item for item in roots if item.state == first.state]), first.facts.brief
         case "load":
@@ -438,8 +487,7 @@ def _consequence(group: list[Trouble]) -> str:
         case "load":
             return _load(group)
         case "liveness":
-            phrase = _NODE_PHRASES.get(first.state, "is not reporting")
-            return f"{join_limited(names)} {phrase if len(names) == 1 else _NODES_PHRASES.get(first.state, phrase)}"
+            return f"{join_limited(names)} {absence(first.state, len(names))}"
         case "machine":
             return join_limited(map(machine_fault, group))
         case "stuck" if first.state in ("stuck", "unfit"):
@@ -530,7 +578,7 @@ def doubts(
         return ()
     questions = []
     first = min(roots, key=lambda item: item.started_at)
-    if lockouts_of(first.facts):
+    if any(lockouts_of(root.facts) or hung_tailscaled(root.facts) for root in roots):
         return ()
     if (
         cause.kind == "link"

@@ -403,7 +403,7 @@ class Incidents:
         if incident.severity is Severity.CRITICAL:
             incident.critical_at = now
         if incident.changed:
-            incident.refresh(self._fleet)
+            incident.refresh(self._fleet, self._correlation.scopes)
             is_active = bool(incident.active_troubles())
             if is_active:
                 incident.quiet_since = None
@@ -525,7 +525,7 @@ class Incidents:
         else:
             record.id = self._last_id = self._new_id(self._last_id)
         incident.changed = True
-        incident.refresh(self._fleet)
+        incident.refresh(self._fleet, self._correlation.scopes)
         incident.record.did = self._describe_response(incident)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
@@ -820,7 +820,7 @@ class Incidents:
                 self._ended[entry.kept.id] = incident
             else:
                 self._correlation.restore(incident, now)
-                incident.refresh(self._fleet)
+                incident.refresh(self._fleet, self._correlation.scopes)
             incident.changed = incident.joined = False
         return ""
 

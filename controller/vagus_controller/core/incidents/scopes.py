@@ -184,6 +184,11 @@ class Trouble:
         return facts.relays if isinstance(facts, LinkFacts) else ()
 
     @property
+    def has_busy_end(self) -> bool:
+        """Whether this is a link that became slow or lossy while one of its nodes was overloaded."""
+        return self.state == Condition.OVERLOADED or (isinstance(self.facts, LinkFacts) and self.facts.has_busy_end)
+
+    @property
     def grade(self) -> str:
         return grade(self.key[0], self.state)
 
@@ -281,7 +286,7 @@ class Scopes:
 
     def has_failed(self, scope: IncidentCause) -> bool:
         """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
-        return has_failed(self._counts[scope], self._size(scope))
+        return has_failed(self._counts[scope], self.size(scope))
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
         """Return whether one incident still has enough problems in `scope` (such as a site) to blame the whole scope.
@@ -289,7 +294,7 @@ class Scopes:
         `own` is the number of problems that the incident has in the scope. They must affect nearly all of the scope's
         links or nodes, not counting those whose problems have other causes.
         """
-        return own >= MIN_SCOPE_SHARE * (self._size(scope) - (self._counts[scope] - own))
+        return own >= MIN_SCOPE_SHARE * (self.size(scope) - (self._counts[scope] - own))
 
     def fresh(self, scope: IncidentCause) -> list[Key]:
         """Return the problems in `scope` (such as a site) that began recently and have no other explanation."""
@@ -343,7 +348,8 @@ class Scopes:
             )
         return scopes, scopes
 
-    def _size(self, scope: IncidentCause) -> int:
+    def size(self, scope: IncidentCause) -> int:
+        """Return the number of links or nodes in the scope, or 0 if it has no fixed members."""
         self._refresh_sizes()
         if scope.kind == "link" and scope.scope in ("pair", "node"):
             a, _, b = scope.target.partition("--")

@@ -148,5 +148,5 @@ def find_overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:
         late = report.lag_s >= _OVERLOAD_LAG_S
         starved = system.psi_cpu is not None and system.psi_cpu.some >= _OVERLOAD_CPU_PRESSURE
         if late or starved or (system.runnable or 0) >= _OVERLOAD_TASKS_PER_CORE * system.cores:
-            return Overload(node, system.load1, system.cores, report.lag_s if late else None)
+            return Overload(node, system.load1, system.cores, report.lag_s if late else None, now)
     return None

@@ -66,7 +66,9 @@ _RELAY_GRACE_S: Final = 60.0
 # A slow or lossy link is blamed on an overloaded node only if that node is overloaded within this many seconds of the
 # problem's start. An overload that begins later cannot be the cause.
 _EXCUSED_S: Final = 30.0
-_EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS)
+_EXCUSABLE: Final = (Condition.DEGRADED, Condition.SLOW, Condition.ONE_WAY_LOSS, Condition.OVERLOADED)
+# A node still counts as overloaded for this many seconds, because a busy machine passes the limits only now and then.
+_OVERLOAD_HOLDS_S: Final = 30.0
 # An agent reports a link as down after it loses several probes in a row. On a lossy link, that can happen by chance. So
 # if the other end loses at least this share of its own probes, the link counts as lossy rather than down.
 _LOSSY_SHARE: Final = 0.1
@@ -94,7 +96,9 @@ class LinkEvaluator:
         self._pair, self._path = pair, path
         self._states: States = (None, None)
         self._condition = Condition.UNKNOWN
-        self._since = self._dead_at = -math.inf
+        self._overload: Overload | None = None
+        self._dead_at = -math.inf
+        self._impaired_since = math.inf
         self._disagree_since = self._one_sided_since = math.inf
 
     def evaluate(self, fleet: Fleet, settings: config.FailoverConfig, now: float) -> LinkStatus:
@@ -128,9 +132,10 @@ class LinkEvaluator:
                 usability = defect.usability
             if defect and defect.seen.link.path == path:
                 condition = _DEFECT_CONDITIONS[usability]
-            elif condition in _EXCUSABLE and (self._condition not in _EXCUSABLE or now - self._since <= _EXCUSED_S):
-                overload = reports.find_overload(fleet, pair, now)
-                condition = Condition.OVERLOADED if overload else condition
+            elif condition in _EXCUSABLE:
+                overload = self._find_overload(fleet, now)
+                # Loss keeps its name. The incidents blame it on the node only if that has a load spike.
+                condition = Condition.OVERLOADED if overload and condition is Condition.SLOW else condition
         return LinkStatus(
             pair=pair,
             path=path,
@@ -150,9 +155,8 @@ class LinkEvaluator:
 
     def record(self, fleet: Fleet, link: LinkStatus) -> None:
         now, outage, dead = link.at, link.outage, link.condition in DEAD
-        self._states = link.states
-        if link.condition is not self._condition:
-            self._condition, self._since = link.condition, now
+        self._states, self._condition, self._overload = link.states, link.condition, link.overload
+        self._impaired_since = min(self._impaired_since, now) if link.condition in _EXCUSABLE else math.inf
         if dead:
             self._dead_at = now
         if outage is None or outage.confirmation in CONFIRMS:
@@ -161,6 +165,13 @@ class LinkEvaluator:
         self._disagree_since = min(self._disagree_since, now)
         one_sided = dead and self._is_only_path_down(fleet, link.ends, outage)
         self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
+
+    def _find_overload(self, fleet: Fleet, now: float) -> Overload | None:
+        """Return the overload that may explain why the link is slow or lossy."""
+        held = self._overload if self._overload and now - self._overload.at <= _OVERLOAD_HOLDS_S else None
+        if held is None and now - self._impaired_since > _EXCUSED_S:
+            return None
+        return reports.find_overload(fleet, self._pair, now) or held
 
     def _is_only_path_down(self, fleet: Fleet, ends: Ends, outage: Outage) -> bool:
         """Return whether the node that reported this link as down still does so, but reaches its peer another way."""

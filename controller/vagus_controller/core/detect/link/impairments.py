@@ -38,6 +38,9 @@ _MAX_GAP_S: Final = 60.0
 _MIN_ONE_WAY_LOSS: Final = 0.04
 _MAX_REVERSE_LOSS_RATIO: Final = 0.25
 _MIN_DEVIATIONS: Final = 3.5
+# The measured shares waver, so loss stays one-way until the better direction loses this many times as much as the
+# worse one, or the worse one loses only half of `_MIN_ONE_WAY_LOSS`.
+_EXIT_REVERSE_LOSS_RATIO: Final = 0.6
 # The loss in one direction is computed only if the sender sends at least this many probes per second.
 _MIN_PROBE_RATE: Final = 0.3
 _REORDER_THRESHOLDS: Final = (0.05, 0.02)
@@ -250,13 +253,17 @@ class Classifier:
         if forward is None or reverse is None:
             return None
         higher, lower = max(forward, reverse), min(forward, reverse)
+        found, previous = Direction(int(forward < reverse), higher, lower), self.figures.one_way_loss
+        if previous is not None and previous.source == found.source:
+            lasts = higher >= _MIN_ONE_WAY_LOSS / 2 and lower <= _EXIT_REVERSE_LOSS_RATIO * higher
+            return found if lasts else None
         if (
             higher < _MIN_ONE_WAY_LOSS
             or lower > _MAX_REVERSE_LOSS_RATIO * higher
             or higher - lower < _MIN_DEVIATIONS * self._loss_deviation((higher + lower) / 2)
         ):
             return None
-        return Direction(int(forward < reverse), higher, lower)
+        return found
 
     def _loss_deviation(self, share: float) -> float:
         """Return the standard deviation of the difference between the two directions' measured loss.

@@ -128,12 +128,14 @@ class Overload(NamedTuple):
     """A node that is too busy to answer probes in time.
 
     `lag_s` is the number of seconds by which the node's agent is behind schedule, or None if the delay is negligible.
+    `at` is when the node was last found to be that busy.
     """
 
     node: str
     load: float
     cores: int
     lag_s: float | None
+    at: float
 
 
 class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):

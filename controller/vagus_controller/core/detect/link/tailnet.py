@@ -1,4 +1,4 @@
-"""Tells the effects of a tailnet's access control apart from outages.
+"""Tells the effects of a tailnet's access control apart from outages, and finds a tailscaled that does not answer.
 
 | what the admin did | what the agents report | result |
 | --- | --- | --- |
@@ -87,6 +87,27 @@ def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | Non
     witnesses = (name for name in fleet.watchers(node) if _is_connected(_tailscale(fleet, name, link.at)))
     views = [seen.link.unlisted for name in witnesses if (seen := fleet.link(name, node, link.path)) is not None]
     return LockoutKind.REMOVED if views and all(views) else None
+
+
+def hung_ends(fleet: Fleet, link: LinkStatus) -> tuple[str, ...]:
+    """Return the nodes whose hung or stopped tailscaled explains why `link` is down.
+
+    An agent may merely lack access to tailscaled's socket. A node is therefore not blamed if Tailscale has carried a
+    reply from any peer to it since it lost this link.
+    """
+    if link.outage is None:
+        return ()
+    hung = []
+    for node, end in zip(link.pair, link.ends, strict=True):
+        status = _tailscale(fleet, node, link.at)
+        if end is None or status is None or not status.error or status.path != link.path:
+            continue
+        peers = (peer for pair in fleet.pairs_of(node) for peer in pair if peer not in link.pair)
+        others = filter(None, (fleet.link(node, peer, link.path) for peer in peers))
+        replies = (each.at - each.link.proven_s for each in others if each.link.proven_s is not None)
+        if not any(at > end.at - end.link.since_s for at in replies):
+            hung.append(node)
+    return tuple(hung)
 
 
 def _tailscale(fleet: Fleet, node: str, now: float) -> Tailscale | None:

@@ -1,4 +1,4 @@
-"""Text about nodes that the tailnet has locked out, and about access rules that refuse vagus' probes."""
+"""Text about nodes that the tailnet has locked out, a hung tailscaled, and access rules that refuse vagus' probes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.models.phrases import join_limited
 from vagus_protocol.grants import probe_grant
 
 HIDDEN: Final = "Tailscale's access rules do not connect the two nodes"
@@ -41,6 +42,11 @@ def lockout_remedy(lockout: Lockout) -> str:
         f"To end its access, run `vagusctl nodes remove {node}`; if Ansible installed the node, remove it from the "
         "inventory and run site.yml instead"
     )
+
+
+def restart_tailscaled(nodes: Sequence[str]) -> str:
+    """Return the fault and its fix, as sentences without the last full stop."""
+    return f"tailscaled does not answer on {join_limited(nodes)}. Run `sudo systemctl restart tailscaled` there"
 
 
 def connect_pair(fleet: Fleet, pair: Pair) -> str:

@@ -83,7 +83,7 @@ CONDITIONS: Final[dict[str, str]] = {
     Condition.OVERLOADED: "is slowed by an overloaded node",
     Condition.REORDERING: "reorders packets",
     Condition.SLOW: "is slower than usual",
-    Condition.DEGRADED: "is degraded",
+    Condition.DEGRADED: "loses packets",
     Condition.ONE_WAY_LOSS: "loses packets in one direction",
     Condition.BLOCKED: FAILURE[Usability.BLOCKED],
     Condition.BLACK_HOLE: FAILURE[Usability.BLACK_HOLE],
@@ -284,11 +284,10 @@ def _missing(link: LinkStatus, missing: MissingProof) -> str:
     return _PROOF_GAPS[missing.gap].format(node=node, peer=peer, path=path_name(link.path), age=seconds(missing.age_s))
 
 
-def obstacles(link: LinkStatus) -> str:
-    """Return the causes that the agents have diagnosed, with their remedies, or ""."""
-    return ". ".join(
-        f"{node} reports: {seen.link.obstacle}" for node, _, seen in _reporting_ends(link) if seen.link.obstacle
-    )
+def obstacles(link: LinkStatus, only: str = "") -> str:
+    """Return the causes that the agents, or `only` one of them, have diagnosed, with their remedies, or ""."""
+    ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if only in ("", node))
+    return ". ".join(f"{node} reports: {obstacle}" for node, obstacle in ends if obstacle)
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:

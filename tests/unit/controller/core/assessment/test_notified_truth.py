@@ -23,6 +23,7 @@ from vagus_protocol.messages import (
     LinkState,
     PodLink,
     PodNetwork,
+    Relay,
     Throttling,
 )
 
@@ -247,13 +248,12 @@ def test_request_for_approval_is_sent_while_the_link_keeps_changing_state():
     fleet = OwnerHarness(mode="recommend")
     fleet.link_fields["a--b", "backup"] = {"rtt_s": 0.01, "loss_10s": 0.0, "loss_60s": 0.0}
     lossy = {"state": LinkState.DEGRADED, "rtt_s": 0.01, "loss_10s": 0.15, "loss_60s": 0.15}
-    fleet.link_fields["a--b", "overlay"] = lossy
     states = set()
     for turn in range(12):
-        reports(lag_s=0.5 * (turn % 2))(fleet)
+        fleet.link_fields["a--b", "overlay"] = lossy | {"relay": Relay.RIDING_BACKUP if turn % 2 else None}
         fleet.run(10)
         states.add(fleet.engine.links.verdicts[("a", "b"), "overlay"].state)
-    assert states == {"degraded", "overloaded"}
+    assert states == {"degraded", "riding-backup"}
     assert sum("vagusctl approve a--b" in each.text for each in fleet.notifications) == 1
 
 

@@ -63,8 +63,8 @@ def test_incident_title_follows_the_current_link_states() -> None:
     harness = IncidentHarness({"x": ("a",), "y": ("b",), "z": ("c",)})
     for overlay, backup, title in (
         ("down", "down", "every path between a and c is down"),
-        ("down", "degraded", "the overlay between a and c is down, and the backup is degraded"),
-        ("degraded", "degraded", "every path between a and c is degraded"),
+        ("down", "degraded", "the overlay between a and c is down, and the backup loses packets"),
+        ("degraded", "degraded", "every path between a and c loses packets"),
         ("up", "down", "the backup between a and c is down"),
         ("up", "up", "every path between a and c has recovered, so this incident will close soon"),
     ):

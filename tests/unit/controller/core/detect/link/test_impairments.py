@@ -97,6 +97,14 @@ def test_one_way_loss_is_reported_with_its_direction(harness: ImpairedLinkHarnes
     assert (verdict.state, PAIR[loss.source], round(loss.share, 2)) == ("one-way-loss", B, 0.3)
 
 
+def test_random_one_way_loss_does_not_keep_changing_state(harness: ImpairedLinkHarness) -> None:
+    rng, states = random.Random(3), []
+    for _ in range(150):
+        loss_out, loss_back = (sum(rng.random() < share for _ in range(10)) / 10 for share in (0.18, 0.02))
+        states.append(harness.run_for(2, loss_out=loss_out, loss_back=loss_back, state="degraded").state)
+    assert [state for state, _ in itertools.groupby(states)] == ["degraded", "one-way-loss"]
+
+
 def test_symmetric_loss_is_reported_as_degraded(harness: ImpairedLinkHarness) -> None:
     assert harness.run_for(60, loss_out=0.2, loss_back=0.2, state="degraded").state == "degraded"
 
@@ -242,25 +250,25 @@ def test_explanation_states_how_the_link_is_impaired(
 
 def test_explanation_of_an_overloaded_link_names_the_busy_node_and_its_load(harness: ImpairedLinkHarness) -> None:
     harness.report_overrides[B] = BUSY
-    reason = harness.run_for(10, state="degraded").reason
+    reason = harness.run_for(40, rtt_s=0.4).reason
     assert reason.startswith("tokyo responds slowly because it is overloaded, with load 25")
 
 
-def test_degraded_link_to_busy_peer_is_reported_as_overloaded(harness: ImpairedLinkHarness) -> None:
+def test_lossy_link_to_busy_peer_is_reported_as_lossy(harness: ImpairedLinkHarness) -> None:
     harness.report_overrides[B] = BUSY
     verdict = harness.run_for(10, state="degraded", reason="7% of the last minute's probes lost")
-    assert verdict.state == "overloaded"
+    assert (verdict.state, verdict.facts.has_busy_end) == ("degraded", True)
     overload = harness.status().overload
     assert overload is not None
     assert (overload.node, round(overload.load)) == (B, 25)
     harness.report_overrides[B] = {}
-    assert harness.run_for(10, state="degraded").state == "degraded"
+    assert not harness.run_for(40, state="degraded").facts.has_busy_end
 
 
 def test_loss_that_began_before_the_peer_got_busy_is_not_blamed_on_its_load(harness: ImpairedLinkHarness) -> None:
     assert harness.run_for(60, state="degraded").state == "degraded"
     harness.report_overrides[B] = BUSY
-    assert harness.run_for(10, state="degraded").state == "degraded"
+    assert not harness.run_for(10, state="degraded").facts.has_busy_end
 
 
 def test_healthy_link_to_busy_peer_stays_up(harness: ImpairedLinkHarness) -> None:
