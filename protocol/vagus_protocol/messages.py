@@ -269,7 +269,7 @@ class Disk(Message, frozen=True, kw_only=True):
     read_only: bool = False
     # The number of errors that the file system has recorded, or None if it has no such counter.
     errors: Count | None = None
-    # The type of the file system, such as "btrfs". It is sent only with errors, because their repair depends on it.
+    # The file system's type, such as "btrfs". It is sent only if there are errors, or if their counter is unreadable.
     type: Text = ""
 
 
@@ -457,7 +457,8 @@ class System(Message, frozen=True, kw_only=True):
     damaged_mounts: tuple[DamagedMount, ...] = ()
     degraded_pools: tuple[DegradedPool, ...] = ()
     # The number of file systems that did not fit into the report. Those with the fewest signs of a fault are left out.
-    omitted_mounts: Count = 0
+    # Agents always send it, so None identifies an agent that finds fewer kinds of file systems.
+    omitted_mounts: Count | None = None
 
 
 class EtcdMember(Message, frozen=True, kw_only=True):

@@ -72,7 +72,7 @@ def wait_for(vps: JoinedFleet, *phrases: str) -> None:
 def test_sandboxed_agent_sees_writable_disks_and_all_units(vps: JoinedFleet) -> None:
     [node] = vps.ctl_json("nodes")
     system = node["report"]["system"]
-    assert {disk["mount"] for disk in system["disks"] if not disk.get("read_only")} == {"/", *MOUNTS}
+    assert {disk["mount"] for disk in system["disks"] if not disk.get("read_only")} - {"/tmp"} == {"/", *MOUNTS}
     assert (system.get("unread"), node["report"]["units"]["failed"]) == (None, ["unwanted.service"])
 
 

@@ -146,7 +146,7 @@ def test_agent_sees_full_disks_on_every_mount_despite_the_systemd_sandbox(fleet:
 
     def used() -> dict[str, float]:
         system = next_report(fleet, "tokyo").system
-        return {disk.mount: disk.used for disk in system.disks} if system else {}
+        return {disk.mount: disk.used for disk in system.disks if disk.mount in mounts} if system else {}
 
     for mount in mounts[:-1]:
         mount_full(mount)

@@ -25,6 +25,8 @@ _NOTABLE_SHARE: Final = 0.5
 # The limits for one mount point in characters, and for all file systems of a report in bytes.
 _MAX_PATH: Final = 256
 _MAX_BYTES: Final = 12_000
+_EXT_TYPES: Final = ("ext2", "ext3", "ext4")
+_TYPES_WITH_COUNTER: Final = (*_EXT_TYPES, "btrfs")
 
 _Entry = Disk | DamagedMount | Unread
 
@@ -175,7 +177,7 @@ class DiskProbe:
             inodes_used=_share(usage.f_files - usage.f_ffree, usage.f_files),
             read_only=mount is not None and self._is_read_only(mount),
             errors=errors,
-            type=mount.type if mount is not None and errors else "",
+            type=mount.type if mount is not None and errors != 0 and mount.type in _TYPES_WITH_COUNTER else "",
         )
 
     def _damage(self, mount: Mount) -> Iterator[DamagedMount]:
@@ -193,7 +195,7 @@ class DiskProbe:
         """Return the number of errors that the file system has recorded, or None if it has no such counter."""
         if mount.device not in self._errors:
             files = []
-            if mount.type.startswith("ext"):
+            if mount.type in _EXT_TYPES:
                 # A Pi calls its root device /dev/root, so find the name by the device number.
                 name = os.path.basename(os.path.realpath(f"{self._sys}/dev/block/{mount.device}"))
                 files = [f"{self._sys}/fs/ext4/{name}/errors_count"]

@@ -23,6 +23,7 @@ from vagus_controller.settings.targets import unmatched_warnings
 from vagus_controller.views.limits import node_limits
 from vagus_protocol.messages import Mute
 from vagus_protocol.metrics import LIMITS
+from vagus_protocol.units import is_watched
 from vagus_runtime.config import Section
 
 Target = Annotated[str, Meta(max_length=200)]
@@ -251,6 +252,8 @@ def _health_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRou
             return
         rule = replace(rule, action=data.action)
         validate_section(rule)
+        if rule.action == "require" and not is_watched(rule.name):
+            raise Refused(f"vagus cannot watch {rule.name}, because it belongs to one login, command or container")
         rule = replace(rule, target=find_target(operator.snapshot(), data.scope, data.target))
         await settings.set_health_rule(rule, who=get_actor(request))
 

@@ -194,7 +194,7 @@ def test_health_rules_can_be_set_exported_and_removed(
     assert "ignored" in ctl("health", "ignore", "/mnt/usb", "--node", "pi-osaka").stdout
     assert "such as k3s.service" in ctl("health", "require", "k3s").stderr
     assert "must be running" in ctl("health", "require", "k3s.service").stdout
-    for name in ("10.0.0.1:22", "*.service", "/mnt/usb", "a\n.service"):
+    for name in ("10.0.0.1:22", "*.service", "/mnt/usb", "a\n.service", "user@0.service"):
         assert api.put("/health-rules", json={"name": name, "action": "require"}).is_client_error
     assert "no rule of its own" in ctl("health", "reset", "/mnt/usb").stderr
     assert ctl("health", "reset", "/mnt/usb", "--node", "pi-osaka").returncode == 0

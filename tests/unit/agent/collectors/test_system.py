@@ -268,6 +268,7 @@ def test_unavailable_system_metrics_are_omitted(tmp_path: Path, monkeypatch: pyt
         load15=load[2],
         uptime_s=0.0,
         unread=(Unread(what="/no/such/mount", cause="ENOENT"),),
+        omitted_mounts=0,
     )
     assert boot_id(str(tmp_path)) == ""
 

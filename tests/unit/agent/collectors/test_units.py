@@ -6,20 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from vagus_agent.collectors.systemd_bus import ListedUnit, SystemdBus
+from unit.agent.collectors.scripted_bus import ScriptedBus
+from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
-
-
-class ScriptedBus(SystemdBus):
-    def __init__(self) -> None:
-        self.units = {"k3s.service": ("active", "running")}
-        self.properties: dict[str, object] = {"NRestarts": 0, "Result": "exit-code", "ExecMainCode": 1}
-
-    def list_units(self, states: list[str], patterns: list[str]) -> list[ListedUnit]:
-        return [ListedUnit(name, *state, "/") for name, state in self.units.items() if state[0] in states]
-
-    def service_property(self, unit: ListedUnit, name: str) -> object:
-        return self.properties[name]
 
 
 def looping_at(bus: ScriptedBus, restarts: Callable[[int], int]) -> list[int]:
@@ -85,20 +74,16 @@ def test_missing_bus_is_reported_as_an_error(tmp_path: Path) -> None:
     assert probe.latest.error.startswith(f"{tmp_path}/bus: ")
 
 
-def fail(bus: ScriptedBus, *names: str) -> None:
-    bus.units |= dict.fromkeys(names, ("failed", "failed"))
-
-
 @pytest.mark.parametrize(("instances", "omitted"), [(40, ()), (5000, ("check@*.service",))])
 def test_many_failed_instances_displace_no_other_unit(instances: int, omitted: tuple[str, ...]) -> None:
     bus = ScriptedBus()
     probe = UnitProbe(bus)
-    fail(bus, "nginx.service")
+    bus.fail("nginx.service")
     probe.poll(0)
-    fail(bus, *(f"check@{number}.service" for number in range(instances)))
+    bus.fail(*(f"check@{number}.service" for number in range(instances)))
     probe.poll(30)
     before = probe.latest.failed
-    fail(bus, "apache.service")
+    bus.fail("apache.service")
     probe.poll(60)
     # A controller of release 0.6 reads only `failed`, and takes a name that leaves it for a recovery.
     assert ("nginx.service" in before, probe.latest.failed) == (True, before)
@@ -120,7 +105,7 @@ def test_failure_counts_unless_the_service_does_not_apply(tmp_path: Path, name, 
     (tmp_path / "proc/self/mountinfo").write_text(f"1 0 0:20 / / ro - {root_type} root rw\n")
     bus = ScriptedBus()
     bus.properties["ExecMainStatus"] = status
-    fail(bus, name)
+    bus.fail(name)
     probe = UnitProbe(bus, str(tmp_path))
     probe.poll(0)
     assert probe.latest.failed == (name,) * is_reported
@@ -134,7 +119,7 @@ def test_aliases_of_running_and_failed_services_are_reported(tmp_path: Path) -> 
         (directory / f"{alias}.service").symlink_to(f"/lib/systemd/system/{name}.service")
     bus = ScriptedBus()
     bus.units |= dict.fromkeys(("ssh.service", "openvpn@home.service"), ("active", "running"))
-    fail(bus, "mariadb.service")
+    bus.fail("mariadb.service")
     probe = UnitProbe(bus, str(tmp_path))
     probe.poll(0)
     assert probe.latest.active.aliases == {

@@ -81,7 +81,7 @@ class HealthHarness(ControllerHarness):
             fields = {"links": self.links(node), "units": HEALTHY_UNITS, "kubernetes": cluster(), "disks": disk(0.4)}
             fields |= {"cpu_user": 0.1, "cpu_system": 0.02, "memory_bytes": 4 << 30, "memory_available_bytes": 2 << 30}
             fields |= {"temperature_c": 50.0, "throttling": Throttling(), "conntrack_used": 0.01}
-            fields |= {"sensors": {"nvme_temperature": 40.0}, "oom_kills": 0}
+            fields |= {"sensors": {"nvme_temperature": 40.0}, "oom_kills": 0, "omitted_mounts": 0}
             fields |= changes
             clock = round(NOON + self.now + fields.pop("clock_ahead_s", 0))
             system = build.system(**{key: fields.pop(key) for key in fields.keys() & System.__struct_fields__})

@@ -195,7 +195,8 @@ def test_ignoring_ends_the_incident_of_that_node_only() -> None:
 def test_fault_does_not_end_while_systemd_cannot_be_read() -> None:
     harness = HealthHarness()
     harness.live(180, on_a(units=FAILED))
-    assert harness.live(600, on_a(units=Units(error="no answer"))) == []
+    [sent] = harness.live(600, on_a(units=Units(error="no answer")))
+    assert (sent.what, list(sent.faults.values())) == ("began", ["blind-spot"])
 
 
 @pytest.mark.parametrize("has_etcd", [False, True])

@@ -14,7 +14,8 @@ from vagus_controller.models.names import name_key
 _HARMLESS_UNITS: Final = (
     "*-wait-online*.service",
     *("fwupd-refresh.service", "motd-news.service", "apt-daily.service", "man-db.service"),
-    *("hciuart.service", "bthelper@*.service", "openipmi.service", "vagus-upgrade.service"),
+    *("hciuart.service", "bthelper@*.service", "openipmi.service", "nvmf-autoconnect.service"),
+    "vagus-upgrade.service",
 )
 _SCOPES: Final = ("fleet", "site", "node")
 

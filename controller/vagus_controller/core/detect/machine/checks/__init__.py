@@ -9,17 +9,29 @@ from __future__ import annotations
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks import hardware, memory, mounts, network, services, space, system
+from vagus_controller.core.detect.machine.checks import (
+    blind_spots,
+    hardware,
+    memory,
+    mounts,
+    network,
+    redundancy,
+    services,
+    space,
+    system,
+)
 
 # A node's faults of the same severity are listed in this order, so causes come before their effects.
 CHECKS: Final[tuple[Check[Any], ...]] = (
     *space.CHECKS,
     *mounts.CHECKS,
+    *redundancy.CHECKS,
     *memory.CHECKS,
     *hardware.CHECKS,
     *network.CHECKS,
     *services.CHECKS,
     *system.CHECKS,
+    *blind_spots.CHECKS,
 )
 # The first row of each code.
 BY_CODE: Final = {check.code: check for check in reversed(CHECKS)}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from posixpath import dirname
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
@@ -16,25 +17,25 @@ from vagus_controller.core.detect.machine.check import (
     never,
     same_subject,
 )
+from vagus_controller.core.detect.machine.checks import blind_spots
+from vagus_controller.core.detect.machine.checks.blind_spots import BROKEN, CRASHED, NOT_MOUNTED
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.verdict import UNKNOWN_S
 from vagus_controller.models.phrases import count
-from vagus_protocol.messages import DegradedRaid, Unread, Unwritten
+from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten
 
-# The reasons for an unread mount point that show that nothing is mounted there, or that the file system is broken.
-_NOT_MOUNTED: Final = ("not-mounted", "ENOENT")
-_BROKEN: Final = ("EIO", "ESTALE", "ENOTCONN", "EUCLEAN")
+# With these causes, the agent cannot measure the space, but sees whether the file system is mounted and healthy.
+_SPACE_ONLY: Final = ("EACCES", UnreadCause.PRIVATE_TMP, UnreadCause.BAD_NAME)
+# A USB disk that drops out looks like a broken one, but its cable or power is the usual cause.
+_CHECK_DISK: Final = "run `sudo dmesg`. Check a USB disk's cable and power first. A failing SD card must be replaced"
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
 # Maps the cause of a failed write to its description and its remedy.
 _WRITE_ERRORS: Final = {
-    "EROFS": (
-        "its file system is read-only",
-        "check `sudo dmesg`. A failing SD card turns read-only and must be replaced",
-    ),
+    "EROFS": ("its file system is read-only", _CHECK_DISK),
     "ENOSPC": ("its disk is full", "free some space"),
     "EDQUOT": ("its quota is used up", "free some space"),
-    "EIO": ("its disk reports errors", "check `sudo dmesg`, and replace the disk"),
-    "EACCES": ("the agent has no permission", "run `sudo chown -R vagus-agent` on that directory"),
+    "EIO": ("its disk reports errors", _CHECK_DISK),
+    "EACCES": ("the agent has no permission", "run `sudo chown -R vagus-agent {directory}`"),
     "hangs": ("its disk is not responding", "check `sudo dmesg`, and the disk's cable or server"),
 }
 
@@ -61,18 +62,72 @@ class MissingMount(NamedTuple):
     mount: str
 
 
+class ReadOnlyVolume(NamedTuple):
+    """A disk that only a pod uses."""
+
+    mount: str
+
+
+class BtrfsErrors(NamedTuple):
+    mount: str
+    errors: int
+
+
+class CrashedMount(NamedTuple):
+    """A FUSE mount whose program has ended."""
+
+    mount: str
+
+
 def is_unread(seen: Observation, mount: str) -> bool:
-    return seen.system is None or any(entry.what == mount for entry in seen.unread)
+    return any(entry.what == mount for entry in seen.unread) or blind_spots.may_be_unlisted(seen, mount)
+
+
+def _has_unknown_health(seen: Observation, mount: str) -> bool:
+    if blind_spots.is_before_0_7(seen):
+        return is_unread(seen, mount) or blind_spots.is_before_0_6(seen)
+    causes = [entry.cause for entry in seen.unread if entry.what == mount]
+    return any(cause not in _SPACE_ONLY for cause in causes) if causes else is_unread(seen, mount)
+
+
+def _has_unknown_errors(seen: Observation, mount: str) -> bool:
+    """A counter that could not be read is not zero."""
+    facts = seen.faults.get(("disk-errors", mount))
+    had_counter = isinstance(facts, DiskErrors | BtrfsErrors) and facts.errors is not None
+    lacks_counter = any(disk.mount == mount and disk.errors is None and disk.type for disk in seen.disks)
+    is_skipped = _is_pod_volume(mount) and blind_spots.is_before_0_7(seen)
+    return _has_unknown_health(seen, mount) or (had_counter and lacks_counter) or is_skipped
+
+
+def _file_systems(seen: Observation) -> tuple[Disk | DamagedMount, ...]:
+    return (*seen.disks, *seen.system.damaged_mounts) if seen.system is not None else ()
+
+
+def _is_pod_volume(mount: str) -> bool:
+    return "/kubelet/pods/" in mount or "/kubelet/plugins/" in mount
+
+
+def _read_only(seen: Observation, *, of_pods: bool) -> Iterator[str]:
+    return (each.mount for each in _file_systems(seen) if each.read_only and _is_pod_volume(each.mount) == of_pods)
 
 
 def _errors(seen: Observation) -> Iterator[tuple[str, DiskErrors]]:
-    yield from ((disk.mount, DiskErrors(disk.mount, disk.errors)) for disk in seen.disks if disk.errors)
-    yield from ((entry.what, DiskErrors(entry.what, None)) for entry in seen.unread if entry.cause in _BROKEN)
+    for each in _file_systems(seen):
+        if each.errors and each.type != "btrfs":
+            yield each.mount, DiskErrors(each.mount, each.errors)
+    yield from ((entry.what, DiskErrors(entry.what, None)) for entry in seen.unread if entry.cause in BROKEN)
+
+
+def _btrfs_errors(seen: Observation) -> Iterator[tuple[str, BtrfsErrors]]:
+    for each in _file_systems(seen):
+        if each.errors and each.type == "btrfs":
+            yield each.mount, BtrfsErrors(each.mount, each.errors)
 
 
 def _missing(seen: Observation) -> Iterator[tuple[str, MissingMount]]:
-    failed = seen.report.units.failed if seen.report.units is not None else ()
-    mounts = [entry.what for entry in seen.unread if entry.cause in _NOT_MOUNTED]
+    units = seen.report.units
+    failed = units.failed + units.more_failed if units is not None else ()
+    mounts = [entry.what for entry in seen.unread if entry.cause in NOT_MOUNTED]
     mounts += [_mount_point(unit) for unit in failed if unit.endswith(".mount")]
     return ((mount, MissingMount(mount)) for mount in mounts)
 
@@ -84,8 +139,10 @@ def _mount_point(unit: str) -> str:
 
 
 def _may_still_be_missing(seen: Observation, mount: str) -> bool:
-    has_unit_error = seen.report.units is not None and bool(seen.report.units.error)
-    return is_unread(seen, mount) or (has_unit_error and all(disk.mount != mount for disk in seen.disks))
+    if any(disk.mount == mount for disk in seen.disks):
+        return False
+    lacks_units = seen.report.units is not None and blind_spots.may_be_omitted(seen, "any.mount")
+    return _has_unknown_health(seen, mount) or blind_spots.cannot_read(seen, "fstab") or lacks_units
 
 
 def _hanging(seen: Observation) -> Iterator[tuple[str, Unread]]:
@@ -103,16 +160,27 @@ def _write_error(file: Unwritten) -> tuple[str, str]:
 CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code="read-only-disk",
-        find=lambda seen: ((disk.mount, ReadOnlyDisk(disk.mount)) for disk in seen.disks if disk.read_only),
+        find=lambda seen: ((mount, ReadOnlyDisk(mount)) for mount in _read_only(seen, of_pods=False)),
         facts=ReadOnlyDisk,
-        is_hidden=is_unread,
+        is_hidden=_has_unknown_health,
         # If the agent cannot write either, that is reported at once, and so is its cause.
         shorter_hold=lambda seen: None if seen.report.unwritten is None else 0.0,
         title="disk {subject} turned read-only on {node}",
         recovery="disk {subject} on {node} is writable again",
         impact="programs cannot save data there",
-        remedy=lambda _: "check `sudo dmesg`, and replace the disk if it shows errors",
+        remedy=lambda _: _CHECK_DISK,
         explains={**REFUSED_WRITES, "disk-errors": same_subject},
+    ),
+    Check(
+        code="read-only-disk",
+        find=lambda seen: ((mount, ReadOnlyVolume(mount)) for mount in _read_only(seen, of_pods=True)),
+        facts=ReadOnlyVolume,
+        is_hidden=lambda seen, mount: blind_spots.is_before_0_7(seen) or is_unread(seen, mount),
+        title="a pod's volume turned read-only on {node}",
+        recovery="disk {subject} on {node} is writable again",
+        detail=lambda volume: f"the pod cannot save data in {volume.mount}",
+        remedy=lambda _: "run `sudo dmesg` to see why. Then delete the pod, so that its volume is mounted again",
+        explains={"disk-errors": same_subject},
     ),
     Check(
         code="missing-mount",
@@ -122,14 +190,14 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} is not mounted on {node}",
         recovery="{subject} on {node} is no longer missing",
         impact="programs lack that disk's data, and may write to the wrong disk",
-        remedy=lambda disk: f"check the disk, then run `sudo mount {quote(disk.mount)}`",
+        remedy=lambda disk: f"check the disk's cable and power, then run `sudo mount {quote(disk.mount)}`",
         explains=_STOPPED_SERVICES,
     ),
     Check(
         code="disk-errors",
         find=_errors,
         facts=DiskErrors,
-        is_hidden=is_unread,
+        is_hidden=_has_unknown_errors,
         title="disk {subject} has errors on {node}",
         recovery="disk {subject} on {node} reports no errors",
         detail=lambda disk: (
@@ -137,20 +205,41 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ),
         impact="data may be damaged",
         remedy=lambda disk: (
-            "check `sudo dmesg`, and the disk's cable or server"
+            "run `sudo dmesg`, and check the disk's cable and power, or its server"
             if disk.errors is None
-            else "check `sudo dmesg`, back up the data, and repair the disk with fsck or `sudo btrfs scrub`"
+            else "run `sudo dmesg`, and check a USB disk's cable and power. Back up the data, and repair it with fsck"
         ),
     ),
     Check(
-        code="degraded-raid",
-        find=lambda seen: ((raid.device, raid) for raid in (seen.system.degraded_raids if seen.system else ())),
-        facts=DegradedRaid,
-        title="RAID {subject} is degraded on {node}",
-        recovery="RAID {subject} on {node} is no longer degraded",
-        detail=lambda raid: f"it runs on {raid.working} of {raid.disks} disks",
-        impact="data may be lost if another disk fails",
-        remedy=lambda raid: f"run `sudo mdadm --detail {quote(raid.device)}`, and replace the failed disk",
+        code="disk-errors",
+        find=_btrfs_errors,
+        facts=BtrfsErrors,
+        is_hidden=lambda seen, mount: blind_spots.is_before_0_7(seen) or _has_unknown_errors(seen, mount),
+        title="disk {subject} has errors on {node}",
+        recovery="disk {subject} on {node} reports no errors",
+        detail=lambda disk: f"btrfs recorded {count(disk.errors, 'error')}",
+        impact="data may be damaged",
+        # btrfs keeps its counters after a repair.
+        remedy=lambda disk: (
+            "back up the data, then run "
+            f"`sudo btrfs scrub start -B {quote(disk.mount)} && sudo btrfs device stats -z {quote(disk.mount)}`"
+        ),
+    ),
+    Check(
+        code="disk-errors",
+        find=lambda seen: ((entry.what, CrashedMount(entry.what)) for entry in seen.unread if entry.cause == CRASHED),
+        facts=CrashedMount,
+        is_hidden=lambda seen, mount: (
+            _has_unknown_health(seen, mount)
+            or (blind_spots.is_before_0_7(seen) and all(disk.mount != mount for disk in seen.disks))
+        ),
+        title="the program behind {subject} crashed on {node}",
+        recovery="disk {subject} on {node} reports no errors",
+        impact="its files cannot be read",
+        remedy=lambda fuse: (
+            f"run `sudo umount -l {quote(fuse.mount)} && sudo mount {quote(fuse.mount)}`, or restart its service"
+        ),
+        explains=_STOPPED_SERVICES,
     ),
     Check(
         code="unresponsive-device",
@@ -171,7 +260,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="the agent on {node} cannot save its state",
         recovery="the agent on {node} can save its state again",
         detail=lambda file: f"{file.what} cannot be written, because {_write_error(file)[0]}",
-        remedy=lambda file: _write_error(file)[1],
+        remedy=lambda file: _write_error(file)[1].format(directory=quote(dirname(file.what))),
         blocks_upgrade=True,
     ),
 )

@@ -8,8 +8,10 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, NOT_READY, WARM_UP_S, Check, Timing, never
+from vagus_controller.core.detect.machine.checks.blind_spots import may_be_omitted
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.messages import Units
+from vagus_protocol.units import is_watched
 
 CHECK_PREFIX: Final = "check:"
 _KUBERNETES_UNITS: Final = re.compile(r"(k3s|k0s|rke2|kubelet|kube-apiserver|containerd|crio|etcd|snap\.microk8s)\b.*")
@@ -44,8 +46,24 @@ def _units(seen: Observation) -> Units:
     return seen.report.units or _NO_UNITS
 
 
-def _lacks_units(seen: Observation, _name: str) -> bool:
-    return seen.report.units is None or bool(seen.report.units.error)
+def _aliases(seen: Observation) -> dict[str, str]:
+    active = seen.trends.units.active
+    return active.aliases if active is not None else {}
+
+
+def _is_ignored_by_alias(seen: Observation, name: str) -> bool:
+    aliases = (alias for alias, real_name in _aliases(seen).items() if real_name == name)
+    return name not in seen.rules.required and any(map(seen.rules.ignores, aliases))
+
+
+def _failed(seen: Observation) -> list[str]:
+    names = _units(seen).failed + _units(seen).more_failed
+    return [name for name in names if not name.endswith(".mount") and not _is_ignored_by_alias(seen, name)]
+
+
+def _restarting(seen: Observation) -> list[str]:
+    names = _units(seen).restarting + _units(seen).more_restarting
+    return [name for name in names if not _is_ignored_by_alias(seen, name)]
 
 
 def _is_not_required(seen: Observation, name: str) -> bool:
@@ -53,10 +71,36 @@ def _is_not_required(seen: Observation, name: str) -> bool:
 
 
 def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedUnit]]:
-    active = seen.trends.units.active
-    for name in seen.rules.required:
-        if active is not None and name not in active.running and name not in active.exited:
+    if (active := seen.trends.units.active) is None:
+        return
+    for name in filter(is_watched, seen.rules.required):
+        real_name = active.aliases.get(name, name)
+        if real_name in active.running or real_name in active.exited:
+            continue
+        # A broken service is reported under its real name, unless that name is ignored.
+        is_broken = real_name in _failed(seen) or real_name in _restarting(seen)
+        if not is_broken or seen.rules.ignores(real_name):
             yield name, StoppedUnit(name)
+
+
+def _may_be_stopped(seen: Observation, name: str) -> bool:
+    """A service that has now failed under its real name has not recovered."""
+    active = seen.trends.units.active
+    return active is None or active.aliases.get(name, name) not in (*active.running, *active.exited)
+
+
+def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
+    for name in seen.rules.required:
+        if seen.trends.units.active is None or not is_watched(name):
+            yield name, UnknownUnit(name)
+
+
+def _explain_unknown(unit: UnknownUnit) -> str:
+    if is_watched(unit.name):
+        return "upgrade the agent if it is older than 0.6, and check `systemctl status dbus`"
+    return (
+        "this unit belongs to one login, command or container, and cannot be watched. Remove the rule that requires it"
+    )
 
 
 def _failing_checks(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
@@ -98,9 +142,10 @@ _RECOVERY: Final = "{subject} on {node} has recovered"
 CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code="failed-service",
-        find=lambda seen: ((name, FailedUnit(name)) for name in _units(seen).failed if not name.endswith(".mount")),
+        find=lambda seen: ((name, FailedUnit(name)) for name in _failed(seen)),
         facts=FailedUnit,
-        is_hidden=_lacks_units,
+        is_hidden=may_be_omitted,
+        is_unwatched=_is_ignored_by_alias,
         title="{subject} failed on {node}",
         recovery=_RECOVERY,
         remedy=_read_log,
@@ -108,10 +153,11 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code="failed-service",
-        find=lambda seen: ((name, RestartingUnit(name)) for name in _units(seen).restarting),
+        find=lambda seen: ((name, RestartingUnit(name)) for name in _restarting(seen)),
         facts=RestartingUnit,
         # An agent must watch a service for minutes to find a restart loop. That also makes a hold time needless.
-        is_hidden=lambda seen, name: _lacks_units(seen, name) or seen.trends.watched_s < WARM_UP_S,
+        is_hidden=lambda seen, name: may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S,
+        is_unwatched=_is_ignored_by_alias,
         timing=AT_ONCE,
         title="{subject} keeps restarting on {node}",
         recovery=_RECOVERY,
@@ -122,8 +168,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="failed-service",
         find=_stopped,
         facts=StoppedUnit,
-        is_hidden=lambda seen, _: seen.trends.units.active is None,
-        is_unwatched=_is_not_required,
+        is_hidden=_may_be_stopped,
+        is_unwatched=lambda seen, name: _is_not_required(seen, name) or not is_watched(name),
         title="{subject} is not running on {node}",
         recovery=_RECOVERY,
         remedy=lambda unit: f"run `sudo systemctl start {quote(unit.name)}`",
@@ -142,9 +188,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code="unknown-service-state",
-        find=lambda seen: (
-            (name, UnknownUnit(name)) for name in seen.rules.required if seen.trends.units.active is None
-        ),
+        find=_unknown,
         facts=UnknownUnit,
         is_hidden=never,
         is_unwatched=_is_not_required,
@@ -153,6 +197,6 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="the state of {subject} on {node} is unknown",
         recovery="the state of {subject} on {node} is known again",
         impact="vagus cannot tell whether this required service is running",
-        remedy=lambda _: "upgrade the agent if it is older than 0.6, and check `systemctl status dbus`",
+        remedy=_explain_unknown,
     ),
 )

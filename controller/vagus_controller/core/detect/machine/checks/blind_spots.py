@@ -1,0 +1,160 @@
+"""The checks for what vagus ought to watch but cannot, and the tests that keep a blind spot from ending a fault."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from shlex import quote
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import Check, always
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.phrases import count
+from vagus_protocol.messages import MAX_BROKEN_UNITS, Unread, UnreadCause
+
+# The reasons for an unread mount point that show that nothing is mounted there, or that the file system is broken.
+NOT_MOUNTED: Final = (UnreadCause.NOT_MOUNTED, "ENOENT")
+BROKEN: Final = ("EIO", "ESTALE", "EUCLEAN")
+CRASHED: Final = "ENOTCONN"
+_NOT_BLIND: Final = (*NOT_MOUNTED, *BROKEN, CRASHED, UnreadCause.HANGS, UnreadCause.UNUSED)
+# An agent of release 0.6 lists this many file systems, and none of these.
+_MAX_DISKS_0_6: Final = 24
+_TMPFS_SINCE_0_7: Final = ("/tmp", "/run", "/dev/shm")
+
+_CODE: Final = "blind-spot"
+_SEES_AGAIN: Final = "vagus can watch {subject} on {node} again"
+
+
+class OmittedMounts(NamedTuple):
+    number: int
+
+
+class NoSystemd(NamedTuple):
+    error: str
+
+
+class OmittedUnits(NamedTuple):
+    pass
+
+
+def is_before_0_6(seen: Observation) -> bool:
+    return seen.report.clock is None and seen.report.units is None and is_before_0_7(seen)
+
+
+def is_before_0_7(seen: Observation) -> bool:
+    return seen.system is None or seen.system.omitted_mounts is None
+
+
+def cannot_read(seen: Observation, file_name: str) -> bool:
+    """Return whether the agent cannot read one of its sources, such as "fstab"."""
+    return any(entry.what.endswith(f"/{file_name}") for entry in seen.unread)
+
+
+def may_be_unlisted(seen: Observation, mount: str) -> bool:
+    """Return whether a file system may be absent from the report although it has a fault."""
+    if seen.system is None:
+        return True
+    if any(disk.mount == mount for disk in seen.disks):
+        return False
+    if is_before_0_7(seen):
+        return is_before_0_6(seen) or mount in _TMPFS_SINCE_0_7 or len(seen.disks) >= _MAX_DISKS_0_6
+    return bool(seen.system.omitted_mounts) or cannot_read(seen, "mountinfo")
+
+
+def may_be_omitted(seen: Observation, unit: str) -> bool:
+    """Return whether a unit may be absent from the lists of broken units although it is broken."""
+    units = seen.report.units
+    if units is None or units.error or unit in units.undecided:
+        return True
+    return any(fnmatchcase(unit, pattern) for pattern in _omitted_patterns(seen))
+
+
+def _omitted_patterns(seen: Observation) -> tuple[str, ...]:
+    if (units := seen.report.units) is None:
+        return ()
+    is_cut = is_before_0_7(seen) and MAX_BROKEN_UNITS in (len(units.failed), len(units.restarting))
+    return ("*",) if is_cut and not (units.more_failed or units.more_restarting) else units.omitted
+
+
+def _omitted_mounts(seen: Observation) -> Iterator[tuple[str, OmittedMounts]]:
+    if seen.system is not None and seen.system.omitted_mounts:
+        yield "mounts", OmittedMounts(seen.system.omitted_mounts)
+
+
+def _no_systemd(seen: Observation) -> Iterator[tuple[str, NoSystemd]]:
+    if seen.report.units is not None and seen.report.units.error:
+        yield "systemd", NoSystemd(seen.report.units.error)
+
+
+def _omitted_units(seen: Observation) -> Iterator[tuple[str, OmittedUnits]]:
+    """A template is its own subject, so that a rule which ignores its instances covers this too."""
+    return (("systemd" if pattern == "*" else pattern, OmittedUnits()) for pattern in _omitted_patterns(seen))
+
+
+def _explain(entry: Unread) -> tuple[str, str]:
+    """Return why the agent cannot read a mount or a file, and the remedy."""
+    if directory := entry.closed_directory:
+        return (
+            f"the agent may not enter {directory}",
+            f"run `sudo apt-get install -y acl && sudo setfacl -m u:vagus-agent:x {quote(directory)}`",
+        )
+    match entry.cause:
+        case "EACCES":
+            return "the agent may not read it", "mount it elsewhere too, or add `allow_other` if it is a FUSE mount"
+        case UnreadCause.PRIVATE_TMP:
+            return (
+                "the agent has private temporary directories",
+                "mount it elsewhere, or set `PrivateTmp=no` with `sudo systemctl edit vagus-agent`",
+            )
+        case UnreadCause.BAD_NAME:
+            return "its name is too long, or is not UTF-8", "rename the mount point"
+        case UnreadCause.UNREADABLE:
+            return "the agent cannot read this file", f"run `sudo chmod a+r {quote(entry.what)}`"
+    return f"reading it fails with {entry.cause}", f"run `sudo -u vagus-agent df {quote(entry.what)}` to see why"
+
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code=_CODE,
+        find=lambda seen: ((entry.what, entry) for entry in seen.unread if entry.cause not in _NOT_BLIND),
+        facts=Unread,
+        is_hidden=lambda seen, mount: may_be_unlisted(seen, mount) or any(each.what == mount for each in seen.unread),
+        title="vagus cannot watch {subject} on {node}",
+        recovery=_SEES_AGAIN,
+        detail=lambda entry: _explain(entry)[0],
+        impact="a fault there may go unnoticed",
+        remedy=lambda entry: _explain(entry)[1],
+    ),
+    Check(
+        code=_CODE,
+        find=_omitted_mounts,
+        facts=OmittedMounts,
+        is_hidden=lambda seen, _: is_before_0_7(seen),
+        title="vagus cannot watch all file systems on {node}",
+        recovery=_SEES_AGAIN,
+        detail=lambda omitted: f"a report has no room for the {count(omitted.number, 'emptiest one')}",
+        remedy=lambda _: "run `sudo df -h`, and free space or unmount those that you do not need",
+    ),
+    Check(
+        code=_CODE,
+        find=_no_systemd,
+        facts=NoSystemd,
+        is_hidden=lambda seen, _: seen.report.units is None,
+        title="vagus cannot watch the services on {node}",
+        recovery=_SEES_AGAIN,
+        detail=lambda systemd: f"systemd does not answer ({systemd.error})",
+        impact="a failed service would go unnoticed",
+        remedy=lambda _: "run `sudo apt-get install -y dbus && sudo systemctl start dbus`",
+        explains={"unknown-service-state": always},
+    ),
+    Check(
+        code=_CODE,
+        find=_omitted_units,
+        facts=OmittedUnits,
+        is_hidden=lambda seen, _: seen.report.units is None or bool(seen.report.units.error),
+        title="vagus cannot list all failed units on {node}",
+        recovery=_SEES_AGAIN,
+        impact="so many have failed that a new failure may go unnoticed",
+        remedy=lambda _: "run `systemctl --failed`, and clear the old failures with `sudo systemctl reset-failed`",
+    ),
+)
