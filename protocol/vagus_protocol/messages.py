@@ -307,6 +307,15 @@ class DegradedPool(Message, frozen=True, kw_only=True):
     rebuilding: bool = False
 
 
+class WornDisk(Message, frozen=True, kw_only=True):
+    """An eMMC chip near the end of its life. `life_used` is its own estimate, rounded down to a tenth."""
+
+    device: Text
+    life_used: Share
+    # True if the chip has used at least 80 % of its spare blocks.
+    lacks_spares: bool = False
+
+
 class DiskIo(Message, frozen=True, kw_only=True):
     device: Text
     busy: Share | None = None
@@ -456,6 +465,7 @@ class System(Message, frozen=True, kw_only=True):
     # Agents before release 0.7 send none of the following fields.
     damaged_mounts: tuple[DamagedMount, ...] = ()
     degraded_pools: tuple[DegradedPool, ...] = ()
+    worn_disks: tuple[WornDisk, ...] = ()
     # The number of file systems that did not fit into the report. Those with the fewest signs of a fault are left out.
     # Agents always send it, so None identifies an agent that finds fewer kinds of file systems.
     omitted_mounts: Count | None = None

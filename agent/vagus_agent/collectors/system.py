@@ -31,8 +31,9 @@ from vagus_agent.collectors.disks import DiskProbe
 from vagus_agent.collectors.hang_guard import HangGuard
 from vagus_agent.collectors.sensors import Sensors, parse_int
 from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
+from vagus_agent.collectors.wear import worn_disks
 from vagus_protocol.load import SATURATED_CPU
-from vagus_protocol.messages import DiskIo, NetIo, Pressure, Process, System, Unread
+from vagus_protocol.messages import DiskIo, NetIo, Pressure, Process, System, Unread, WornDisk
 
 # Searching all processes by name is expensive. The PIDs are therefore split into this number of groups, and each read
 # searches one group, plus all new PIDs. A process that changes its name is found after at most one full round.
@@ -125,6 +126,7 @@ class SystemProbe:
         # host instead.
         self._has_own_task_counts = True
         self._wifi = ""
+        self._worn_disks: tuple[WornDisk, ...] = ()
         self._names = {name[:COMM_LENGTH]: name for name in report.processes}
         self._read_at: float | None = None
         self._scanned_at: float | None = None
@@ -295,6 +297,7 @@ class SystemProbe:
             conntrack_used=self._conntrack_used(),
             damaged_mounts=storage.damaged,
             degraded_pools=storage.pools,
+            worn_disks=self._worn_disks,
             omitted_mounts=storage.omitted,
         )
 
@@ -459,6 +462,7 @@ class SystemProbe:
         self._interfaces = self._paths | self._with_device("class/net") | frozenset(uplinks)
         self._sensors.discover()
         self._file_systems.rescan()
+        self._worn_disks = tuple(worn_disks(self._sys, self._read_text))
         stat = f"{self._proc}/stat"
         self._has_own_task_counts = self._hang_guard.call(stat, partial(_same_device, stat, self._proc)) is not False
         self._wifi = next((name for name in uplinks if glob.glob(f"{self._sys}/class/net/{name}/phy80211")), "")

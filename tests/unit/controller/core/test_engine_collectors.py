@@ -17,6 +17,7 @@ from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_agent.collectors.disks import DiskProbe
 from vagus_agent.collectors.hang_guard import HangGuard
 from vagus_agent.collectors.units import UnitProbe
+from vagus_agent.collectors.wear import worn_disks
 from vagus_controller.config import HealthRule
 from vagus_protocol.messages import Units
 
@@ -77,6 +78,7 @@ class Machine:
             "omitted_mounts": found.omitted,
             "degraded_raids": found.raids,
             "degraded_pools": found.pools,
+            "worn_disks": tuple(worn_disks(f"{self.root}/sys", self._read)),
             "units": self._units.latest,
         }
 
@@ -185,6 +187,21 @@ def test_only_the_scratch_disk_of_cloud_init_may_be_absent(machine: Machine) -> 
     machine.write("fstab", "/dev/sdb /mnt auto defaults,nofail 0 2\n")
     sent = machine.live()
     assert ("/mnt is not mounted" in sent, "cable and power" in sent) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("life_time", "pre_eol_info", "detail"), [("0x01 0x0a", "0x01", "over 90% of"), ("0x00 0x00", "0x02", "few spare")]
+)
+def test_worn_emmc_is_notified_once(machine: Machine, life_time: str, pre_eol_info: str, detail: str) -> None:
+    def wear(life_time: str, pre_eol_info: str) -> str:
+        for name in ("mmcblk0", "mmcblk0boot0"):
+            machine.write(f"sys/block/{name}/device/life_time", life_time)
+            machine.write(f"sys/block/{name}/device/pre_eol_info", pre_eol_info)
+        return machine.live()
+
+    assert wear("0x09 0x09", "0x01") == ""
+    sent = wear(life_time, pre_eol_info)
+    assert (sent.count("is wearing out"), detail in sent, "boot0" in sent) == (1, True, False)
 
 
 # --- redundancy ------------------------------------------------------------------------------------------------------

@@ -22,7 +22,7 @@ from vagus_controller.core.detect.machine.checks.blind_spots import BROKEN, CRAS
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.verdict import UNKNOWN_S
 from vagus_controller.models.phrases import count
-from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten
+from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten, WornDisk
 
 # With these causes, the agent cannot measure the space, but sees whether the file system is mounted and healthy.
 _SPACE_ONLY: Final = ("EACCES", UnreadCause.PRIVATE_TMP, UnreadCause.BAD_NAME)
@@ -240,6 +240,24 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             f"run `sudo umount -l {quote(fuse.mount)} && sudo mount {quote(fuse.mount)}`, or restart its service"
         ),
         explains=_STOPPED_SERVICES,
+    ),
+    Check(
+        code="worn-disk",
+        find=lambda seen: ((disk.device, disk) for disk in (seen.system.worn_disks if seen.system else ())),
+        facts=WornDisk,
+        is_hidden=lambda seen, _: (
+            blind_spots.is_before_0_7(seen)
+            or any(blind_spots.cannot_read(seen, file) for file in ("life_time", "pre_eol_info"))
+        ),
+        title="the eMMC storage {subject} is wearing out on {node}",
+        recovery="{subject} on {node} no longer reports wear",
+        detail=lambda disk: (
+            "it has few spare blocks left"
+            if disk.lacks_spares
+            else f"it has used over {disk.life_used:.0%} of its life"
+        ),
+        impact="it may soon turn read-only or lose data",
+        remedy=lambda _: "back up the data, and move the system to other storage",
     ),
     Check(
         code="unresponsive-device",
