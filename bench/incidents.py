@@ -2,6 +2,8 @@
 
 The fleet is a ring of nodes, each with four peers over two paths, running in virtual time. Ticks are measured while the
 fleet is healthy, while the overlay fails everywhere, and while the overlay stays down.
+
+With --words, measure the length of notifications instead.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from pathlib import Path
 from time import process_time
 from typing import Any
 
+import notification_words
 import table
 from vagus_controller.config import FailoverConfig
 from vagus_controller.core.assessment.rating import Assessor
@@ -80,7 +83,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, nargs="+", default=[1000], help="sizes of the fleet")
     parser.add_argument("--json", type=Path, metavar="FILE")
+    parser.add_argument("--words", action="store_true", help="count the words of notifications")
+    parser.add_argument("--show", action="store_true", help="with --words, print every notification")
     options = parser.parse_args()
+    if options.words:
+        table.write(options.json, notification_words.measure(show=options.show))
+        return
     figures: dict[str, Any] = {}
     rows = []
     for size in options.nodes:
