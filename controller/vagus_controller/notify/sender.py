@@ -16,7 +16,7 @@ from vagus_controller.models.records import Severity
 from vagus_controller.notify import apprise_tls, mail
 from vagus_controller.notify.failures import network_failure
 from vagus_controller.notify.hosts import service_hosts
-from vagus_controller.notify.markup import format_message
+from vagus_controller.notify.limits import fit_message
 from vagus_controller.notify.resolver import RESOLVER
 from vagus_runtime.settings import ConfigError, read_line
 
@@ -96,7 +96,7 @@ class AppriseSender:
         with RESOLVER.handling(hosts.add):
             try:
                 self._prepare_service(notification)
-                content = format_message(self._service, notification.title, text + delay_note)
+                content = fit_message(self._service, notification.title, text + delay_note)
                 accepted = self._service.notify(**content, notify_type=_NOTIFY_TYPES[notification.severity])
             except Exception as error:
                 # A plugin may raise any exception. Its message may contain the URL, so it is redacted below.
