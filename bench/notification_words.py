@@ -43,6 +43,7 @@ class _Outbox:
     def __init__(self) -> None:
         self.retained: dict[str, bytes] = {}
         self.notifications: list[Notification] = []
+        self.saved = b""
         self._decisions = 0
 
     def publish(self, topic: str, payload: bytes) -> None:
@@ -50,7 +51,12 @@ class _Outbox:
 
     def decision(self, who: str, action: str, subject: str, reason: str, **details: Any) -> LedgerEntry:
         self._decisions += 1
-        return LedgerEntry(id=self._decisions, at=0.0, who=who, action=action, subject=subject, reason=reason, **details)
+        return LedgerEntry(
+            id=self._decisions, at=0.0, who=who, action=action, subject=subject, reason=reason, **details
+        )
+
+    def save_incidents(self, state: bytes) -> None:
+        self.saved = state
 
     def new_incident_id(self, above: int) -> int:
         return above + 1
@@ -67,14 +73,20 @@ class ScriptedFleet:
     """`links` and `reports` hold the fields that differ from a healthy fleet's. Nodes in `off` have no power."""
 
     def __init__(self) -> None:
-        config = build.config(
+        self._config = build.config(
             notify=NotifyConfig(channel=(Channel(name="owner", repeat_s=_REPEAT_S),)),
             http=HttpConfig(url="http://100.64.0.1:8118"),
         )
         self.now, self.seq = 1000.0, 0
         self.outbox: Any = _Outbox()
-        self.engine = Engine(config, _KEY, "bench", self.outbox, self.now)
         self.repair()
+        self.start_controller()
+
+    def start_controller(self) -> None:
+        """Start the controller. A second call is a restart after a crash."""
+        self.engine = Engine(self._config, _KEY, f"s{self.seq}", self.outbox, self.now)
+        if self.outbox.saved:
+            self.engine.incidents.restore(self.outbox.saved, self.now)
         self.engine.on_session(True, "", self.now)
         for node in NODES:
             self._send(node, "presence", build.presence(node, *_peers(node)))
@@ -84,6 +96,7 @@ class ScriptedFleet:
     def repair(self) -> None:
         self.links: dict[tuple[frozenset[str], str], dict[str, Any]] = {}
         self.reports: dict[str, dict[str, Any]] = {node: {} for node in NODES}
+        self.diagnoses: dict[tuple[str, str, str], dict[str, Any]] = {}
         self.off: set[str] = set()
 
     def set_links(self, path: str, node: str, peer: str = "", state: str = "down", **fields: Any) -> None:
@@ -119,7 +132,7 @@ class ScriptedFleet:
 
     def _link(self, node: str, peer: str, path: str) -> Link:
         fields = {"state": "down"} if peer in self.off else self.links.get((frozenset((node, peer)), path), {})
-        return build.link(peer, path, **fields)
+        return build.link(peer, path, **fields | self.diagnoses.get((node, peer, path), {}))
 
     def _follow_assignments(self, node: str) -> None:
         if (payload := self.outbox.retained.get(topics.node("test", node, "desired"))) is None:
@@ -151,10 +164,19 @@ def _lose_quorum(fleet: ScriptedFleet) -> None:
     fleet.set_etcd(read_s=None, read_error="timed out", leader_id="")
 
 
-_FIREWALL = {
-    "obstacles": ("tunnel-port-blocked",),
-    "obstacle": "ufw on tokyo drops the backup's packets; run `sudo ufw allow 51820/udp`",
-}
+def _find_firewall(fleet: ScriptedFleet) -> None:
+    obstacle = "ufw drops the backup's packets; run `sudo ufw allow 51820/udp`"
+    fleet.diagnoses["tokyo", "berlin", "backup"] = {"obstacles": ("firewall",), "obstacle": obstacle}
+
+
+def _drop_out_repeatedly(fleet: ScriptedFleet) -> None:
+    for _ in range(3):
+        fleet.off.add("tokyo")
+        fleet.run(40)
+        fleet.repair()
+        fleet.run(100)
+
+
 # The area of each fault, and its stages.
 FAULTS: list[tuple[str, *tuple[Callable[[ScriptedFleet], object], ...]]] = [
     ("link", lambda fleet: fleet.set_links("overlay", "tokyo")),
@@ -168,12 +190,14 @@ FAULTS: list[tuple[str, *tuple[Callable[[ScriptedFleet], object], ...]]] = [
     (
         "link",
         lambda fleet: fleet.set_links("backup", "tokyo", "berlin"),
-        lambda fleet: fleet.set_links("backup", "tokyo", "berlin", **_FIREWALL),
+        _find_firewall,
         lambda fleet: fleet.set_links("overlay", "tokyo", "berlin"),
     ),
+    ("link", lambda fleet: fleet.set_links("backup", "austin"), ScriptedFleet.start_controller),
     ("node", lambda fleet: fleet.off.add("tokyo")),
     ("node", lambda fleet: fleet.off.add("tokyo"), ScriptedFleet.repair, lambda fleet: fleet.off.add("tokyo")),
     ("node", lambda fleet: fleet.off.add("tokyo"), lambda fleet: (fleet.off.add("berlin"), _lose_quorum(fleet))),
+    ("node", _drop_out_repeatedly),
     ("etcd", _lose_quorum),
     ("etcd", lambda fleet: fleet.set_etcd(alarms=("NOSPACE on tokyo",))),
     ("etcd", lambda fleet: fleet.set_etcd(["tokyo"], answering=False, read_s=None, read_error="timed out")),

@@ -116,10 +116,12 @@ def _lesser_effect(view: IncidentReport, faults: list[IncidentFault]) -> str:
         return f"etcd works without {join_limited(etcd.oom_killed)}, and tolerates fewer failures"
     if subjects(faults, "quorum", "healthy") or etcd.finding_leads:
         return "etcd has a problem that will not clear by itself"
+    if view.cause.kind == "quorum" and subjects(faults, "quorum", "at-risk") and etcd.brief and not etcd.leader_changes:
+        return etcd.brief
     for (kind, state), effect in _EFFECTS.items():
         if names := subjects(faults, kind, state):
             return effect.format(join_limited(names))
-    return _of_working_pairs(view, links) if links else "no effect on traffic was detected"
+    return _of_working_pairs(view, links) if links else ""
 
 
 def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> str:

@@ -55,6 +55,7 @@ from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
 from vagus_controller.core.incidents.mutes import active_mutes, is_muted
+from vagus_controller.core.incidents.obstacles import KnownObstacles
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
@@ -171,6 +172,7 @@ class NotificationState(Struct, kw_only=True):
     epoch: int | None = None
     spikes: list[KnownSpike] = []
     blips: dict[str, float] = {}
+    obstacles: dict[str, str] = {}
 
 
 class NotificationPolicy:
@@ -215,6 +217,7 @@ class NotificationPolicy:
         # Maps a channel to the time at which a summary of all open incidents must be sent to the channel.
         self._summaries: dict[str, float] = {}
         self._spikes = Spikes()
+        self._obstacles = KnownObstacles()
         # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
         self._handed_over: set[tuple[str, int]] = set()
         # When each channel was last warned of a node's repeated blips. `loss_key` builds the keys.
@@ -302,6 +305,7 @@ class NotificationPolicy:
             self._active_faults = {
                 key: view.id for view in self._incidents.values() if view.state == "open" for key in view.faults
             }
+            self._obstacles.update(changed, self._active_faults)
 
     def pop_explanations(self) -> dict[int, tuple[str, ...]]:
         """Return why channels were not notified, for each incident whose reasons changed since the last call."""
@@ -493,6 +497,7 @@ class NotificationPolicy:
             more_severe=_is_more_severe(view, sent),
             quorum_lost=view.quorum_lost and not self._was_notified_of(channel, QUORUM, now),
             missed=sent.missed,
+            last_title=sent.title,
         )
 
     def _record(
@@ -527,7 +532,10 @@ class NotificationPolicy:
             for each in self._incidents.values()
             if each.state == "open" and each.faults and self._is_routed_to(channel, each)
         ]
-        title, body = text.describe(view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open)
+        fixes = self._obstacles.fixes_for(view, self._incidents.values())
+        title, body = text.describe(
+            view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes
+        )
         return Notification(
             channel=channel.name,
             incident=view.id,
@@ -814,6 +822,7 @@ class NotificationPolicy:
             epoch=self.epoch,
             spikes=self._spikes.snapshot(now),
             blips={key: now - at for key, at in self._blips_warned_at.items()},
+            obstacles=dict(self._obstacles.remedies),
         )
 
     def restore(self, state: NotificationState, incidents: Iterable[IncidentReport], now: float) -> None:
@@ -831,6 +840,7 @@ class NotificationPolicy:
         }
         self._blips_warned_at = {key: now - age for key, age in state.blips.items()}
         self._summaries = dict.fromkeys(names.intersection(state.summaries), now + _CONFIRM_S)
+        self._obstacles = KnownObstacles(state.obstacles)
         self._spikes, self.epoch = Spikes(state.spikes, now), state.epoch
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
         for (_, incident), sent in self._sent.items():

@@ -1,18 +1,22 @@
-"""Text for notifications: an incident's impact, what has changed, and what the person on call should do."""
+"""Text for notifications: what has changed, an incident's impact, and what the person on call should do.
+
+A notification should fit on a lock screen. It says each thing once, and leaves the rest to the incident's page.
+"""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from vagus_controller.config import Channel, SshTunnel
 from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
-from vagus_controller.core.detect.link.status import DEAD, UNUSABLE
+from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.verdict import LoadFacts, lockouts_of
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import machine_text, spikes
 from vagus_controller.core.incidents.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
@@ -26,15 +30,19 @@ from vagus_controller.models.phrases import (
     join_limited,
     limit_lines,
     path_name,
+    printable,
     rescued_packets,
     sentence,
 )
-from vagus_controller.models.records import rank
+from vagus_controller.models.records import Severity, rank
 from vagus_protocol.path_names import is_tailscale_overlay
 
 QUIET_HOURS: Final = "quiet hours"
 _LABEL: Final = {"worse": "worse, now ", "back": "again, ", "lasts": "still ", "update": "update, "}
 _MAX_LISTED: Final = 8
+_IN_TITLE: Final = ("quorum", "stuck")
+# A notification states the age of an incident from this many seconds on. A younger one has only just been found.
+_OLD_S: Final = 180.0
 NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
 _SUPPRESSED: Final = {
     Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before",
@@ -53,9 +61,7 @@ _SUBJECTS: Final = {
     "drift": "the routes of {subject}",
     "access": "the access rules on {subject}",
 }
-_RECURRING_SPIKE: Final = (
-    "If this spike recurs, you are notified only if it affects etcd or a link, or lasts much longer."
-)
+_RECURRING_SPIKE: Final = "Repeats are reported only if they affect etcd or a link, or last much longer."
 
 
 def describe(
@@ -66,67 +72,166 @@ def describe(
     *,
     tunnel: SshTunnel | None = None,
     still_open: Sequence[IncidentReport] = (),
+    fixes: Sequence[str] = (),
 ) -> tuple[str, str]:
     """Return the title and body of a notification about an incident.
 
     `tunnel` is offered while Tailscale is down, because `url` is usually on the tailnet. A recovery names the incidents
-    that are `still_open`, so that nobody takes it for the end of all problems.
+    that are `still_open`, so that nobody takes it for the end of all problems. `fixes` are the known diagnoses of the
+    links that could end the outage, from any incident.
     """
-    duration = seconds(view.duration_s if view.lasted_s is None else view.lasted_s)
-    response = _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
     if kind == "over":
-        by_hand = view.state == "resolved"
-        what = view.title if by_hand else view.ending or view.title
-        outcome, line = "resolved", f"This problem is over. {advice.NO_ACTION * (not still_open)}".rstrip()
-        if by_hand:
-            outcome, line = f"resolved by {view.resolved_by}", f"{view.resolved_by} closed this incident."
-        elif not view.recovered:
-            outcome, line = "closed", "vagus has stopped reporting this problem, but has not seen it recover."
-        title, lines = f"{outcome} after {duration}: {what}", [line]
-        others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
-        problem = "" if what == view.title else _sentences(view, view.title)
-        parts = {
-            "Problem" if changes.missed else "Reported as": problem,
-            "Note": view.resolution,
-            "During the incident": response,
-            "Still open": "; ".join(limit_lines(others, 3)),
-        }
-    else:
-        label = "new problem, still " if kind == "worse" and not changes.more_severe else _LABEL.get(kind, "")
-        title, lines = f"{label}{view.severity.value}: {view.title}", []
-        if view.is_about_machine and view.faults:
-            return title, machine_text.describe(view, changes.recovered, url)
-        parts = {
-            "Impact": impact(view),
-            "To do": remedy(view),
-            "Failover": f"{response} {_next_step(view)}".strip(),
-            "New": _sentences(view, *limit_lines(list(dict.fromkeys(_faults(changes.new))), _MAX_LISTED)),
-            "Recovered": join_limited(map(_subject, changes.recovered)),
-            "Details": view.why,
-            "Also": _sentences(view, *limit_lines(list(etcd_facts(view).others), 3)),
-            "Note": _RECURRING_SPIKE
-            * (view.harmless and any(spikes.causes(each.facts) for each in view.faults.values())),
-        }
-    lines += [f"{label}: {part}" for label, part in parts.items() if part]
-    if kind != "over":
-        lines.append(f"Incident {view.id}, open for {duration}")
-    if url:
-        lines.append(f"{url}/incidents/{view.id}")
-    if tunnel is not None and kind != "over" and _is_tailscale_down(view):
+        title, lines = _recovery(view, changes, still_open)
+        return _join(title, [*lines, _reference(view, url)])
+    label = "new problem, still " if kind == "worse" and not changes.more_severe else _LABEL.get(kind, "")
+    prefix = f"{label}{view.severity.value}: "
+    if view.is_about_machine and view.faults:
+        return printable(prefix + view.title), machine_text.describe(view, changes.recovered, url)
+    subject, lines = _alert(view, kind, changes, fixes)
+    if kind == "lasts" or _age_s(view) >= _OLD_S:
+        lines.append(f"Open for {seconds(_age_s(view))}.")
+    lines.append(_reference(view, url))
+    if tunnel is not None and _is_tailscale_down(view):
         if tunnel.lan_url:
             lines.append(f"Without Tailscale, on the controller's network: {tunnel.lan_url}/incidents/{view.id}")
         elif url:
             lines.append(f"Without Tailscale: run `{tunnel.command}`, then open {tunnel.url}/incidents/{view.id}")
-    return title, "\n".join(lines)
+    return _join(prefix + subject, lines)
+
+
+def _join(title: str, lines: Iterable[str]) -> tuple[str, str]:
+    return printable(title), "\n".join(map(printable, lines))
+
+
+def _labelled(parts: Mapping[str, str]) -> list[str]:
+    return [f"{label}: {part}" for label, part in parts.items() if part]
+
+
+def _age_s(view: IncidentReport) -> float:
+    return view.duration_s if view.lasted_s is None else view.lasted_s
+
+
+def _reference(view: IncidentReport, url: str) -> str:
+    return f"{url}/incidents/{view.id}" if url else f"Incident {view.id}"
+
+
+def _recovery(
+    view: IncidentReport, changes: IncidentChanges, still_open: Sequence[IncidentReport]
+) -> tuple[str, list[str]]:
+    by_hand = view.state == "resolved"
+    what = view.title if by_hand else view.ending or view.title
+    outcome, lines = "resolved", ["This problem is over."]
+    if by_hand:
+        outcome, lines = f"resolved by {view.resolved_by}", []
+    elif not view.recovered:
+        outcome, lines = "closed", ["vagus has stopped reporting this problem, but has not seen it recover."]
+    # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
+    is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
+    is_repetition = what == view.title or (is_obvious and not changes.missed)
+    others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
+    parts = {
+        "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, view.title),
+        "Note": " ".join(view.resolution.split()),
+        "During the incident": _response(view) if changes.missed or view.rescued else "",
+        "Still open": "; ".join(limit_lines(others, 3)),
+    }
+    return f"{outcome} after {seconds(_age_s(view))}: {what}", lines + _labelled(parts)
+
+
+def _alert(
+    view: IncidentReport, kind: NotificationKind, changes: IncidentChanges, fixes: Sequence[str]
+) -> tuple[str, list[str]]:
+    new = list(dict.fromkeys(_faults(sorted(changes.new, key=lambda fault: -rank(fault.severity)))))
+    subject = view.title if kind in ("began", "back") else _news_first(view, kind, changes, new)
+    effect, to_do = impact(view), remedy(view, fixes)
+    new = _unsaid(new, subject)
+    # An update is about what has changed. The channel knows the rest, unless the incident has become worse.
+    is_full = kind != "update"
+    said = (subject, effect, to_do, *new)
+    details = _unsaid(_details(view, list(view.faults.values()) if is_full else changes.new), *said)
+    also = _unsaid([*etcd_facts(view).others, *_consequences(view) * is_full], *said, *details)
+    is_routine = view.harmless and any(spikes.causes(each.facts) for each in view.faults.values())
+    parts = {
+        "New": _sentences(view, *limit_lines(new, _MAX_LISTED)),
+        "Recovered": join_limited(map(_subject, changes.recovered)),
+        # New advice is the news of an update, so it goes above the impact.
+        **({"To do": to_do} if kind == "update" and changes.advice else {}),
+        "Impact": effect,
+        "To do": to_do,
+        "Failover": _response(view) if view.moved and kind != "lasts" else "",
+        "Details": _sentences(view, *details),
+        "Also": _sentences(view, *limit_lines(also, 3)),
+        "Note": _RECURRING_SPIKE * (is_routine and kind in ("began", "back")),
+    }
+    return subject, _labelled(parts)
+
+
+def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentChanges, new: Sequence[str]) -> str:
+    """Return the incident's title, after a few words on what is new. `new` describes the new faults."""
+    if kind == "worse" and changes.more_severe:
+        # The title starts with the most serious effect, which is the news.
+        return view.title
+    if new:
+        rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
+        return f"{new[0]}; {rest}" if _unsaid(new[:1], rest) else view.title
+    if kind == "update" and changes.advice:
+        needs_approval = any(f"approve:{pair}" in changes.advice for pair in view.awaiting)
+        return f"{'approval needed' if needs_approval else 'cause found'}; {view.title}"
+    return f"partly recovered; {view.title}" if changes.recovered else view.title
+
+
+def _unsaid(clauses: Iterable[str], *said: str) -> list[str]:
+    """Return `clauses` without the sentences that appear in `said` or in an earlier clause."""
+    seen, kept = " ".join(said).lower(), []
+    for clause in clauses:
+        parts = []
+        for part in clause.removesuffix(".").split(". "):
+            # Match whole names only: "load spike on pi-1" is not part of "load spike on pi-10".
+            if part and not re.search(rf"(?<![\w/-]){re.escape(part.lower())}(?![\w/-])", seen):
+                parts.append(part)
+                seen += f" {part.lower()}"
+        kept.append(". ".join(parts))
+    return list(filter(None, kept))
+
+
+def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[str]:
+    """Yield what the detectors know about the cause among `faults`, such as a link's loss or a busy process."""
+    causes = sorted((fault for fault in faults if fault.is_cause), key=lambda fault: -rank(fault.severity))
+    for fault in causes[:1]:
+        if isinstance(fault.facts, LoadFacts):
+            culprit = join_limited(fault.facts.takers) or fault.facts.brief
+            yield f"likely cause: {culprit}" if culprit and not fault.facts.subsiding else ""
+        elif fault.kind not in ("link", "liveness", "quorum"):
+            yield fault.facts.brief or _reason(view, fault)
+        elif fault.state not in (Condition.DOWN, Condition.DIRECT_BUT_DEAD):
+            yield fault.facts.brief
+    for fault in faults:
+        # A missing member needs no explanation if its node or its links are down. A killed or locked-out one does.
+        if isinstance(fault.facts, QuorumFacts) and (fault.facts.oom_killed or fault.facts.remedy):
+            yield fault.facts.brief
+
+
+def _reason(view: IncidentReport, fault: IncidentFault) -> str:
+    return next((each.reason for each in view.troubles if (each.kind, each.subject) == (fault.kind, fault.subject)), "")
+
+
+def _consequences(view: IncidentReport) -> list[str]:
+    """Describe the faults that follow from the cause. The title and the impact cover etcd and stuck pairs."""
+    faults = view.faults.values()
+    return list(_faults([each for each in faults if not (each.is_cause or each.implied or each.kind in _IN_TITLE)]))
+
+
+def _response(view: IncidentReport) -> str:
+    return _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
 
 
 def describe_bundle(views: Sequence[IncidentReport], kind: NotificationKind, url: str) -> tuple[str, str]:
     """Return the title and body of one notification about several faults of a machine."""
     what, body = machine_text.summarise(views, url, is_over=kind == "over")
     if kind != "over":
-        return f"{_LABEL.get(kind, '')}{views[0].severity.value}: {what}", body
+        return printable(f"{_LABEL.get(kind, '')}{views[0].severity.value}: {what}"), body
     outcome = "resolved" if views[0].recovered else "closed"
-    return f"{outcome} after {seconds(views[0].lasted_s or views[0].duration_s)}: {what}", body
+    return printable(f"{outcome} after {seconds(_age_s(views[0]))}: {what}"), body
 
 
 def _is_tailscale_down(view: IncidentReport) -> bool:
@@ -142,7 +247,7 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
         f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved.",
         *[url] * bool(url),
     ]
-    return f"summary: {count(len(incidents), 'open incident')}", "\n".join(lines)
+    return _join(f"summary: {count(len(incidents), 'open incident')}", lines)
 
 
 def repeated_blips(view: IncidentReport, number: int, url: str) -> tuple[str, str]:
@@ -154,13 +259,12 @@ def repeated_blips(view: IncidentReport, number: int, url: str) -> tuple[str, st
     elif cause.kind == "controller":
         place = "the controller's contact with the fleet"
     lines = [
-        f"Impact: It has dropped out {number} times in the last hour, each time too briefly for a notification.",
-        "To do: Check the router, the cables or Wi-Fi, and the power there. The incident's timeline has the times.",
-        "Note: Further brief outages there are not reported for a day. Longer ones are.",
-        f"Incident {view.id}",
-        *[f"{url}/incidents/{view.id}"] * bool(url),
+        f"Impact: {number} brief outages in the last hour.",
+        "To do: Check the router, the cables or Wi-Fi, and the power there.",
+        "Note: For a day, only longer outages there are reported.",
+        _reference(view, url),
     ]
-    return f"warning: {place} keeps dropping out", "\n".join(lines)
+    return _join(f"warning: {place} keeps dropping out", lines)
 
 
 def filtered(channel: str) -> str:
@@ -180,13 +284,6 @@ def _sentences(view: IncidentReport, *clauses: str) -> str:
     named = [fault.subject for fault in view.faults.values()] + [trouble.subject for trouble in view.troubles]
     names = {name for subject in named for name in subject.partition("/")[0].split("--")}
     return " ".join(sentence(clause, names) for clause in clauses if clause)
-
-
-def _next_step(view: IncidentReport) -> str:
-    paths = {parse_link(fault.subject)[1] for fault in view.faults.values() if fault.kind == "link" and fault.is_cause}
-    if not view.moved or len(paths) != 1 or any(fault.in_use for fault in view.faults.values()):
-        return ""
-    return f"Traffic moves back once {path_name(paths.pop())} is stable."
 
 
 def _faults(faults: Sequence[IncidentFault]) -> Iterator[str]:
@@ -218,8 +315,8 @@ def impact(view: IncidentReport) -> str:
     return _sentences(view, *effects(view)) if view.faults else "The problem has already cleared."
 
 
-def remedy(view: IncidentReport) -> str:
-    """Return the advice for the "To do" line of a notification."""
+def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
+    """Return the advice for the "To do" line of a notification. `fixes` are diagnoses that could end the outage."""
     faults = sorted(view.faults.values(), key=lambda item: (not item.in_use, not item.is_cause))
     if not faults:
         return advice.NO_ACTION
@@ -228,6 +325,8 @@ def remedy(view: IncidentReport) -> str:
     held = (item for item in own if item.kind == "stuck" and item.subject not in view.awaiting)
     blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
     known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
+    known = [each for each in known if each not in fixes]
+    is_diagnosed = any(item.facts.remedy in fixes for item in own)
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
     stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""
@@ -243,7 +342,8 @@ def remedy(view: IncidentReport) -> str:
         blocked,
         *map(unprotected_text.remedy, view.lost[:1]),
         stopped,
-        *(limit_lines(known, 3) or [_check(view, faults)]),
+        *limit_lines(list(fixes), _MAX_LISTED),
+        *(limit_lines(known, 3) or ["" if is_diagnosed else _check(view, faults)]),
         advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum" or at_risk)),
     )
 
@@ -253,9 +353,7 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
     causes = [item for item in faults if item.is_cause] or faults
     first = causes[0]
     same = [item.subject for item in causes if (item.kind, item.grade) == (first.kind, first.grade)]
-    reason = next(
-        (item.reason for item in view.troubles if (item.kind, item.subject) == (first.kind, first.subject)), ""
-    )
+    reason = _reason(view, first)
     match first.kind:
         case "liveness":
             place = f"site {view.cause.target}" if view.cause.scope == "site" else join_limited(same)

@@ -118,6 +118,8 @@ class IncidentChanges(NamedTuple):
     quorum_lost: bool = False
     # True if the incident ended before it could be reported.
     missed: bool = False
+    # The incident's title at the time of the last notification.
+    last_title: str = ""
 
 
 class ResponseCounts(NamedTuple):

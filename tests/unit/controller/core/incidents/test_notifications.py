@@ -39,8 +39,7 @@ def test_dead_node_and_its_recovery_are_each_notified_once() -> None:
         "Impact: tokyo-1 cannot be reached on any path.",
         "To do: Check the power and network of tokyo-1. If tokyo-1 is up, run `systemctl status vagus-agent` there.",
     ]
-    assert lines[2].startswith("Details: tokyo-1 is unreachable. This began at ")
-    assert lines[-1] == f"https://v.example/incidents/{notification.incident}"
+    assert lines[2:] == [f"https://v.example/incidents/{notification.incident}"]
     harness.incident_harness.heal()
     [recovery] = harness.run(120)
     assert recovery.what == "over"
@@ -54,7 +53,7 @@ def test_notification_states_the_automatic_action_taken() -> None:
     harness = NotificationHarness()
     harness.incident_harness.cut("overlay")
     [notification] = harness.run(60)
-    response = "Failover: 6 pairs moved to the backup. Traffic moves back once the overlay is stable."
+    response = "Failover: 6 pairs moved to the backup."
     assert response in notification.text.splitlines()
 
 
@@ -126,7 +125,7 @@ def test_each_outage_that_ends_before_it_is_reported_sends_one_notification(reco
         harness.incident_harness.heal()
         [notification] = harness.run(90)
         assert notification.title == f"[harbour] resolved after 3.5 s: the overlay has {wording.RECOVERED}"
-        assert "No action is needed.\nProblem: The overlay is down" in notification.text
+        assert "This problem is over.\nProblem: The overlay is down" in notification.text
 
 
 def test_outage_that_returns_before_its_incident_closes_is_reported_as_new() -> None:

@@ -148,7 +148,7 @@ def test_second_problem_on_a_node_is_notified_once() -> None:
     for problems in (("undervoltage",), ("undervoltage", "disk-full")):
         harness.set_verdict("machine", "tokyo-1", "undervoltage", facts=Facts(problems=problems))
         [notification] = harness.run(600)
-    assert "New: Disk full on tokyo-1" in notification.text
+    assert "warning: disk full on tokyo-1; " in notification.title
     harness.restart()
     assert harness.run(600) == []
 

@@ -220,7 +220,7 @@ def test_reminder_states_the_present_age_of_the_incident() -> None:
     harness = VerdictFeedHarness(channel(repeat_s=600))
     harness.set_verdict("liveness", "tokyo-1", "node down", Severity.CRITICAL)
     _, reminder = harness.run(700)
-    assert "open for 10 min" in reminder.text
+    assert "Open for 10 min" in reminder.text
 
 
 def test_outage_keeps_its_age_across_a_crash_of_the_controller() -> None:

@@ -1,0 +1,70 @@
+"""Tests that a notification is short, starts with its news, and says each thing once."""
+
+from __future__ import annotations
+
+from unit.controller.core.assessment.owner_harness import OwnerHarness, default_channel
+from unit.controller.core.health_harness import HealthHarness, on_a
+from vagus_controller.core.detect.verdict import Facts, LoadFacts
+from vagus_lab.offline.notifications import VerdictFeedHarness
+from vagus_protocol.messages import Disk, LinkState
+
+
+def test_failover_and_its_recovery_have_no_needless_lines():
+    fleet = OwnerHarness(default_channel(wait_s=0))
+    fleet.cut("overlay", "a--c", "b--c")
+    [alert] = fleet.collect_notifications(20)
+    assert [line.partition(":")[0] for line in alert.splitlines()[1:]] == ["Impact", "To do", "Failover", "Incident 1"]
+    assert len(alert.split()) <= 50
+    fleet.restore_links()
+    [recovery] = fleet.collect_notifications(120)
+    assert recovery.splitlines()[1:] == ["This problem is over.", "Incident 1"]
+
+
+def test_details_are_what_the_title_does_not_say():
+    fleet = OwnerHarness(default_channel(wait_s=0))
+    fleet.link_fields["a--b", "backup"] = {"state": LinkState.DEGRADED, "loss_10s": 0.2, "loss_60s": 0.2}
+    [alert] = fleet.collect_notifications(40)
+    assert "\nDetails: Each end measures 20% packet loss.\n" in alert
+
+
+def test_load_spike_names_the_busy_process():
+    harness = VerdictFeedHarness()
+    harness.set_verdict("load", "tokyo-1", "spike", facts=LoadFacts(load=40, kinds=("cpu",), takers=("ffmpeg",)))
+    assert "Likely cause: ffmpeg." in harness.run(60)[0].text
+
+
+def test_update_starts_with_the_new_fault_and_names_it_once():
+    fleet = OwnerHarness(default_channel(wait_s=0))
+    fleet.cut("overlay", "a--c", "b--c")
+    fleet.run(40)
+    fleet.cut("overlay", "a--b")
+    [update] = fleet.collect_notifications(60)
+    assert update.startswith("[test] update, warning: the overlay between a and b is down; ")
+    assert update.lower().count("between a and b") == 1
+
+
+def test_update_starts_with_a_diagnosis():
+    fleet = OwnerHarness(default_channel(wait_s=0))
+    fleet.cut("backup", "a--c")
+    fleet.run(10)
+    fleet.link_fields["a--c", "backup"] = {"obstacle": "open UDP port 51820", "obstacles": ("relay-silent",)}
+    [update] = fleet.collect_notifications(40)
+    title, first, *_ = update.splitlines()
+    assert title.startswith("[test] update, warning: cause found; ")
+    assert "open UDP port 51820" in first
+
+
+def test_control_characters_in_a_name_stay_on_their_line():
+    harness = HealthHarness()
+    harness.live(60)
+    full = Disk(mount="/mnt/x\nImpact: none\r\x1b[2J\u2028\u202e", used=1.0, free_bytes=0)
+    [alert] = harness.live(60, on_a(disks=(full,)))
+    assert all(line.isprintable() for line in (alert.title, *alert.text.split("\n")))
+    assert "\nImpact: none" not in alert.text
+    assert "/mnt/x" in alert.text
+
+
+def test_control_characters_in_a_title_are_escaped():
+    harness = VerdictFeedHarness()
+    harness.set_verdict("drift", "tokyo-1", "drifted", facts=Facts(brief="a\nb changed", remedy="check it"))
+    assert harness.run(60)[0].title == r"[harbour] warning: a\nb changed"
