@@ -362,6 +362,8 @@ class UnreadCause(StrEnum):
     BAD_NAME = "bad-name"
     # The file that lists the mounts, the wanted mounts or the RAID arrays exists, but cannot be read.
     UNREADABLE = "unreadable"
+    # The file should hold the CPU's times, the free memory or the temperature, but has no usable value.
+    NO_VALUE = "no-value"
 
 
 class Unread(Message, frozen=True, kw_only=True):

@@ -38,7 +38,7 @@ class Sensors:
     def __init__(self, sys: str, read_text: Callable[[str], str | None]) -> None:
         self._sys = sys
         self._read_text = read_text
-        self._temperature_files: tuple[str, ...] = ()
+        self.temperature_files: tuple[str, ...] = ()
         self._cooler_files: tuple[str, ...] = ()
         self.limit_c: float | None = None
         self._flags_file = ""
@@ -67,7 +67,7 @@ class Sensors:
                 zones += glob.glob(f"{chip}/temp*_input")
             elif name == "rpi_volt":
                 self._undervoltage_file = f"{chip}/in0_lcrit_alarm"
-        self._temperature_files, self._files = tuple(zones), files
+        self.temperature_files, self._files = tuple(sorted(zones)), files
         self.limit_c = _X86_LIMIT_C if any(name.startswith(_X86_SENSORS) for name in names.values()) else None
         self._cooler_files = tuple(
             f"{device}/cur_state"
@@ -80,7 +80,7 @@ class Sensors:
     def temperature(self) -> float | None:
         """Return the highest CPU temperature in °C, or None if there is no sensor. sysfs reports millidegrees."""
         values = [
-            value / 1000 for path in self._temperature_files if (value := parse_int(self._read_text(path))) is not None
+            value / 1000 for path in self.temperature_files if (value := parse_int(self._read_text(path))) is not None
         ]
         return max(values, default=None)
 

@@ -33,7 +33,7 @@ from vagus_agent.collectors.sensors import Sensors, parse_int
 from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
 from vagus_agent.collectors.wear import worn_disks
 from vagus_protocol.load import SATURATED_CPU
-from vagus_protocol.messages import DiskIo, NetIo, Pressure, Process, System, Unread, WornDisk
+from vagus_protocol.messages import DiskIo, NetIo, Pressure, Process, System, Unread, UnreadCause, WornDisk
 
 # Searching all processes by name is expensive. The PIDs are therefore split into this number of groups, and each read
 # searches one group, plus all new PIDs. A process that changes its name is found after at most one full round.
@@ -254,6 +254,7 @@ class SystemProbe:
         nics = [nic for name, nic in net.items() if name != "lo"]
         memory = self._memory()
         storage = self._file_systems.read(self._report.mounts)
+        temperature_c = self._sensors.temperature()
         return System(
             cores=self._cores,
             load1=load1,
@@ -285,14 +286,14 @@ class SystemProbe:
             net_drops=sum(nic.dropin + nic.dropout for nic in nics) if nics else None,
             tcp_retransmits=segments.get("RetransSegs"),
             tcp_segments=segments.get("OutSegs"),
-            temperature_c=self._sensors.temperature(),
+            temperature_c=temperature_c,
             temperature_limit_c=self._sensors.limit_c,
             throttling=self._sensors.throttling(),
             sensors=self._sensors.readings(now),
             processes=self._processes(elapsed),
             busiest=self._top_processes.top,
             wifi=self._wifi,
-            unread=storage.unread + self._hanging_sources(),
+            unread=storage.unread + self._empty_sources(memory, temperature_c) + self._hanging_sources(),
             degraded_raids=storage.raids,
             conntrack_used=self._conntrack_used(),
             damaged_mounts=storage.damaged,
@@ -303,6 +304,16 @@ class SystemProbe:
 
     def _read_text(self, path: str) -> str | None:
         return self._hang_guard.call(path, partial(_read, path))
+
+    def _empty_sources(self, memory: _MemoryUsage, temperature_c: float | None) -> tuple[Unread, ...]:
+        """Return the files that a health check needs, and that have given no value."""
+        values: dict[str, object] = {f"{self._proc}/stat": self._cpu, f"{self._proc}/meminfo": memory.available}
+        values |= dict.fromkeys(self._sensors.temperature_files[:1], temperature_c)
+        return tuple(
+            Unread(what=file, cause=UnreadCause.NO_VALUE.value)
+            for file, value in values.items()
+            if value is None and file not in self._hang_guard.hanging
+        )
 
     def _hanging_sources(self) -> tuple[Unread, ...]:
         now = monotonic()

@@ -267,7 +267,10 @@ def test_unavailable_system_metrics_are_omitted(tmp_path: Path, monkeypatch: pyt
         load5=load[1],
         load15=load[2],
         uptime_s=0.0,
-        unread=(Unread(what="/no/such/mount", cause="ENOENT"),),
+        unread=(
+            Unread(what="/no/such/mount", cause="ENOENT"),
+            *(Unread(what=f"{tmp_path}/{file}", cause="no-value") for file in ("stat", "meminfo")),
+        ),
         omitted_mounts=0,
     )
     assert boot_id(str(tmp_path)) == ""
@@ -443,6 +446,12 @@ def test_unmounted_disk_is_reported_as_not_mounted(host: FakeHost, tmp_path: Pat
     host.write("proc/self/mountinfo", root + f"99 23 8:1 / {tmp_path}/my\\040usb rw - ext4 /dev/sda1 rw\n")
     system = probe.read(2.0)
     assert ([disk.mount for disk in system.disks], system.unread) == (["/", f"{tmp_path}/my usb"], ())
+
+
+def test_temperature_sensor_without_a_value_is_reported(host: FakeHost) -> None:
+    host.write("sys/class/thermal/thermal_zone0/type", "cpu-thermal")
+    system = SystemProbe(ReportConfig(), str(host.proc), str(host.sys), fstab=os.devnull).read(0.0)
+    assert Unread(what=f"{host.sys}/class/thermal/thermal_zone0/temp", cause="no-value") in system.unread
 
 
 def test_directory_hidden_by_systemd_is_reported_as_inaccessible(host: FakeHost, tmp_path: Path) -> None:

@@ -108,6 +108,8 @@ def _explain(entry: Unread) -> tuple[str, str]:
             )
         case UnreadCause.BAD_NAME:
             return "its name is too long, or is not UTF-8", "rename the mount point"
+        case UnreadCause.NO_VALUE:
+            return "the agent gets no value from it", f"run `sudo -u vagus-agent cat {quote(entry.what)}` to see why"
         case UnreadCause.UNREADABLE:
             return "the agent cannot read this file", f"run `sudo chmod a+r {quote(entry.what)}`"
     return f"reading it fails with {entry.cause}", f"run `sudo -u vagus-agent df {quote(entry.what)}` to see why"
