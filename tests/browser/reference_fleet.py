@@ -35,7 +35,7 @@ from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.codec import decode, encode
-from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling
+from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling, Units
 from vagus_protocol.path_names import name_overlay
 
 Sites = Mapping[str, tuple[str, ...]]
@@ -77,12 +77,15 @@ class _NullInvariants:
 class MetricsController(SimController):
     """A simulated controller that adds machine metrics to incoming reports.
 
-    To simulate a load spike, set a node's number of running tasks in `tasks`.
+    To simulate a load spike, set a node's number of running tasks in `tasks`. `failed_units` holds each node's failed
+    systemd units, and `disk_used` the used share of its root file system.
     """
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.tasks: dict[str, int] = {}
+        self.failed_units: dict[str, tuple[str, ...]] = {}
+        self.disk_used: dict[str, float] = {}
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None:
         if topic.endswith("/report") and isinstance(report := decode(payload, Report), Report):
@@ -91,7 +94,10 @@ class MetricsController(SimController):
 
     def _complete(self, report: Report) -> Report:
         system = _machine_metrics(report.node, self.process.now, self.tasks.get(report.node))
-        return replace(report, system=system, tailscale=Tailscale(backend_state="Running"))
+        if (used := self.disk_used.get(report.node)) is not None:
+            system = replace(system, disks=(Disk(mount="/", used=used, free_bytes=int(32 * _GIB * (1 - used))),))
+        units = Units(failed=self.failed_units.get(report.node, ()))
+        return replace(report, system=system, units=units, tailscale=Tailscale(backend_state="Running"))
 
 
 def _machine_metrics(node: str, now: float, tasks: int | None) -> System:

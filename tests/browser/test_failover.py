@@ -35,7 +35,7 @@ def test_failover_page_hides_pairs_on_their_primary_path_by_default(
 ) -> None:
     site.open(page, "/failover")
     expect(page.locator("#standing")).to_contain_text("All 6 pairs are on Tailscale")
-    expect(page.locator("#standing")).to_contain_text("What to do: nothing.")
+    expect(page.locator("#standing")).not_to_contain_text("What to do")
     site.publish("fleet", samples.troubled())
     expect(page.locator("#standing")).to_contain_text("3 of 6 pairs are on the backup")
     expect(page.locator("#standing")).to_contain_text(f"Check Tailscale on {OSAKA}.")

@@ -85,7 +85,7 @@ def test_fleet_changes_appear_without_page_reload(page: Page, site: SiteHarness)
 
 def test_fleet_status_and_advice_fit_a_phone_screen_without_scrolling(page: Page, site: SiteHarness) -> None:
     page.set_viewport_size({"width": 390, "height": 844})
-    expect(page.locator("#headline")).to_contain_text("What to do: nothing.")
+    expect(page.locator("#headline")).not_to_contain_text("What to do")
     site.publish("fleet", samples.troubled())
     advice = page.locator("#headline .advice").first
     expect(advice).to_contain_text(f"Not urgent. Check Tailscale on {OSAKA}.")

@@ -21,8 +21,15 @@ def publish(site: SiteHarness, **changes: object) -> None:
     site.publish("fleet", replace(fleet, nodes=nodes))
 
 
-def test_full_disk_is_red_and_can_be_ignored_and_watched_again(page: Page, site: SiteHarness) -> None:
-    publish(site, health=(HealthFaultView(code="full-disk", subject="/boot", severity=Severity.CRITICAL, text=""),))
+def test_full_disk_is_red_and_can_be_ignored_until_the_rule_is_removed(page: Page, site: SiteHarness) -> None:
+    publish(
+        site,
+        health=(
+            HealthFaultView(
+                code="full-disk", subject="/boot", severity=Severity.CRITICAL, text="", title="/boot is full"
+            ),
+        ),
+    )
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#health .bar")).to_have_class(["bar ok", "bar critical"])
     expect(page.locator("#health")).to_contain_text("systemd units is unknown")
@@ -30,8 +37,22 @@ def test_full_disk_is_red_and_can_be_ignored_and_watched_again(page: Page, site:
     expect(page.locator("#toasts")).to_contain_text("/boot is now ignored")
     assert site.settings.config.health == (HealthRule(scope="node", target=OSAKA, name="/boot"),)
     publish(site, ignored=("/boot",))
-    page.get_by_role("button", name="Watch again: /boot").click()
-    expect(page.locator("#toasts")).to_contain_text("watched as usual")
+    page.get_by_role("button", name="Stop ignoring: /boot").click()
+    expect(page.locator("#toasts")).to_contain_text("no longer ignored")
+    assert site.settings.config.health == ()
+
+
+def test_rule_of_the_fleet_is_removed_only_after_a_confirmation(page: Page, site: SiteHarness) -> None:
+    publish(site, ignored=("cpu",))
+    site.open(page, f"/nodes/{OSAKA}")
+    rule = {"scope": "fleet", "target": "", "name": "cpu", "action": "ignore"}
+    assert page.request.put(f"{site.url}/api/v1/health-rules", data=rule, headers={"X-Vagus-Request": "page"}).ok
+    expect(page.locator("#health li")).to_contain_text(["CPU"])
+    page.get_by_role("button", name="Stop ignoring: cpu").click()
+    expect(page.get_by_role("dialog")).to_contain_text("fleet")
+    assert site.settings.config.health
+    page.get_by_role("dialog").get_by_role("button", name="Stop ignoring").click()
+    expect(page.locator("#toasts")).to_contain_text("no longer ignored")
     assert site.settings.config.health == ()
 
 
@@ -41,6 +62,6 @@ def test_running_service_can_be_required(page: Page, site: SiteHarness, monkeypa
     site.open(page, f"/nodes/{OSAKA}")
     page.get_by_text("2 running services").click()
     expect(page.locator("#running")).to_contain_text("<b>.service")
-    page.get_by_role("button", name="Must be running: k3s.service").click()
+    page.get_by_role("button", name="Require: k3s.service").click()
     expect(page.locator("#toasts")).to_contain_text("must now be running")
     assert [(rule.name, rule.action) for rule in site.settings.config.health] == [("k3s.service", "require")]

@@ -77,9 +77,9 @@ def test_node_page_shows_status_and_advice(osaka_page: Page, site: SiteHarness) 
     expect(osaka_page.locator("#who")).to_contain_text("10.70.0.1, fd70::1")
     expect(osaka_page.locator("#who")).to_contain_text("3f1c9a52")
     site.publish("fleet", samples.healthy())
-    expect(status.locator(".state-line")).to_have_text("All well")
+    expect(status.locator(".state-line")).to_have_text("This node is healthy")
     expect(status).to_contain_text("Traffic to all 3 peers is on Tailscale.")
-    expect(status).to_contain_text("What to do: nothing.")
+    expect(status).not_to_contain_text("What to do")
 
 
 def test_node_page_reports_read_only_disk_and_undervoltage(osaka_page: Page, site: SiteHarness) -> None:
@@ -273,7 +273,7 @@ def test_charts_show_an_error_when_history_cannot_be_loaded_and_recover_later(
     page.route("**/history?**", handle)
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#charts-trouble")).to_have_text("a bug in the controller. Retrying in 15 s.")
-    expect(page.locator("#standing")).to_contain_text("All well")
+    expect(page.locator("#standing")).to_contain_text("This node is healthy")
     broken = False
     page.get_by_text("1 h", exact=True).click()
     expect(page.locator("#charts-trouble")).to_be_hidden()
@@ -377,7 +377,7 @@ def test_page_of_a_healthy_node_names_the_peer_whose_overlay_is_down(page: Page,
     expect(page.locator("#standing")).to_contain_text("This node is healthy")
     expect(page.locator("#standing")).to_contain_text("Traffic to 1 of 3 peers is on the backup.")
     expect(page.locator("#standing")).to_contain_text(f"The overlay of {OSAKA} is down")
-    expect(page.locator("#standing")).to_contain_text("What to do: Not urgent.")
+    expect(page.locator("#standing")).not_to_contain_text("What to do")
 
 
 def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHarness, operator: FakeOperator) -> None:

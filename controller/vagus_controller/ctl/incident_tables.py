@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from rich.console import Console
 from rich.text import Text
 
+from vagus_controller.ctl.fault_lines import incident_faults, print_faults
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import (
     NO_ACTION,
@@ -59,18 +60,29 @@ def print_incident(
 ) -> None:
     """Print an incident. The advice comes from the fleet's current `faults`. `verbose` adds findings and timeline."""
     is_open = view.state == "open"
+    machine = incident_faults(view)
+    # If a machine's fault is the cause, its details replace the explanation and the fleet's advice.
+    is_about_machine = any(trouble.title and trouble.is_cause for trouble in view.troubles)
+    is_in_title = bool(machine) and machine[0].headline.lower() == with_stop(view.title).lower()
+    cause = machine.pop(0).details if is_in_title else ()
+    if cause or machine:
+        faults = [fault for fault in faults if fault.kind not in ("machine", "incident")]
     explain(
         console,
         with_stop(f"Incident {view.id}{'' if is_open else ' is closed. Its title was'}: {view.title}"),
         view.severity if is_open else None,
+        *cause,
         *(_advice(view, faults) if is_open else [NO_ACTION]),
         sentence(view.did),
         sentence(rescued_packets(view.rescued)) if view.rescued else "",
-        _describe_times(view),
+        _describe_times(view, has_start=is_open and is_about_machine),
         _describe_owner(view),
     )
+    if machine:
+        console.print()
+        print_faults(console, machine)
     bullets(console, "Notes", [f"{note.who} wrote on {format_time(note.at)}: {note.text}" for note in view.notes])
-    if view.why:
+    if view.why and not (is_about_machine and all(trouble.title for trouble in view.troubles)):
         heading(console, "Cause" if is_open and not all(each.over for each in view.troubles) else "Cause at the time")
         print_wrapped(console, view.why)
     print_doubts(console, view.doubts)
@@ -101,10 +113,11 @@ def _describe(view: IncidentView) -> str:
     return f"{with_stop(summary)} {owner}" if owner else summary
 
 
-def _describe_times(view: IncidentView) -> str:
+def _describe_times(view: IncidentView, *, has_start: bool) -> str:
+    """`has_start` is whether the lines of the cause already say when it began."""
     lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {duration(view.duration_s)}"
     reopened = f" It has reopened {count(view.reopened, 'time')}." if view.reopened else ""
-    return f"It began on {format_time(view.at)} UTC, and {lasted}.{reopened}"
+    return reopened.lstrip() if has_start else f"It began on {format_time(view.at)} UTC, and {lasted}.{reopened}"
 
 
 def _describe_owner(view: IncidentView) -> str:
@@ -127,7 +140,7 @@ def _print_findings(console: Console, view: IncidentView) -> None:
             text("over") if trouble.over else text(state_label(trouble.state), trouble.severity),
             duration(trouble.since_s),
             "(the cause)" if trouble.is_cause else trouble.because or ABSENT,
-            trouble.reason,
+            trouble.title or trouble.reason,
         )
         for trouble in view.troubles
     ]

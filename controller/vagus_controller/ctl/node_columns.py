@@ -16,13 +16,16 @@ from vagus_controller.ctl.prose import explain, print_wrapped, verb
 from vagus_controller.ctl.ratings import current_system, is_stale, node_label, node_severity, state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table
-from vagus_controller.models.phrases import count, join_names
+from vagus_controller.models.phrases import count, join_names, limit_lines
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import NodeView
 from vagus_protocol.messages import System
 from vagus_protocol.metrics import SENSORS, Sensor, memory_used
 
 Cell = Text | str
+
+# The notes name this many faults of a machine. `vagusctl why` lists them all.
+_MAX_FAULTS: Final = 3
 
 
 class NodeColumn(NamedTuple):
@@ -120,12 +123,14 @@ def describe_problems(node: NodeView) -> list[str]:
 
     A problem that was found in outdated metrics is prefixed with "last known".
     """
+    # Controllers before release 0.7 send no titles, and describe all faults in `node.machine`.
+    titles = [fault.title for fault in node.health if fault.title]
     notes = [
         f"last known: {verdict.reason}" if is_stale(node) and verdict is not node.liveness else verdict.reason
         for verdict in node.verdicts
-        if verdict.severity is not Severity.OK
+        if verdict.severity is not Severity.OK and not (titles and verdict is node.machine)
     ]
-    return notes + [f"drift: {item}" for item in node.drift]
+    return [*notes, *limit_lines(titles, _MAX_FAULTS), *(f"drift: {item}" for item in node.drift)]
 
 
 def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
@@ -171,8 +176,9 @@ def _note(node: NodeView) -> str:
     """Return the text of the "note" column, which lists the node's problems.
 
     The text starts with a short label for the node's condition. The label is left out if the node is healthy, or if the
-    "state" column already shows the same label.
+    "state" column or the title of a fault already says the same.
     """
     label = node_label(node)
     is_shown = node_severity(node) is Severity.OK or label == state_label(node.liveness.state)
+    is_shown |= any(fault.title and fault.severity is node_severity(node) for fault in node.health)
     return "; ".join([*(() if is_shown else (label,)), *describe_problems(node)])

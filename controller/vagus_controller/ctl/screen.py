@@ -129,9 +129,9 @@ def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) 
     lines = []
     for incident in fleet.incidents[:limit]:
         acknowledged = f"; {incident.acknowledged_by} is on it" if incident.acknowledged_by else ""
-        action = incident.did or "no automatic action"
+        action = f"; {incident.did}" if incident.did else ""
         symbol, open_for = symbols.severity[incident.severity], duration(incident.age_s + age)
-        label = f"{symbol} #{incident.id} {incident.title}, {open_for}; {action}{acknowledged}"
+        label = f"{symbol} #{incident.id} {incident.title}, {open_for}{action}{acknowledged}"
         lines.append(text(label, incident.severity))
     if hidden := len(fleet.incidents) - len(lines):
         lines.append(text(f"and {plural(hidden, 'more incident')}: vagusctl incidents"))

@@ -1,14 +1,14 @@
-"""Renders `vagusctl status`, and the descriptions of faults that other commands share."""
+"""Renders `vagusctl status`, and the overview of the fleet that other commands share."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 from rich.console import Console
 
+from vagus_controller.ctl.fault_lines import fleet_faults, print_faults
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, with_stop
 from vagus_controller.ctl.ratings import is_stale, path_severity
 from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts
@@ -16,7 +16,7 @@ from vagus_controller.models.guide import GuideView
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import PauseView, Severity
-from vagus_controller.models.views import FaultView, FleetView, VerdictView, WindowView
+from vagus_controller.models.views import FleetView, VerdictView, WindowView
 from vagus_protocol.messages import Mute
 
 _URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
@@ -42,8 +42,7 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
 
 def print_overview(console: Console, fleet: FleetView) -> None:
     """Print each fault with its advice, and whatever keeps this controller from moving traffic."""
-    faults = [fault for fault in fleet.faults if fault.kind != "pause"]
-    if faults:
+    if faults := fleet_faults(fleet):
         print_faults(console, faults)
     elif fleet.faults:
         print_wrapped(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
@@ -62,16 +61,6 @@ def print_overview(console: Console, fleet: FleetView) -> None:
         console.print()
         headline = f"Automatic moves are off for {_scope(window)} during the maintenance window {with_zone(window.at)}."
         explain(console, headline, Severity.WARNING, window.reason and f"Reason: {window.reason}")
-
-
-def print_faults(console: Console, faults: Iterable[FaultView]) -> None:
-    for index, fault in enumerate(faults):
-        if index:
-            console.print()
-        notes = [] if fault.since_s is None else [f"It began {duration(max(fault.since_s, 1.0))} ago."]
-        if fault.incident is not None:
-            notes.append(f"For details, run `vagusctl incident {fault.incident}`.")
-        explain(console, with_stop(fault.text), fault.severity, fault.advice or NO_ACTION, " ".join(notes))
 
 
 def print_pause(console: Console, pause: PauseView) -> None:

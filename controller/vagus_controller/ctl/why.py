@@ -9,11 +9,12 @@ from typing import Final
 from rich.console import Console
 
 from vagus_controller.ctl import pairs as pair_text
+from vagus_controller.ctl.fault_lines import node_faults, print_faults
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_doubts, print_wrapped, with_stop
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.ratings import is_stale, node_severity
-from vagus_controller.ctl.status import print_faults, print_overview
+from vagus_controller.ctl.status import print_overview
 from vagus_controller.ctl.tables import duration, print_copies, print_links, print_verdicts, table
 from vagus_controller.ctl.timeline import as_entry, print_timeline
 from vagus_controller.models.phrases import path_name, rescued_packets, sentence
@@ -52,8 +53,8 @@ def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: 
     pairs = [pair for pair in fleet.pairs if node.name in pair.nodes]
     faults = [fault for fault in fleet.faults if node.name in fault.nodes or fault.kind == "controller"]
     troubled = pair_text.troubled(pairs)
-    if faults:
-        print_faults(console, faults)
+    if entries := node_faults(fleet, node):
+        print_faults(console, entries)
     elif node_severity(node) is not Severity.OK:
         verdicts = (node.liveness,) if is_stale(node) else node.verdicts
         reasons = (sentence(each.reason, {node.name}) for each in verdicts if each.severity is not Severity.OK)

@@ -111,6 +111,27 @@ def spike(site: GallerySite) -> None:
     site.fleet.run(60)
 
 
+def machine_faults(site: GallerySite) -> None:
+    """tokyo-1 has an acknowledged failed unit. Its disk then fills and stops k3s, and a unit fails on berlin-1."""
+    fleet, machines = site.fleet, site.fleet.controller
+    machines.failed_units["tokyo-1"] = ("smartmontools.service",)
+    fleet.run(150)
+    site.type("ack 1")
+    machines.disk_used["tokyo-1"] = 1.0
+    machines.failed_units["berlin-1"] = ("pihole-FTL.service",)
+    fleet.run(60)
+    machines.failed_units["tokyo-1"] += ("k3s.service",)
+    fleet.run(150)
+
+
+def many_faults(site: GallerySite) -> None:
+    """Twelve backup jobs fail on tokyo-1, and one unit on berlin-1."""
+    failed = site.fleet.controller.failed_units
+    failed["tokyo-1"] = tuple(f"restic-backup@dataset-{number}.service" for number in range(1, 13))
+    failed["berlin-1"] = ("jellyfin.service",)
+    site.fleet.run(150)
+
+
 def broker_down(site: GallerySite) -> None:
     """The MQTT broker stops."""
     site.fleet.broker_stops()
@@ -170,6 +191,8 @@ SITUATIONS = {
         Situation(quorum_lost, "berlin-1", "austin-1--berlin-1"),
         Situation(etcd_stopped),
         Situation(spike),
+        Situation(machine_faults, sites=THREE),
+        Situation(many_faults, sites=THREE),
         Situation(broker_down),
         Situation(drill),
         Situation(paused),

@@ -3,7 +3,7 @@
 import * as api from './api.js';
 import { serviceFields, SERVICES, serviceUrl } from './channelservices.js';
 import { ask } from './dialog.js';
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { ABSENT, closed, duration, sentence } from './format.js';
 import { complain, distinct, sameName, saved } from './forms.js';
 import { when } from './history.js';
@@ -49,7 +49,7 @@ const table = new Table(place('channels'), {
     { title: 'Actions', cell: (one) => h('div.actions', {}, action('test', one, 'Test'), !one.in_file && [action('change', one, 'Change'), action('remove', one, 'Remove')]) },
   ],
   key: (one) => one.name,
-  below: (one) => (one.failure ? h('p.text-critical', {}, closed(sentence(one.failure))) : null),
+  below: (one) => (one.failure ? h('p.text-critical', {}, withCode(closed(sentence(one.failure)))) : null),
 });
 
 export function drawChannels(fleet) {

@@ -280,7 +280,7 @@ export class Chart {
     const on = seen(idx) && left >= 0;
     this.#drawLegend(on ? idx : null);
     const happened = on ? this.#happened(plot, left) : [];
-    replaceChildren(this.told, ...happened.slice(0, 2).map((one) => h('span', {}, icon(one.severity, one.severity, 12), ` ${one.words}`)));
+    replaceChildren(this.told, ...happened.slice(0, 2).map((one) => h('span', {}, icon(one.severity, one.severity, 12), ' ', one.words.replaceAll('`', ''))));
   }
 
   #select(plot) {

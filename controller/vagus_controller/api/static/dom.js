@@ -20,8 +20,21 @@ export function h(tag, attributes = {}, ...children) {
   return element;
 }
 
+// A word of at most this many characters fits on any line.
+const SHORT_WORD = 20;
+
+// Keep each word with a hyphen on one line, such as a unit's name or an option. Browsers would break it at the hyphen.
+function wholeWords(words) {
+  const parts = [''];
+  for (const word of words.split(/(\s+)/)) {
+    if (word.includes('-')) parts.push(h(word.length > SHORT_WORD ? 'span.long-word' : 'span.word', {}, word), '');
+    else parts[parts.length - 1] += word;
+  }
+  return parts.filter(Boolean);
+}
+
 // Render text between backticks as code. The controller marks commands and settings that way.
-export const withCode = (sentence) => sentence.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
+export const withCode = (sentence) => sentence.split(/`([^`]+)`/).flatMap((part, at) => (at % 2 ? h('code', {}, wholeWords(part)) : wholeWords(part)));
 
 // Make the children of `target` equal to `fresh`, keeping elements (and so focus, scroll and text selection) where the
 // tag and data-key agree.

@@ -3,7 +3,7 @@
 import { since } from './ages.js';
 import * as api from './api.js';
 import { ask } from './dialog.js';
-import { h, icon, redraw, replaceChildren } from './dom.js';
+import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { isLinkFault } from './faults.js';
 import { closed, known, plural, sentence, text, worst } from './format.js';
 import { asked, choices, complain, drawTargets, where } from './forms.js';
@@ -91,7 +91,7 @@ const assignments = new Table(place('assignments'), {
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
   key: (pair) => pair.name,
-  below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, `${summaryOf(pair).text} ${summaryOf(pair).next}`)),
+  below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, withCode(`${summaryOf(pair).text} ${summaryOf(pair).next}`))),
 });
 
 const ORIGINS = { __proto__: null, auto: 'vagus', operator: 'an operator', reflex: 'the agents' };
@@ -147,7 +147,7 @@ function askedLine(pair) {
     'li',
     { 'data-key': pair.name },
     icon('warning', 'warning', 18),
-    h('div', {}, h('p', {}, h('a.pair-name', { href: pairUrl(pair) }, joined(pair))), h('p', {}, closed(sentence(pair.reason)))),
+    h('div', {}, h('p', {}, h('a.pair-name', { href: pairUrl(pair) }, joined(pair))), h('p', {}, withCode(closed(sentence(pair.reason))))),
     h('div.actions', { 'data-command': true }, moveButtons(pair)),
   );
 }

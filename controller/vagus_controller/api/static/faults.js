@@ -1,5 +1,7 @@
 // Relates the controller's faults to nodes, pairs and pages. The faults come from views/faults.py.
 
+import { rank } from './format.js';
+
 /**
  * Return whether a node is down or offline. Its links then say nothing about the network.
  * @param {Api.NodeView | undefined} node
@@ -11,6 +13,18 @@ export const isGone = (node) => node?.liveness.state === 'node down' || node?.li
  * @param {Api.FaultView} fault
  */
 export const isLinkFault = ({ kind, path }) => kind === 'link' || (kind === 'incident' && path !== '');
+
+/**
+ * Return the node if a fault is one machine's own, or else "". A silent node's faults are listed through their incidents.
+ * @param {Api.FaultView} fault
+ */
+export const machineOf = ({ kind, nodes, path }) => ((kind === 'machine' || (kind === 'incident' && !path)) && nodes.length === 1 ? nodes[0] : '');
+
+/**
+ * Return whether a fault was last seen before its node fell silent. Its advice then only points to its incident.
+ * @param {Api.FleetView} fleet @param {Api.FaultView} fault
+ */
+export const isLastKnown = (fleet, fault) => fault.kind === 'incident' && fleet.nodes.some(({ name, stale }) => stale && name === machineOf(fault));
 
 /**
  * Return whether a fault already explains the state of a pair.
@@ -36,4 +50,30 @@ export function details({ kind, incident, scope, targets }) {
   if (incident !== null) return { href: `/incidents/${incident}`, words: `Incident ${incident}` };
   if (targets.length !== 1 || (scope !== 'node' && scope !== 'pair')) return null;
   return { href: `/${scope}s/${encodeURIComponent(targets[0])}`, words: 'Details' };
+}
+
+/**
+ * Return who has acknowledged a fault's incident, or "".
+ * @param {Api.FleetView} fleet @param {{incident: number | null}} fault
+ */
+export const acknowledgedBy = (fleet, { incident }) => fleet.incidents.find(({ id }) => id === incident)?.acknowledged_by ?? '';
+
+/**
+ * Return the faults with the worst first. Among equally bad ones, those that somebody has acknowledged come last.
+ * @template {{severity: string, incident: number | null}} T
+ * @param {Api.FleetView} fleet @param {T[]} faults
+ */
+export function inOrder(fleet, faults) {
+  const acknowledged = new Set(fleet.incidents.filter((incident) => incident.acknowledged_by).map(({ id }) => id));
+  const isAcknowledged = (/** @type {T} */ { incident }) => Number(incident !== null && acknowledged.has(incident));
+  return faults.toSorted((a, b) => rank(b.severity) - rank(a.severity) || isAcknowledged(a) - isAcknowledged(b));
+}
+
+/**
+ * Return the entry of `node.health` that describes the same fault as the fleet's `fault`, if there is one.
+ * @param {Api.NodeView} node @param {Api.FaultView} fault
+ */
+export function healthFaultOf({ health }, fault) {
+  if (fault.kind !== 'machine' && fault.kind !== 'incident') return undefined;
+  return health.find(({ title }) => title.toLowerCase() === fault.title.toLowerCase()) ?? health.find(({ incident }) => incident !== null && incident === fault.incident);
 }

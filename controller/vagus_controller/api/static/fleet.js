@@ -5,10 +5,11 @@ import * as api from './api.js';
 import { redraw, replaceChildren } from './dom.js';
 import { loadGuide } from './guide.js';
 import { drawHeadline } from './headline.js';
+import { onRuleClick } from './health.js';
 import { aboutFleet, foldedLedger, merged } from './history.js';
 import { drawLinks, MANY_PAIRS } from './links.js';
 import { Nodes } from './nodes.js';
-import { drawVitals, incidentsBody } from './overview.js';
+import { drawVitals, incidentsBody, unlistedIncidents } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
 import { muteList, onMuteClick } from './mutes.js';
 import { heldList, onPauseClick } from './pauses.js';
@@ -88,7 +89,6 @@ function hideEmptyCards(fleet) {
   place('strip-card').hidden = !fleet.nodes.length;
   place('links-card').hidden = !fleet.pairs.length;
   place('quorum-card').hidden = !hasEtcd(fleet);
-  place('incidents-card').hidden = !fleet.incidents.length;
   place('ledger-card').hidden = !ledger.length && place('history-trouble').hidden;
 }
 
@@ -99,7 +99,10 @@ function draw(fleet) {
   place('only-attention').hidden = fleet.pairs.length <= MANY_PAIRS;
   drawHeadline(place('headline'), fleet);
   drawVitals(place('vitals'), fleet, ledger);
-  replaceChildren(place('incidents'), ...incidentsBody(fleet));
+  const incidents = unlistedIncidents(fleet);
+  place('incidents-card').hidden = !incidents.length;
+  place('incidents-title').textContent = incidents.length < fleet.incidents.length ? 'Other open incidents' : 'Open incidents';
+  replaceChildren(place('incidents'), ...incidentsBody(fleet, incidents));
   drawQuorum(place('quorum'), fleet);
   drawLinks(place, fleet, ui);
   const held = [heldList(fleet), blockedList(fleet), muteList(fleet.mutes ?? [])].flat().filter(Boolean);
@@ -136,6 +139,7 @@ document.addEventListener('click', (event) => {
 document.addEventListener('click', onPauseClick);
 document.addEventListener('click', onMuteClick);
 document.addEventListener('click', onMoveClick);
+document.addEventListener('click', onRuleClick);
 
 place('filter').addEventListener('input', (event) => {
   ui.filter = event.target.value;

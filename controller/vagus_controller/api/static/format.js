@@ -97,11 +97,17 @@ export function keepCase(...more) {
   for (const name of more) names.add(name);
 }
 
+const ABBREVIATIONS = { __proto__: null, cpu: 'CPU', dns: 'DNS' };
+
+// Spell the name of a health check as people write it: "cpu" → "CPU".
+export const spelled = (name) => ABBREVIATIONS[name] ?? name;
+
 // Capitalise the first word, unless it is a name. `subject` adds the nodes of a history entry, which may have left the fleet.
 export function sentence(words, subject = '') {
-  const first = /^[\p{L}\p{N}_./-]*/u.exec(words)[0].replace(/\.$/, '');
-  const isName = names.has(first) || subject.split(/--|\//, 2).includes(first) || /[\d_./]|--|^vagus-/.test(first);
-  return isName || !first ? words : words[0].toUpperCase() + words.slice(1);
+  const first = /^[\p{L}\p{N}_./@-]*/u.exec(words)[0].replace(/\.$/, '');
+  const isName = names.has(first) || subject.split(/--|\//, 2).includes(first) || /[\d_./@]|--|^vagus-/.test(first);
+  if (isName || !first) return words;
+  return (ABBREVIATIONS[first] ?? first[0].toUpperCase() + first.slice(1)) + words.slice(first.length);
 }
 
 // "a", "a and b", "a, b and c".

@@ -1,7 +1,7 @@
 // Draws the guide for a new fleet on the fleet page. The controller decides which steps are done.
 
 import { call } from './api.js';
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { toast } from './toast.js';
 
 const POLL_MS = 2000;
@@ -54,7 +54,7 @@ function item(step, isNext) {
     step.done ? 'li.done' : 'li',
     { 'data-step': step.code, 'aria-current': isNext && 'step' },
     h('p.status-line', {}, step.done ? icon('ok', 'ok') : icon('unknown'), control(step)),
-    h('p.muted', {}, step.done ? 'Done.' : step.text),
+    h('p.muted', {}, step.done ? 'Done.' : withCode(step.text)),
   );
 }
 

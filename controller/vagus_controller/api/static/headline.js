@@ -2,12 +2,19 @@
 
 import { since } from './ages.js';
 import { h, icon, redraw, withCode } from './dom.js';
+import { faultFacts, remarks } from './faultlist.js';
+import { acknowledgedBy, details, healthFaultOf, inOrder, isLastKnown, machineOf } from './faults.js';
 import { closed, known, plural } from './format.js';
+import { ruleButton } from './health.js';
+import { nodeUrl } from './nodes.js';
 import { MOODS } from './shell.js';
+import { named } from './store.js';
 import { faultLink } from './summary.js';
 
 // Maximum number of extra fault rows shown unfolded. More would push the fleet below the fold.
 const MOST_ROWS = 2;
+// A machine with more faults than this gets one row for all but its worst, so that it cannot hide other nodes' faults.
+const MOST_OF_A_MACHINE = 3;
 
 /**
  * @param {HTMLElement} target
@@ -15,38 +22,66 @@ const MOST_ROWS = 2;
  */
 export function drawHeadline(target, fleet) {
   const severity = known(fleet.severity);
-  const [first, ...rest] = fleet.faults;
-  // Leave out pauses, which are shown in separate rows with buttons.
-  const others = rest.filter(({ kind }) => kind !== 'pause');
+  const faults = inOrder(fleet, fleet.faults);
+  const [first] = faults;
   const empty = fleet.nodes.length ? '' : firstStep();
-  const signature = JSON.stringify(fleet.faults, (key, value) => (key === 'since_s' && value !== null ? Math.round(fleet.heard / 5000 - value / 5) : value));
-  redraw(target, [severity, fleet.summary, signature, empty], () => [
-    icon(severity, severity, 36),
-    h(
-      'div.headline-words',
-      {},
-      h('h1', { 'aria-live': 'polite' }, closed(first?.text ?? fleet.summary)),
+  const signature = JSON.stringify(faults, (key, value) => (key === 'since_s' && value !== null ? Math.round(fleet.heard / 5000 - value / 5) : value));
+  const extras = faults.map((fault) => [acknowledgedBy(fleet, fault), ignorable(fleet, fault)]).join();
+  redraw(target, [severity, fleet.summary, signature, extras, empty], () => {
+    const others = otherRows(fleet, faults);
+    const advice = first?.advice || empty || (severity === 'ok' ? '' : 'nothing.');
+    const who = first && acknowledgedBy(fleet, first);
+    return [
+      icon(severity, severity, 36),
       h(
-        'p.advice',
+        'div.headline-words',
         {},
-        h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), severity !== 'info' && first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
-        ' ',
-        h('strong', {}, 'What to do: '),
-        withCode(first?.advice || empty || 'nothing.'),
-        first && faultLink(first),
+        h('h1', { 'aria-live': 'polite' }, withCode(closed(first?.text ?? fleet.summary))),
+        h(
+          'p.advice',
+          {},
+          h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), severity !== 'info' && first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
+          advice && [' ', h('strong', {}, 'What to do: '), withCode(advice)],
+          who && h('span.muted', {}, ` ${who} is on it.`),
+          first && [faultLink(first), ignoreButton(fleet, first)],
+        ),
+        others.length > 0 && h('ul.faults', {}, others.slice(0, MOST_ROWS)),
+        others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, others.slice(MOST_ROWS))),
       ),
-      others.length > 0 && rows(others.slice(0, MOST_ROWS)),
-      others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(others.length - MOST_ROWS, 'more fault')), rows(others.slice(MOST_ROWS))),
-    ),
-  ]);
+    ];
+  });
 }
 
 const firstStep = () =>
   document.body.dataset.joins === 'yes' ? 'Add your first node: “Add node” gives you a line to paste on it.' : 'Set up an agent on a node; it appears here with its first report.';
 
-/** @param {Api.FaultView[]} faults */
-function rows(faults) {
-  const row = (/** @type {Api.FaultView} */ fault) =>
-    h('li', {}, icon(known(fault.severity), known(fault.severity), 16), h('p', {}, h('strong', {}, closed(fault.text)), ' ', withCode(fault.advice), faultLink(fault)));
-  return h('ul.faults', {}, faults.map(row));
+/** Return the name under which a rule can ignore the fault, or "". @param {Api.FleetView} fleet @param {Api.FaultView} fault */
+function ignorable(fleet, fault) {
+  const node = machineOf(fault) && named(fleet.nodes, machineOf(fault));
+  return (node && healthFaultOf(node, fault)?.subject) || '';
+}
+
+/** @param {Api.FleetView} fleet @param {Api.FaultView} fault */
+const ignoreButton = (fleet, fault) => ignorable(fleet, fault) && [' ', ruleButton('ignore', machineOf(fault), ignorable(fleet, fault))];
+
+/** @param {HTMLElement[]} rows */
+const countFaults = (rows) => rows.reduce((sum, { dataset }) => sum + Number(dataset.faults ?? 1), 0);
+
+/**
+ * Return the rows for all faults but the first. Pauses are left out, because they have rows of their own with buttons.
+ * @param {Api.FleetView} fleet @param {Api.FaultView[]} faults
+ */
+function otherRows(fleet, faults) {
+  return faults.slice(1).flatMap((fault) => {
+    if (fault.kind === 'pause') return [];
+    const node = machineOf(fault);
+    const same = node ? faults.filter((other) => machineOf(other) === node) : [];
+    const sign = icon(known(fault.severity), known(fault.severity), 16);
+    if (same.length > MOST_OF_A_MACHINE && fault !== same[0]) {
+      const more = h('p', {}, h('strong', {}, h('a', { href: nodeUrl(node) }, `${plural(same.length - 1, 'more fault')} on ${node}`)));
+      return fault === same[1] ? [h('li', { 'data-key': node, 'data-faults': same.length - 1 }, sign, more)] : [];
+    }
+    const facts = remarks(faultFacts(fleet, fault, fleet.heard, details(fault)));
+    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', !isLastKnown(fleet, fault) && withCode(fault.advice), ' ', facts, ignoreButton(fleet, fault)))];
+  });
 }

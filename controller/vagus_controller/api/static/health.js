@@ -1,63 +1,98 @@
-// A node's faults, disks and systemd services, with the buttons that ignore or require them.
+// A node's disks and systemd services, and the buttons that ignore or require them.
 
 import * as api from './api.js';
-import { h, icon } from './dom.js';
-import { bytes, known, plural, share, worst } from './format.js';
+import { ask } from './dialog.js';
+import { h, icon, withCode } from './dom.js';
+import { bytes, known, plural, share, spelled, worst } from './format.js';
+import { sameName, where } from './forms.js';
 import { level } from './machine.js';
+import { named, store } from './store.js';
 import { toast } from './toast.js';
 
-/** @type {Record<string, string>} */
-const RESULTS = { ignore: 'is now ignored', require: 'must now be running', reset: 'is watched as usual again' };
+/** Each button's label, its action in the API, and what its toast says. @type {Record<string, string[]>} */
+const BUTTONS = {
+  ignore: ['Ignore', 'ignore', 'is now ignored'],
+  unignore: ['Stop ignoring', 'reset', 'is no longer ignored'],
+  require: ['Require', 'require', 'must now be running'],
+  unrequire: ['Stop requiring', 'reset', 'is no longer required'],
+};
 
-/** @param {string} action @param {string} name @param {string} label */
-const ruleButton = (action, name, label) => h('button.quiet', { type: 'button', 'data-rule': action, 'data-name': name, 'data-command': true, 'aria-label': `${label}: ${name}` }, label);
+/** @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name */
+export function ruleButton(kind, node, name) {
+  const [label] = BUTTONS[kind];
+  return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-command': true, 'aria-label': `${label}: ${name}` }, label);
+}
 
-/** @param {string} severity @param {string} name @param {string} state @param {Element} button */
-const row = (severity, name, state, button) => h('li', { 'data-key': `${name} ${state}` }, icon(severity, severity, 14), h('span.grow', {}, h('strong', {}, name), state && ` ${state}`), button);
+/** @param {string} severity @param {string} name @param {Element} button */
+const row = (severity, name, button) => h('li', { 'data-key': name }, icon(severity, severity, 14), h('span.grow', {}, withCode(spelled(name))), button);
+
+/** @param {string} title @param {Element[]} rows */
+const group = (title, rows) => rows.length > 0 && h('div', { 'data-key': title }, h('h3', {}, title), h('ul.list.rules', {}, rows));
 
 /** @param {Api.NodeView} node @param {string} mount */
-const diskSeverity = (node, mount) => worst(['ok', ...(node.health ?? []).filter(({ subject }) => subject === mount).map(({ severity }) => known(severity))]);
+const diskSeverity = (node, mount) => worst(['ok', ...node.health.filter(({ subject }) => subject === mount).map(({ severity }) => known(severity))]);
 
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function healthBody(node, agent) {
   if (node.stale || !node.report) return [h('p.empty', {}, 'The node is not reporting, so the state of its disks and services is unknown.')];
   const active = [...(agent?.services?.running ?? []), ...(agent?.services?.exited ?? [])];
-  const rows = [
-    ...(node.health ?? []).map(({ code, subject, severity }) => row(known(severity), subject, `(${code.replaceAll('-', ' ')})`, ruleButton('ignore', subject, 'Ignore'))),
-    ...(node.required ?? []).map((name) => row(active.includes(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, 'must be running', ruleButton('reset', name, 'Stop requiring'))),
-    ...(node.ignored ?? []).map((name) => row('info', name, 'is ignored', ruleButton('reset', name, 'Watch again'))),
-  ];
   const disks = node.report.system?.disks ?? [];
+  const units = describeUnits(node, node.report.units);
   return [
     disks.length > 0 && h('dl.of', {}, disks.map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, diskSeverity(node, disk.mount)))),
-    rows.length > 0 && h('ul.list', {}, rows),
-    h('p.muted', {}, describeUnits(node.report.units)),
+    units && h('p.muted', {}, withCode(units)),
+    group('Ignored', node.ignored.map((name) => row('info', name, ruleButton('unignore', node.name, name)))),
+    group('Required services', node.required.map((name) => row(active.includes(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, ruleButton('unrequire', node.name, name)))),
   ];
 }
 
-/** @param {Api.Units | null | undefined} units */
-function describeUnits(units) {
+/**
+ * Describe the units that the node's faults leave out, because they are ignored or have only just failed.
+ * @param {Api.NodeView} node @param {Api.Units | null | undefined} units
+ */
+function describeUnits({ health }, units) {
   if (!units) return 'The state of systemd units is unknown: the machine has no systemd, or its agent is older than 0.6.';
   if (units.error) return `The state of systemd units is unknown: ${units.error}.`;
   const broken = [...(units.failed ?? []), ...(units.restarting ?? [])];
-  return broken.length ? `Failed or restarting: ${broken.join(', ')}.` : 'No systemd unit has failed.';
+  if (!broken.length) return 'No systemd unit has failed.';
+  const unlisted = broken.filter((name) => !health.some(({ subject }) => subject === name));
+  return unlisted.length ? `Failed or restarting, but not counted as a fault: ${unlisted.join(', ')}.` : '';
 }
 
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function runningServices(node, agent) {
-  const names = node.stale ? [] : (agent?.services?.running ?? []);
-  const rows = names.map((name) => row('ok', name, '', node.required?.includes(name) ? h('span.muted', {}, 'required') : ruleButton('require', name, 'Must be running')));
-  return { title: plural(names.length, 'running service'), rows };
+  const running = node.stale ? [] : (agent?.services?.running ?? []);
+  const names = running.filter((name) => !node.required.includes(name));
+  const title = plural(names.length, names.length < running.length ? 'other running service' : 'running service');
+  return { title, rows: names.map((name) => row('ok', name, ruleButton('require', node.name, name))) };
 }
 
-/** @param {string} node @param {Event} event */
-export async function onRuleClick(node, event) {
-  const button = /** @type {Element} */ (event.target).closest('button');
-  const { rule: action, name } = button?.dataset ?? {};
-  if (!action) return;
+/**
+ * Return the rule for `name` that a node gets from its site or the fleet. Return nothing if it has a rule of its own.
+ * @param {string} node @param {string} name
+ */
+async function inheritedRule(node, name) {
+  /** @type {{scope: string, target: string, name: string}[]} */
+  const rules = await api.call('GET', '/health-rules');
+  const { nodes } = /** @type {Api.FleetView} */ (/** @type {unknown} */ (store.fleet));
+  const site = named(nodes, node)?.site ?? '';
+  const find = (/** @type {string} */ scope, /** @type {string} */ target) => rules.find((rule) => rule.name === name && rule.scope === scope && sameName(rule.target, target));
+  return find('node', node) ? undefined : (find('site', site) ?? find('fleet', ''));
+}
+
+/** @param {Event} event */
+export async function onRuleClick(event) {
+  const { rule: kind, node, name } = /** @type {Element} */ (event.target).closest('button')?.dataset ?? {};
+  if (!kind || !node || !name) return;
+  const [label, action, result] = BUTTONS[kind];
+  const apply = async (/** @type {{scope: string, target: string}} */ { scope, target }) => {
+    await api.setHealthRule({ scope, target, name, action });
+    toast(`On ${scope === 'node' ? node : where({ scope, target })}, ${spelled(name)} ${result}.`);
+  };
   try {
-    await api.setHealthRule({ scope: 'node', target: node, name, action });
-    toast(`On ${node}, ${name} ${RESULTS[action]}.`);
+    const inherited = action === 'reset' ? await inheritedRule(node, name) : undefined;
+    if (!inherited) await apply({ scope: 'node', target: node });
+    else ask({ title: `${label} ${spelled(name)}`, consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`], confirm: label, act: () => apply(inherited) });
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');
   }

@@ -1,6 +1,6 @@
 // Lines of history: events and decisions.
 
-import { h, icon } from './dom.js';
+import { h, icon, withCode } from './dom.js';
 import { clock, closed, known, plural, sentence, subjectWords } from './format.js';
 
 // `entries` with `more` in their places: by id, newest first, none twice, at most `most`.
@@ -22,7 +22,7 @@ export function eventsList(entries, about = '', period = '') {
 
 // The subject of a line, beside or above its text. `note` follows the text in a muted colour.
 export function entryBody(subject, words, note) {
-  return h('span.entry', {}, subject && [h('strong', {}, subject), ' '], h('span', {}, words, note && h('span.muted', {}, ` ${note}`)));
+  return h('span.entry', {}, subject && [h('strong', {}, subject), ' '], h('span', {}, withCode(words), note && h('span.muted', {}, withCode(` ${note}`))));
 }
 
 function eventLine(entry) {
@@ -100,7 +100,7 @@ function ledgerLine(entry) {
   const outcome = entry.outcome !== 'done' && closed(sentence(entry.outcome, entry.subject));
   const note = [outcome, decidedBy(entry)].filter(Boolean).join(' ');
   const body = entryBody(aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, closed(entry.action === 'pause' ? `Automatic moves were paused. Reason: ${entry.reason}` : sentence(entry.reason, entry.subject)), note);
-  const evidence = entry.evidence.length > 0 && h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, line)));
+  const evidence = entry.evidence.length > 0 && h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, withCode(line))));
   return h('li', { 'data-key': entry.id }, when(entry.at), h('span.chip', {}, actionLabel(entry.action)), evidence ? h('details.expands', {}, h('summary', {}, body), evidence) : body);
 }
 

@@ -4,10 +4,12 @@ import * as api from './api.js';
 import { CauseChart } from './causechart.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
+import { faultList } from './faultlist.js';
 import { atMost, closed, known, plural, sentence, subjectWords } from './format.js';
+import { onRuleClick } from './health.js';
 import { entryBody, when } from './history.js';
-import { causesOf, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
-import { incidentTargets, muteButtons, muteList, mutesOf, onMuteClick } from './mutes.js';
+import { causesOf, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
+import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { MOODS, page } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
 import { labelled, whatIsNext, whatToDo } from './summary.js';
@@ -56,7 +58,7 @@ function draw(fleet) {
   say('trouble', trouble && closed(sentence(trouble)));
   place('known').hidden = incident === null;
   if (!incident) return;
-  place('name').textContent = sentence(incident.title, incident.subject);
+  replaceChildren(place('name'), h('span', {}, withCode(sentence(incident.title, incident.subject))));
   replaceChildren(place('actions'), ...actions(fleet));
   replaceChildren(place('standing'), ...standingBody(fleet));
   drawCause(fleet);
@@ -71,22 +73,43 @@ function standingBody(fleet) {
   const severity = severityOf(incident);
   const open = incident.state === 'open';
   const [first, ...rest] = standing(incident, heard);
-  const reopened = incident.reopened ? ` It came back ${incident.reopened === 1 ? 'once' : `${incident.reopened} times`}.` : '';
-  const did = incident.did ? closed(sentence(incident.did)) : 'vagus took no automatic action.';
+  const did = closed(sentence(incident.did));
+  const deeds = [!incident.why?.includes(did) && did, incident.rescued > 0 && `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`].filter(Boolean);
+  // If a machine's fault is the cause, its row has the explanation, the time and the advice.
+  const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
+  const why = hasCauseRow ? '' : explanation();
+  const times = describeTimes(!hasCauseRow, severity);
+  const rows = machineRows(incident, fleet);
   const faults = fleet.faults.filter(belongsToIncident);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
-    incident.why && h('p', {}, withCode(closed(sentence(inLocalTime(incident), incident.subject)))),
-    h('p', { 'data-key': 'did' }, !incident.why?.includes(did) && did, incident.rescued > 0 && ` Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`),
-    whatToDo(open ? advice(faults) : ''),
+    why && h('p', {}, withCode(why)),
+    deeds.length > 0 && h('p', { 'data-key': 'did' }, withCode(deeds.join(' '))),
+    open && whatToDo(advice(faults, rows)),
+    faultList(rows),
     open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, withCode(closed(`vagus cannot tell ${doubt}`)))),
     open && muteList(mutesOf(fleet, incidentTargets(incident, fleet))),
-    ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, reason)),
+    ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, withCode(reason))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
-    h('p.muted', { 'data-key': 'times' }, 'The incident was opened at ', when(incident.at), incident.ended_at ? [', and ended at ', when(incident.ended_at)] : '', '.', reopened, incident.worst !== severity && ` Its highest severity was “${known(incident.worst)}”.`),
+    times.length > 0 && h('p.muted', { 'data-key': 'times' }, times),
+  ].filter(Boolean);
+}
+
+// Return the incident's explanation without its first sentence, if that only repeats the heading.
+function explanation() {
+  const [why, title] = [inLocalTime(incident), incident.title].map((words) => closed(sentence(words, incident.subject)));
+  return why.startsWith(title) ? why.slice(title.length).trim() : why;
+}
+
+function describeTimes(withStart, severity) {
+  const { at, ended_at: endedAt, reopened, worst } = incident;
+  return [
+    withStart ? ['The incident was opened at ', when(at), endedAt && [', and ended at ', when(endedAt)], '.'] : endedAt && ['The incident ended at ', when(endedAt), '.'],
+    reopened > 0 && ` It came back ${reopened === 1 ? 'once' : `${reopened} times`}.`,
+    worst !== severity && ` Its highest severity was “${known(worst)}”.`,
   ].filter(Boolean);
 }
 
@@ -95,22 +118,29 @@ function belongsToIncident(fault) {
   return fault.incident === id || (fault.kind === 'quorum' && incident.quorum_lost) || (fault.kind === 'controller' && incident.cause.kind === 'controller');
 }
 
-function advice(faults) {
-  if (faults.length) return [...new Set(faults.map((fault) => fault.advice))].join(' ').trim();
-  const cleared = incident.troubles.every((one) => one.over);
-  return cleared ? 'nothing. The problem has cleared, and the incident closes by itself.' : 'check the cause below.';
+// Return the advice that the `rows` of the machine faults do not already give.
+function advice(faults, rows) {
+  if (incident.troubles.every((one) => one.over) && !faults.length) return 'nothing. The incident closes by itself.';
+  const rest = rows.length ? faults.filter(({ kind }) => kind !== 'machine' && kind !== 'incident') : faults;
+  return [...new Set(rest.map((fault) => fault.advice))].join(' ').trim();
 }
 
+// List the problems that are not a machine's faults.
 function drawCause(fleet) {
-  const causes = incident.troubles.filter((one) => one.is_cause);
-  const others = incident.troubles.filter((one) => !one.is_cause);
-  const causesLeft = causesOf(incident) - causes.length;
+  const troubles = incident.troubles.filter((one) => !isMachineFault(one));
+  const causes = troubles.filter((one) => one.is_cause);
+  const others = troubles.filter((one) => !one.is_cause);
+  const listedCauses = incident.troubles.filter((one) => one.is_cause).length;
+  const causesLeft = causesOf(incident) - listedCauses;
+  const isListedAbove = listedCauses > 0 && !causes.length;
   const similar = Math.max(causes.length - CAUSES_SHOWN, 0) + causesLeft;
   const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst));
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
+  place('cause-card').hidden = isListedAbove && !(others.length + left + similar);
+  place('cause-title').textContent = isListedAbove ? 'Other problems' : 'Cause';
   replaceChildren(
     place('cause'),
-    causes.length ? list(causes.slice(0, CAUSES_SHOWN)) : h('p.empty', {}, 'The details are no longer stored.'),
+    causes.length ? list(causes.slice(0, CAUSES_SHOWN)) : !isListedAbove && h('p.empty', {}, 'The details are no longer stored.'),
     similar > 0 &&
       h(
         'details.consequences',
@@ -172,7 +202,7 @@ function actions(fleet) {
   const button = (key, words, primary) => h(primary ? 'button.primary' : 'button', { type: 'button', 'data-key': key, 'data-action': key, 'data-command': key !== 'link' }, words);
   const link = button('link', 'Copy the link');
   if (incident.state !== 'open') return [link];
-  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), ...muteButtons(fleet, incidentTargets(incident, fleet)), button('resolve', 'Resolve'), link].filter(Boolean);
+  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), muteButton(incidentTargets(incident, fleet)), button('resolve', 'Resolve'), link].filter(Boolean);
 }
 
 const commands = {
@@ -205,6 +235,7 @@ const commands = {
 
 document.addEventListener('click', (event) => commands[event.target.closest('button[data-action]')?.dataset.action]?.());
 document.addEventListener('click', onMuteClick);
+document.addEventListener('click', onRuleClick);
 
 place('note-form').addEventListener('submit', async (event) => {
   event.preventDefault();

@@ -3,6 +3,7 @@
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
 import { atMost, closed, duration, known, sentence, subjectWords } from './format.js';
+import { ruleButton } from './health.js';
 import { when } from './history.js';
 import { named } from './store.js';
 
@@ -44,18 +45,52 @@ function line(one, heard) {
     h(
       'div',
       {},
-      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, closed(sentence(one.title, one.subject))), ' ', h('span.muted', {}, `#${one.id} · ${known(one.worst)} · `, ...standing(one, heard))),
+      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, withCode(closed(sentence(one.title, one.subject)))), ' ', h('span.muted', {}, `#${one.id} · ${known(one.worst)} · `, ...standing(one, heard))),
       h(
         'p.muted',
         {},
         'Began at ',
         when(one.at),
         '. ',
-        one.did ? `${closed(sentence(one.did))} ` : 'vagus moved no traffic. ',
+        one.did && withCode(`${closed(sentence(one.did))} `),
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
       ),
     ),
   );
+}
+
+export const isMachineFault = ({ kind }) => kind === 'machine';
+
+// Return the rows of `faultList` for an incident's machine faults. Records from before release 0.7 have only a `reason`.
+export function machineRows(incident, fleet) {
+  const faults = incident.troubles.filter(isMachineFault);
+  return faults.map((one) => {
+    const node = named(fleet.nodes, one.subject);
+    const isOver = one.over || incident.state === 'over';
+    const detail = one.title ? one.detail : sentence(one.reason, one.subject);
+    const isIgnored = node?.ignored.includes(one.name);
+    return {
+      key: `${one.subject} ${one.state} ${one.name}`,
+      severity: isIgnored ? 'info' : isOver ? 'ok' : one.severity,
+      // The page's heading already names the cause.
+      title: one.title !== incident.title ? one.title : faults.length > 1 ? 'Cause' : '',
+      facts: [
+        describeStart(one, incident),
+        isIgnored ? 'ignored' : isOver && incident.state === 'open' && 'ended',
+        node && one.is_cause && h('a', { href: `/nodes/${encodeURIComponent(node.name)}` }, `Show ${node.name}`),
+      ],
+      detail: detail && isOver ? `At the time: ${detail}` : detail,
+      advice: isOver || isIgnored ? '' : one.advice,
+      button: node && one.name && ruleButton(isIgnored ? 'unignore' : 'ignore', node.name, one.name),
+    };
+  });
+}
+
+// `since_s` counts up to the moment at which the record was made, which is known only while the incident is open.
+function describeStart(one, { state, at, duration_s: durationS, troubles }) {
+  if (state === 'open') return [one.is_cause ? 'Began at ' : 'Followed at ', when(at + durationS - one.since_s)];
+  const laterS = troubles.find((other) => other.is_cause)?.since_s - one.since_s;
+  return !one.is_cause && laterS >= 1 ? `Followed ${duration(laterS)} later` : ['Reported at ', when(at)];
 }
 
 // No icon is worse than `limit`: a link that is down counts as critical on its own, even if its traffic has moved.

@@ -2,7 +2,7 @@
 // level down the matrix of two sites' nodes (at once where all are at one site), and the pairs that need attention.
 
 import { since } from './ages.js';
-import { h, icon, redraw, replaceChildren } from './dom.js';
+import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
 import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
@@ -53,7 +53,7 @@ export function drawLinks(place, fleet, ui) {
 
 function faultRow(fault) {
   const severity = known(fault.severity);
-  return h('p.chosen', {}, icon(severity, severity, 14), h('span.grow', {}, closed(fault.text)), h('button', { type: 'button', 'data-action': 'pairs' }, 'List pairs'));
+  return h('p.chosen', {}, icon(severity, severity, 14), h('span.grow', {}, withCode(closed(fault.text))), h('button', { type: 'button', 'data-action': 'pairs' }, 'List pairs'));
 }
 
 // Each node's site by its name, and each pair's two sites by its: they hardly ever change, and are asked for at each draw.

@@ -2,7 +2,7 @@
 
 import * as api from './api.js';
 import { ask } from './dialog.js';
-import { h, icon } from './dom.js';
+import { h, icon, withCode } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, sentence } from './format.js';
 import { moveWarnings } from './movewarnings.js';
@@ -46,7 +46,7 @@ export function blockedList(fleet) {
         'li',
         { 'data-key': pair.name },
         icon(severity, severity, 16),
-        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pair.nodes.join(' ↔ ')), '. '), summaryOf(pair).text),
+        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pair.nodes.join(' ↔ ')), '. '), withCode(summaryOf(pair).text)),
         h('div.actions', { 'data-command': true }, moveButtons(pair)),
       );
     }),

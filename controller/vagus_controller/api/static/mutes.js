@@ -42,12 +42,9 @@ export function incidentTargets({ cause, troubles, quorum_lost: quorumLost, caus
   return areNodes && causes.length >= (total ?? 0) ? names.map((target) => ({ scope: 'node', target })) : [FLEET];
 }
 
-/** @param {Api.FleetView} fleet @param {Target[]} targets */
-export function muteButtons(fleet, targets) {
-  /** @param {string} action @param {string} label */
-  const button = (action, label) => h('button', { type: 'button', 'data-mute': action, 'data-targets': JSON.stringify(targets), 'data-command': true, 'data-key': `mute ${action}` }, label);
-  const isMuted = targets.every((target) => mutesOf(fleet, [target]).length > 0);
-  return [!isMuted && button('hour', 'Mute for 1 h'), button('choose', 'Mute for…')];
+/** @param {Target[]} targets */
+export function muteButton(targets) {
+  return h('button', { type: 'button', 'data-mute': 'choose', 'data-targets': JSON.stringify(targets), 'data-command': true, 'data-key': 'mute' }, 'Mute…');
 }
 
 /** @param {Api.Mute[]} mutes */
@@ -99,8 +96,6 @@ export async function onMuteClick(event) {
   const targets = JSON.parse(encoded);
   try {
     if (action === 'end') await unmute(targets[0]);
-    // Anything wider than one node or site needs a confirmation.
-    else if (action === 'hour' && targets.length === 1 && targets[0].scope !== 'fleet') await mute(targets, HOUR_S);
     else askDuration(targets);
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');

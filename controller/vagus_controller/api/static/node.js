@@ -5,11 +5,12 @@ import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js'
 import { since } from './ages.js';
 import * as api from './api.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
-import { covers, isLinkFault } from './faults.js';
+import { adviceFor, faultList, nodeRows } from './faultlist.js';
+import { covers, isLinkFault, machineOf } from './faults.js';
 import { bytes, closed, duration, known, plural, text, worst } from './format.js';
 import { healthBody, onRuleClick, runningServices } from './health.js';
 import { incidentList } from './incidentlines.js';
-import { muteButtons, muteList, mutesOf, onMuteClick } from './mutes.js';
+import { muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { NodeLimits } from './nodelimits.js';
@@ -20,7 +21,7 @@ import { primaryLabel } from './pathlabels.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
-import { faultLines, whatIsNext } from './summary.js';
+import { whatIsNext } from './summary.js';
 import { Timeline } from './timeline.js';
 import { relayBody } from './transports.js';
 
@@ -92,8 +93,10 @@ function draw(fleet) {
   }
   place('site').textContent = node.site || 'Node';
   const targets = [{ scope: 'node', target: name }];
-  replaceChildren(place('actions'), muteButtons(fleet, targets), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), removeButton(name));
-  replaceChildren(place('standing'), ...standing(fleet, node, pairs));
+  replaceChildren(place('actions'), muteButton(targets), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), removeButton(name));
+  const faults = faultsOf(fleet, pairs);
+  const rows = nodeRows(fleet, node, faults.own, faults.related);
+  replaceChildren(place('standing'), ...standing(fleet, node, pairs, faults, rows));
   replaceChildren(place('pauses'), muteList(mutesOf(fleet, targets)), heldList(fleet, node));
   replaceChildren(place('who'), ...who(node));
   replaceChildren(place('links'), ...linksBody(node, pairs, agent));
@@ -111,7 +114,7 @@ function draw(fleet) {
   replaceChildren(place('overlay'), ...overlayBody(fleet, node));
   say('agent-trouble', trouble);
   replaceChildren(place('agent'), ...agentBody(node, agent));
-  drawTime(node);
+  drawTime(node, rows);
 }
 
 function say(id, words) {
@@ -121,29 +124,34 @@ function say(id, words) {
 
 // --- how it is -----------------------------------------------------------------------------------------------------------
 
-function standing(fleet, node, pairs) {
+// Return the faults that this node causes, and those of the fleet that affect it.
+function faultsOf(fleet, pairs) {
   const own = fleet.faults.filter(({ nodes }) => nodes.includes(name));
   const member = fleet.quorum.members.some((one) => one.node === name);
   const related = fleet.faults.filter(
     (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sitesOf(fleet, pair)))),
   );
+  return { own, related };
+}
+
+function standing(fleet, node, pairs, { own, related }, rows) {
   // A fault that is blamed on another node is that node's mark, not this one's.
   const severity = worst([node.severity, ...related.filter((fault) => isLinkFault(fault) && !fault.nodes.length).map((fault) => known(fault.severity))]);
-  const faults = [...own, ...related];
-  // Advice quotes the verdict of a fault's first node.
-  const quoted = own.filter(({ nodes, kind, advice }) => advice && nodes[0] === name && kind !== 'liveness').map(({ kind }) => kind);
+  // The row of an absent node has its verdict. Advice quotes the verdict of a fault's first node, or each node's own.
+  const quoted = own.filter((fault) => fault.kind === 'liveness' || (fault.advice && (fault.nodes[0] === name || name in fault.advice_by_node))).map(({ kind }) => kind);
+  const remarks = notes(node, node.health.length || own.some(machineOf) ? [...quoted, 'machine'] : quoted);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs))),
-    h('p', {}, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : [describeNode(node), node.liveness.state !== 'node down' && ` ${describeTraffic(pairs)}`]),
-    ...faultLines(faults),
-    whatIsNext(pairs, faults),
-    h('ul.troubles', {}, notes(node, quoted).map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withCode(words))))),
+    faultList(rows),
+    h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : describe(node, pairs, own)),
+    whatIsNext(pairs, [...own, ...related].filter((fault) => adviceFor(name, fault))),
+    remarks.length > 0 && h('ul.troubles', { 'data-key': 'notes' }, remarks.map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withCode(words))))),
   ];
 }
 
-// A healthy node may still have a peer with a problem, so "All well" would be misleading.
+// "All well" describes the fleet, and a healthy node may still have a peer with a problem.
 function heading(severity, pairs) {
-  if (severity !== 'ok' || !pairs.some(needsAttention)) return MOODS[severity];
+  if (severity !== 'ok') return MOODS[severity];
   return pairs.some((pair) => pair.cut_off) ? 'Healthy, but cannot reach every peer' : 'This node is healthy';
 }
 
@@ -156,7 +164,12 @@ const LIVENESS = {
   unknown: 'is not reporting',
 };
 
-const describeNode = ({ liveness }) => `${name} ${LIVENESS[liveness.state] ?? 'is running and reports to the controller'}.`;
+// That the node runs is worth saying only if its traffic has a problem. A fault already says that it does not.
+function describe({ liveness: { state } }, pairs, own) {
+  const words = LIVENESS[state] ?? (pairs.some(needsAttention) && 'is running and reports to the controller');
+  const isListed = own.some(({ kind }) => kind === 'liveness');
+  return [words && !isListed && `${name} ${words}.`, state !== 'node down' && describeTraffic(pairs)].filter(Boolean).join(' ');
+}
 
 function describeTraffic(pairs) {
   if (!pairs.length) return 'It has no peers.';
@@ -192,7 +205,7 @@ function who(node) {
 
 // --- over time -----------------------------------------------------------------------------------------------------------
 
-function drawTime(node) {
+function drawTime(node, rows) {
   say('charts-trouble', time.trouble && `${closed(time.trouble)} Retrying in 15 s.`);
   const empty = time.data && !time.data.at.length;
   place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the node had not joined yet.' : '';
@@ -203,15 +216,17 @@ function drawTime(node) {
     timelineFor = time.past;
     timeline.load();
   }
-  place('incidents-card').hidden = !time.past.incidents.length;
-  replaceChildren(place('incidents'), incidentList(time.past.incidents, '', time.pastHeard));
+  const unlisted = time.past.incidents.filter(({ id }) => !rows.some(({ incident }) => incident === id));
+  place('incidents-card').hidden = !unlisted.length;
+  say('incidents-title', `${unlisted.length < time.past.incidents.length ? 'Other incidents' : 'Incidents'} in this period`);
+  replaceChildren(place('incidents'), incidentList(unlisted, '', time.pastHeard));
   timeline.draw('Nothing happened in this period.');
   place('all').href = `/events?${new URLSearchParams({ subject: name })}`;
 }
 
 document.addEventListener('click', onPauseClick);
 document.addEventListener('click', onMuteClick);
-place('health-card').addEventListener('click', (event) => onRuleClick(name, event));
+document.addEventListener('click', onRuleClick);
 
 learn(drawSoon);
 

@@ -1,8 +1,8 @@
 // The table of nodes: state, load, memory, disk and temperature; on request, all that a machine reports.
 
 import { since } from './ages.js';
-import { h, icon } from './dom.js';
-import { ABSENT, bytes, celsius, closed, known, number, rank, sentence, share, text } from './format.js';
+import { h, icon, withCode } from './dom.js';
+import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, text } from './format.js';
 import { matches } from './pairs.js';
 import { store } from './store.js';
 import { Table } from './table.js';
@@ -10,6 +10,8 @@ import { unreportedNodes } from './unreported.js';
 
 // So many nodes fit on a screen, and each keeps its place; of more, the troubled come first.
 const FEW_NODES = 20;
+// The table names this many faults of a machine. Its page lists them all.
+const MOST_FAULTS = 3;
 
 export const nodeUrl = (name) => `/nodes/${encodeURIComponent(name)}`;
 
@@ -116,7 +118,7 @@ function below(node) {
 
 function state(node) {
   const { severity, label } = node;
-  const remarks = notes(node).map(([, words]) => words).join(' ');
+  const remarks = notes(node).map(([, words]) => words.replaceAll('`', '')).join(' ');
   return h(
     'span.status-line',
     { title: remarks || null },
@@ -125,22 +127,28 @@ function state(node) {
   );
 }
 
-const note = (severity, line) => h('li', {}, icon(severity, severity, 14), h('span', {}, line));
+const note = (severity, line) => h('li', {}, icon(severity, severity, 14), h('span', {}, withCode(line)));
 
 // [severity, sentence] per thing that is wrong with the node, except what faults of these `kinds` say already.
 export function notes(node, kinds = []) {
   const found = [];
-  for (const verdict of [node.liveness, node.load, node.machine].filter(Boolean)) {
+  const faults = node.health ?? [];
+  const isListed = (name) => faults.some(({ subject }) => subject === name);
+  for (const verdict of [node.liveness, node.load, !faults.length && node.machine].filter(Boolean)) {
     const severity = known(verdict.severity);
     if (severity !== 'ok' && !kinds.includes(verdict.kind)) found.push([severity, closed(node.stale && verdict !== node.liveness ? `Last known: ${verdict.reason}` : sentence(verdict.reason))]);
+  }
+  if (!kinds.includes('machine')) {
+    found.push(...faults.slice(0, MOST_FAULTS).map(({ severity, title }) => [known(severity), closed(sentence(title))]));
+    if (faults.length > MOST_FAULTS) found.push([known(faults[MOST_FAULTS].severity), `${plural(faults.length - MOST_FAULTS, 'more fault')}.`]);
   }
   for (const drift of node.drift) found.push(['warning', `Route drift: ${closed(drift)}`]);
   const tailscale = node.report?.tailscale;
   if (tailscale?.error) found.push(['warning', `Tailscale: ${closed(tailscale.error)}`]);
   else if (tailscale && tailscale.backend_state !== 'Running') found.push(['warning', `Tailscale is ${tailscale.backend_state}.`]);
-  for (const line of tailscale?.health ?? []) found.push(['warning', `Tailscale: ${closed(line)}`]);
+  for (const line of isListed('tailscale') ? [] : (tailscale?.health ?? [])) found.push(['warning', `Tailscale: ${closed(line)}`]);
   for (const service of node.report?.services ?? []) {
-    if (!service.ok) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${service.peer}` : ''}: ${closed(service.reason || 'no answer')}`]);
+    if (!service.ok && !isListed(`check:${service.name}`)) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${service.peer}` : ''}: ${closed(service.reason || 'no answer')}`]);
   }
   return found;
 }

@@ -1,7 +1,7 @@
 // Below the fleet page's headline: controller, network, quorum and failover in a word each. And the open incidents.
 
 import { since } from './ages.js';
-import { h, icon, redraw } from './dom.js';
+import { h, icon, redraw, withCode } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, joinAnd, known, plural, rank, sentence, worst } from './format.js';
 import { when } from './history.js';
@@ -12,9 +12,11 @@ import { unreportedNodes } from './unreported.js';
 
 const MOST_INCIDENTS = 5;
 
+// Return the open incidents, except those of machine faults: the headline says all there is to say about these.
+export const unlistedIncidents = ({ incidents, faults }) => incidents.filter(({ id }) => !faults.some(({ kind, incident }) => kind === 'machine' && incident === id));
+
 // Open incidents, the worst first.
-export function incidentsBody(fleet) {
-  const { incidents } = fleet;
+export function incidentsBody(fleet, incidents) {
   const left = incidents.length - MOST_INCIDENTS;
   return [
     h('ul.incidents', {}, incidents.slice(0, MOST_INCIDENTS).map((one) => incidentLine(one, fleet))),
@@ -31,8 +33,8 @@ function incidentLine(one, fleet) {
     h(
       'div',
       {},
-      h('p', {}, h('a', { href: `/incidents/${one.id}` }, closed(sentence(one.title))), ' ', h('span.muted', {}, 'Opened ', since(one.age_s, fleet.heard, 'ago'))),
-      h('p.muted', {}, one.did ? `${closed(sentence(one.did))} ` : 'vagus moved no traffic. ', one.acknowledged_by && `${one.acknowledged_by} is on it.`),
+      h('p', {}, h('a', { href: `/incidents/${one.id}` }, withCode(closed(sentence(one.title)))), ' ', h('span.muted', {}, 'Opened ', since(one.age_s, fleet.heard, 'ago'))),
+      h('p.muted', {}, one.did && withCode(`${closed(sentence(one.did))} `), one.acknowledged_by && `${one.acknowledged_by} is on it.`),
     ),
   );
 }
@@ -53,7 +55,7 @@ export function drawVitals(target, fleet, ledger) {
 const remembered = ([key, title, , word]) => [key, title, 'unknown', 'Unknown', word === 'Unknown' ? 'No current data.' : `Last known: ${word}.`];
 
 function vital(key, title, severity, strong, ...words) {
-  return h('li', { 'data-key': key }, icon(severity, severity, 16), h('div', {}, h('p', {}, h('span.muted', {}, `${title} `), h('strong', {}, strong)), h('p.muted.vital-why', {}, words)));
+  return h('li', { 'data-key': key }, icon(severity, severity, 16), h('div', {}, h('p', {}, h('span.muted', {}, `${title} `), h('strong', {}, strong)), h('p.muted.vital-why', {}, words.map((part) => (typeof part === 'string' ? withCode(part) : part)))));
 }
 
 function observer(fleet) {

@@ -99,7 +99,7 @@ function standingBody(fleet, pair) {
   const fault = needsAttention(pair) && fleet.faults.find((one) => covers(one, pair, sitesOf(fleet, pair)));
   return [
     h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(standingAge(pair), pair.heard))),
-    h('p', {}, summary.text, fault && faultLink(fault)),
+    h('p', {}, withCode(summary.text), fault && faultLink(fault)),
     // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
     whatToDo(summary.advice || fault?.advice),
     whatIsNext([pair], fault && !summary.advice ? [fault] : []),
@@ -112,7 +112,7 @@ function routingFacts(fleet, pair) {
   return [
     h('p', {}, pair.assigned && `The pair is assigned to ${pathName(pair.assigned)} ${ORIGINS[pair.origin]}. `, actual),
     pair.origin !== 'default' && pair.reason && labelled('Reason', closed(pair.reason)),
-    pair.copies && h('p', { 'data-key': 'copies' }, pair.copies.text, pair.copies.rescued > 0 && ` Since the agents started, copies carried ${plural(pair.copies.rescued, 'packet')} that would have been lost.`),
+    pair.copies && h('p', { 'data-key': 'copies' }, withCode(pair.copies.text), pair.copies.rescued > 0 && ` Since the agents started, copies carried ${plural(pair.copies.rescued, 'packet')} that would have been lost.`),
   ];
 }
 
@@ -191,7 +191,7 @@ function drawWhy() {
   if (!why) return;
   const checks = why.checks.map((check) => {
     const [shape, severity, words] = CHECKS[check.result] ?? CHECKS.info;
-    return h('li', {}, icon(shape, severity, 16), h('p', {}, words && h('span.sr', {}, `${words}: `), closed(sentence(check.text))));
+    return h('li', {}, icon(shape, severity, 16), h('p', {}, words && h('span.sr', {}, `${words}: `), withCode(closed(sentence(check.text)))));
   });
   replaceChildren(place('checks'), checks.length ? h('ol.checks', {}, checks) : h('p.empty', {}, 'This pair has only one path, so there is nothing to decide.'));
 }

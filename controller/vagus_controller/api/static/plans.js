@@ -1,7 +1,7 @@
 // Plans and drills, stage by stage.
 
 import { since } from './ages.js';
-import { h, icon } from './dom.js';
+import { h, icon, withCode } from './dom.js';
 import { closed, duration, joinAnd, plural, sentence } from './format.js';
 import { pathLabel, pathName } from './pathlabels.js';
 
@@ -63,7 +63,7 @@ function frame(kind, one, ...content) {
     { 'data-key': `${kind} ${one.id}`, open },
     h('summary', {}, icon(shape, severity, 18), h('span', {}, h('strong', {}, sentence(withPairs(one.what))), `: ${kind === 'drill' && one.state === 'done' ? 'passed' : one.state}`), h('span.muted', {}, `started by ${one.who}, `, since(one.age_s, one.heard, 'ago'))),
     one.reason && h('p.muted', {}, closed(sentence(one.reason))),
-    one.outcome && h('p.note.warning', {}, closed(sentence(one.outcome))),
+    one.outcome && h('p.note.warning', {}, withCode(closed(sentence(one.outcome)))),
     content,
   );
 }

@@ -13,8 +13,8 @@ const MAX_FAULTS = 3;
  */
 export const labelled = (label, ...content) => h('p', { 'data-key': label }, h('strong', {}, `${label}: `), ...content);
 
-/** @param {string} advice empty if the user need not act */
-export const whatToDo = (advice) => labelled('What to do', withCode(advice || 'nothing.'));
+/** @param {string | undefined} advice empty if the user need not act */
+export const whatToDo = (advice) => (advice ? labelled('What to do', withCode(advice)) : null);
 
 /**
  * Return a link to the page that has more on a fault, with a space before it.
@@ -34,9 +34,9 @@ export function faultLines(faults) {
   const main = shown.find((fault) => fault.advice) ?? shown[0];
   const others = shown.filter((fault) => fault !== main);
   return [
-    main && h('p', {}, closed(main.text), faultLink(main)),
-    whatToDo(main?.advice ?? ''),
-    ...others.map((fault) => h('p', {}, h('strong', {}, closed(fault.text)), ' ', fault.advice !== main.advice && withCode(fault.advice), faultLink(fault))),
+    main && h('p', {}, withCode(closed(main.text)), faultLink(main)),
+    whatToDo(main?.advice),
+    ...others.map((fault) => h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', fault.advice !== main.advice && withCode(fault.advice), faultLink(fault))),
   ];
 }
 
@@ -52,5 +52,5 @@ export function whatIsNext(pairs, faults) {
   if (!pending.length) return null;
   const next = pending[0].summary?.next;
   const shared = pending.every((pair) => pair.summary?.next === next);
-  return labelled(shared ? 'Next' : `Next for ${pending[0].nodes.join(' ↔ ')}`, next);
+  return labelled(shared ? 'Next' : `Next for ${pending[0].nodes.join(' ↔ ')}`, withCode(next ?? ''));
 }

@@ -1,0 +1,117 @@
+"""Prints faults one by one, each with its advice and its time."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from rich.console import Console
+
+from vagus_controller.ctl.prose import NO_ACTION, explain, with_stop
+from vagus_controller.ctl.tables import duration
+from vagus_controller.models.phrases import count, sentence
+from vagus_controller.models.records import IncidentView, Severity, rank
+from vagus_controller.models.views import FaultView, FleetView, HealthFaultView, NodeView
+
+# The fleet's overview shows this many faults of one machine, so that they cannot hide the faults of other nodes.
+_MAX_OF_A_MACHINE: Final = 3
+
+
+class FaultLines(NamedTuple):
+    """One fault as it is printed: a headline, and the details below it."""
+
+    headline: str
+    severity: Severity | None
+    details: Sequence[str]
+
+
+def print_faults(console: Console, faults: Iterable[FaultLines]) -> None:
+    for index, fault in enumerate(faults):
+        if index:
+            console.print()
+        explain(console, with_stop(fault.headline), fault.severity, *fault.details)
+
+
+def fleet_faults(fleet: FleetView) -> list[FaultLines]:
+    """Return the fleet's faults except pauses. The surplus faults of a machine become one entry."""
+    totals, seen = Counter(map(_machine_of, fleet.faults)), Counter[str]()
+    entries = []
+    for fault in fleet.faults:
+        node = _machine_of(fault)
+        seen[node] += 1
+        surplus = totals[node] - _MAX_OF_A_MACHINE if node else 0
+        if fault.kind == "pause":
+            continue
+        if surplus <= 1 or seen[node] <= _MAX_OF_A_MACHINE:
+            entries.append(_of_fleet(fleet, fault, fault.advice))
+        elif seen[node] == _MAX_OF_A_MACHINE + 1:
+            advice = f"To list them, run `vagusctl why {node}`."
+            entries.append(FaultLines(f"{node} has {count(surplus, 'more fault')}", fault.severity, [advice]))
+    return entries
+
+
+def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
+    """Return all faults of a node, worst first, with the advice for that node."""
+    # Controllers before release 0.7 send no titles. They describe these faults in `fleet.faults`.
+    health = sorted((fault for fault in node.health if fault.title), key=lambda fault: fault.since_s or 0.0)
+    entries = [
+        _of_fleet(fleet, fault, fault.advice_by_node.get(node.name, fault.advice))
+        for fault in fleet.faults
+        if (node.name in fault.nodes or fault.kind == "controller") and not any(_is_same(fault, own) for own in health)
+    ]
+    for own in health:
+        details = (own.detail, own.advice, _history(fleet, own), _ignore(node.name, own.subject))
+        entries.append(FaultLines(sentence(own.title, [node.name]), own.severity, details))
+    return sorted(entries, key=lambda entry: -rank(entry.severity or Severity.OK))
+
+
+def incident_faults(view: IncidentView) -> list[FaultLines]:
+    """Return the machine faults of an incident. Records from before release 0.7 have none."""
+    entries = []
+    for fault in (trouble for trouble in view.troubles if trouble.title):
+        if is_current := view.state == "open" and not fault.over:
+            details = [fault.detail, fault.advice, _began(fault.since_s), _ignore(fault.subject, fault.name)]
+        else:
+            details = [fault.detail and f"At the time: {fault.detail}", "It has ended." * (view.state == "open")]
+        headline = sentence(fault.title, [fault.subject]) if fault.is_cause else f"As a result, {fault.title}"
+        entries.append(FaultLines(headline, fault.severity if is_current else None, details))
+    return entries
+
+
+def _machine_of(fault: FaultView) -> str:
+    """Return the node if a fault is one machine's own. A silent node's faults are listed through their incidents."""
+    is_own = fault.kind == "machine" or (fault.kind == "incident" and not fault.path)
+    return fault.nodes[0] if is_own and len(fault.nodes) == 1 else ""
+
+
+def _is_same(fault: FaultView, own: HealthFaultView) -> bool:
+    shares_incident = own.incident is not None and own.incident == fault.incident
+    return fault.kind in ("machine", "incident") and (fault.title.lower() == own.title.lower() or shares_incident)
+
+
+def _of_fleet(fleet: FleetView, fault: FaultView, advice: str) -> FaultLines:
+    return FaultLines(fault.text, fault.severity, (advice or NO_ACTION, _history(fleet, fault)))
+
+
+def _history(fleet: FleetView, fault: FaultView | HealthFaultView) -> str:
+    notes = [] if fault.since_s is None else [_began(fault.since_s)]
+    notes += [
+        f"Acknowledged by {incident.acknowledged_by}."
+        for incident in fleet.incidents
+        if incident.id == fault.incident and incident.acknowledged_by
+    ]
+    if fault.incident is not None:
+        notes.append(f"For details, run `vagusctl incident {fault.incident}`.")
+    return " ".join(notes)
+
+
+def _began(since_s: float) -> str:
+    return f"It began {duration(max(since_s, 1.0))} ago."
+
+
+def _ignore(node: str, name: str) -> str:
+    # A unit such as "-.mount" would be read as an option.
+    arguments = ["--node", node, "--", name] if name.startswith("-") else [name, "--node", node]
+    return name and f"To ignore it, run `vagusctl health ignore {shlex.join(arguments)}`."

@@ -1,0 +1,164 @@
+"""Tests that the pages list a machine's faults one by one, with the real controller on a simulated fleet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from msgspec.structs import replace
+from playwright.sync_api import BrowserContext, Page, expect
+
+from browser import samples
+from browser.axe import serious_violations
+from browser.gallery.capture import play
+from browser.gallery.site import TOKEN, GallerySite
+from browser.gallery.situations import SITUATIONS
+from browser.incident_samples import osaka_overlay_incident
+from browser.samples import BERLIN, OSAKA
+from browser.site_harness import SiteHarness
+from vagus_controller.models.records import CauseView, Severity, TroubleView
+from vagus_controller.models.views import FaultView
+
+NODE = "tokyo-1"
+WIDTH = 360
+# The elements whose text is broken over several lines.
+BROKEN = """(elements) => elements.filter((element) => {
+    const range = document.createRange();
+    range.selectNodeContents(element);
+    return new Set([...range.getClientRects()].map(({ top }) => top)).size > 1;
+}).map((element) => element.textContent)"""
+
+
+@pytest.fixture
+def home(request: pytest.FixtureRequest) -> Iterator[GallerySite]:
+    with play(SITUATIONS[getattr(request, "param", "machine-faults")]) as site:
+        site.stream()
+        yield site
+
+
+@pytest.fixture
+def phone(context: BrowserContext) -> Iterator[Page]:
+    context.set_extra_http_headers({"Authorization": f"Bearer {TOKEN}"})
+    page, errors = context.new_page(), []
+    page.set_viewport_size({"width": WIDTH, "height": 780})
+    page.on("pageerror", lambda error: errors.append(error.stack))
+    yield page
+    assert not errors
+
+
+def assert_readable(page: Page) -> None:
+    assert "`" not in page.inner_text("main")
+    assert page.evaluate("document.documentElement.scrollWidth") <= WIDTH
+    assert not serious_violations(page)
+
+
+def ignored(site: GallerySite) -> list[tuple[str, str]]:
+    return [(rule.target, rule.name) for rule in site.settings.config.health]
+
+
+def test_each_fault_has_its_time_advice_and_ignore_button(home: GallerySite, phone: Page) -> None:
+    phone.goto(f"{home.url}/nodes/{NODE}")
+    rows = phone.get_by_role("region", name="Faults").get_by_role("listitem")
+    expect(rows.locator(".fault-head strong")).to_contain_text(["Disk /", "k3s.service", "smartmontools.service"])
+    expect(rows.locator("code")).to_contain_text(["du -xh", "-eu k3s.service", "-eu smartmontools.service"])
+    expect(rows.filter(has_text="is on it")).to_contain_text(["smartmontools.service"])
+    disk, k3s, old = rows.locator("[data-since]").evaluate_all("ages => ages.map((age) => Number(age.dataset.since))")
+    assert old < disk < k3s
+    expect(rows.first).to_be_in_viewport()
+    expect(phone.locator("#past")).to_contain_text("k3s.service")
+    assert "pihole" not in phone.inner_text("main")
+    assert phone.inner_text("#standing").count("k3s.service failed") == 1
+    assert_readable(phone)
+
+    phone.get_by_role("button", name="Ignore: smartmontools.service").click()
+    expect(phone.locator("#toasts")).to_contain_text("is now ignored")
+    assert ignored(home) == [(NODE, "smartmontools.service")]
+    home.advance(12)
+    expect(rows).to_have_count(2)
+    expect(phone.get_by_role("button", name="Stop ignoring: smartmontools.service")).to_be_visible()
+
+    rows.first.get_by_role("link").click()
+    expect(phone.get_by_role("heading", level=1)).to_contain_text("Disk /")
+    expect(rows.locator(".fault-head strong")).to_contain_text(["Cause", "k3s.service"])
+    expect(rows.locator("time")).to_have_count(2)
+    expect(phone.locator("#standing code")).to_contain_text(["du -xh", "-eu k3s.service"])
+    assert phone.inner_text("#standing").count("What to do") == 2
+    expect(phone.locator("#cause-card")).to_be_hidden()
+    assert_readable(phone)
+
+    phone.get_by_role("button", name="Ignore: k3s.service").click()
+    expect(phone.locator("#toasts")).to_contain_text("is now ignored")
+    assert (NODE, "k3s.service") in ignored(home)
+    home.advance(12)
+    expect(phone.get_by_role("button", name="Stop ignoring: k3s.service")).to_be_visible()
+    expect(phone.locator("#standing code")).to_contain_text(["du -xh"])
+
+    phone.goto(f"{home.url}/nodes/berlin-1")
+    expect(rows.locator("code")).to_have_text(["sudo journalctl -eu pihole-FTL.service"])
+    assert NODE not in phone.inner_text("#standing")
+
+
+@pytest.mark.parametrize("home", ["many-faults"], indirect=True)
+def test_many_faults_of_one_node_do_not_hide_the_fault_of_another(home: GallerySite, phone: Page) -> None:
+    phone.goto(home.url)
+    headline = phone.locator("#headline")
+    expect(headline.get_by_role("button", name="Ignore: jellyfin.service")).to_be_in_viewport()
+    expect(headline.locator("li")).to_have_count(2)
+    expect(phone.locator("#incidents-card")).to_be_hidden()
+    assert_readable(phone)
+
+    headline.get_by_role("link", name=f"11 more faults on {NODE}").click()
+    faults = phone.get_by_role("region", name="Faults")
+    expect(faults.locator("li:visible")).to_have_count(5)
+    faults.get_by_text("7 more faults").click()
+    expect(faults.get_by_role("button", name="Ignore")).to_have_count(12)
+    names = faults.get_by_text("restic-backup@dataset-1.service", exact=True)
+    expect(names).to_have_text(["restic-backup@dataset-1.service"] * 2)
+    assert names.evaluate_all(BROKEN) == []
+
+
+def test_node_page_shows_its_own_advice_for_a_shared_fault(page: Page, site: SiteHarness) -> None:
+    advice = {OSAKA: f"Reduce load on {OSAKA}.", BERLIN: f"Reduce load on {BERLIN}."}
+    fault = FaultView(
+        kind="load",
+        severity=Severity.WARNING,
+        title="Load spike",
+        text="Load spike",
+        advice=advice[OSAKA],
+        scope="node",
+        nodes=(OSAKA, BERLIN),
+        advice_by_node=advice,
+    )
+    site.open(page, f"/nodes/{BERLIN}")
+    site.publish("fleet", replace(samples.healthy(), faults=(fault,)))
+    expect(page.locator("#standing .fault-body")).to_have_text(f"What to do: {advice[BERLIN]}")
+
+
+def test_incident_of_release_0_6_is_still_shown(page: Page, site: SiteHarness) -> None:
+    reason = "jellyfin.service has failed: run `sudo journalctl -eu jellyfin.service` to see why"
+    trouble = TroubleView(
+        kind="machine",
+        subject=OSAKA,
+        state="failed-service",
+        severity=Severity.WARNING,
+        reason=reason,
+        since_s=600.0,
+        over=True,
+        is_cause=True,
+    )
+    old = replace(
+        osaka_overlay_incident(),
+        title=f"failed service on {OSAKA}",
+        why=f"Failed service on {OSAKA}. {reason}.",
+        cause=CauseView(kind="machine", scope="node", target=OSAKA, path=""),
+        state="over",
+        did="",
+        troubles=(trouble,),
+        troubles_total=1,
+        causes_total=1,
+    )
+    site.operator.incident_views = [old]
+    site.open(page, f"/incidents/{old.id}")
+    expect(page.locator("#standing code")).to_have_text(["sudo journalctl -eu jellyfin.service"])
+    expect(page.get_by_role("button", name="Ignore")).to_have_count(0)
+    expect(page.locator("#standing")).not_to_contain_text("What to do")
