@@ -336,6 +336,7 @@ def rated(fleet: FleetView) -> FleetView:
     def rate(node: NodeView) -> NodeView:
         flags = {"high-temperature": node.hot, "low-memory": node.low_memory, "full-disk": node.full_disk}
         problems = [problem for problem, is_set in flags.items() if is_set]
+        problems += [node.machine.state] if node.machine is not None else []
         return rate_node(node, faults.get(node.name, ()), problems, silent=node.stale, blind=blind)
 
     nodes, pairs = tuple(map(rate, fleet.nodes)), tuple(map(rated_pair, fleet.pairs))
