@@ -34,6 +34,12 @@ def print_faults(console: Console, faults: Iterable[FaultLines]) -> None:
         explain(console, with_stop(fault.headline), fault.severity, *fault.details)
 
 
+def describe_fault(fleet: FleetView, fault: FaultView, node: str = "") -> FaultLines:
+    """Describe one of the fleet's faults, with the advice for `node` if it has its own."""
+    advice = fault.advice_by_node.get(node, fault.advice)
+    return FaultLines(fault.text, fault.severity, (advice or NO_ACTION, _history(fleet, fault)))
+
+
 def fleet_faults(fleet: FleetView) -> list[FaultLines]:
     """Return the fleet's faults except pauses. The surplus faults of a machine become one entry."""
     totals, seen = Counter(map(_machine_of, fleet.faults)), Counter[str]()
@@ -45,7 +51,7 @@ def fleet_faults(fleet: FleetView) -> list[FaultLines]:
         if fault.kind == "pause":
             continue
         if surplus <= 1 or seen[node] <= _MAX_OF_A_MACHINE:
-            entries.append(_of_fleet(fleet, fault, fault.advice))
+            entries.append(describe_fault(fleet, fault))
         elif seen[node] == _MAX_OF_A_MACHINE + 1:
             advice = f"To list them, run `vagusctl why {node}`."
             entries.append(FaultLines(f"{node} has {count(surplus, 'more fault')}", fault.severity, [advice]))
@@ -57,7 +63,7 @@ def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
     # Controllers before release 0.7 send no titles. They describe these faults in `fleet.faults`.
     health = sorted((fault for fault in node.health if fault.title), key=lambda fault: fault.since_s or 0.0)
     entries = [
-        _of_fleet(fleet, fault, fault.advice_by_node.get(node.name, fault.advice))
+        describe_fault(fleet, fault, node.name)
         for fault in fleet.faults
         if (node.name in fault.nodes or fault.kind == "controller") and not any(_is_same(fault, own) for own in health)
     ]
@@ -89,10 +95,6 @@ def _machine_of(fault: FaultView) -> str:
 def _is_same(fault: FaultView, own: HealthFaultView) -> bool:
     shares_incident = own.incident is not None and own.incident == fault.incident
     return fault.kind in ("machine", "incident") and (fault.title.lower() == own.title.lower() or shares_incident)
-
-
-def _of_fleet(fleet: FleetView, fault: FaultView, advice: str) -> FaultLines:
-    return FaultLines(fault.text, fault.severity, (advice or NO_ACTION, _history(fleet, fault)))
 
 
 def _history(fleet: FleetView, fault: FaultView | HealthFaultView) -> str:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from rich.console import Console
 
+from vagus_controller.ctl.fault_lines import describe_fault, print_faults
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint
 from vagus_controller.ctl.ratings import is_stale, member_severity, quorum_severity
-from vagus_controller.ctl.status import print_faults
 from vagus_controller.ctl.tables import ABSENT, duration, print_verdicts, table
 from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import Severity
@@ -18,7 +18,7 @@ from vagus_protocol.messages import Etcd
 def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
     quorum = fleet.quorum
     if faults := _faults(fleet):
-        print_faults(console, faults)
+        print_faults(console, [describe_fault(fleet, fault) for fault in faults])
     elif quorum.verdict.state == "healthy":
         advice = (
             NO_ACTION if quorum_severity(quorum) is Severity.OK else "etcd needs three members to survive a failure."
