@@ -14,7 +14,7 @@ from vagus_controller.core.detect.certificates.detector import CertificateDetect
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import CHECKS
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.tracker import Evidence
+from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Certificate
@@ -55,17 +55,17 @@ class _SavedFault(msgspec.Struct, frozen=True):
     at_joining: bool = False
 
     @classmethod
-    def of(cls, node: str, fault: Evidence, now: float) -> _SavedFault:
+    def of(cls, node: str, fault: FaultRecord, now: float) -> _SavedFault:
         check = fault.check
         return cls(
             *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
             *(check.facts.__name__, fault.facts, fault.at_joining),
         )
 
-    def evidence(self, now: float) -> Evidence:
+    def record(self, now: float) -> FaultRecord:
         check: Check[Any] = _CHECKS[self.code, self.kind]
         facts = msgspec.convert(self.problem, check.facts)
-        return Evidence(check, self.subject, facts, now - self.age_s, is_fault=True, at_joining=self.at_joining)
+        return FaultRecord(check, self.subject, facts, now - self.age_s, is_fault=True, at_joining=self.at_joining)
 
 
 class _SavedCertificates(msgspec.Struct, frozen=True):
@@ -106,7 +106,7 @@ class OpenFaults:
             saved = from_json(state, _Saved)
             # Skip a fault that only a newer release knows.
             known = (each for each in (*saved.machines, *saved.more_machines) if (each.code, each.kind) in _CHECKS)
-            faults = [(each.node, each.evidence(now)) for each in known]
+            faults = [(each.node, each.record(now)) for each in known]
         except msgspec.MsgspecError as error:
             return str(error)
         for node, fault in faults:

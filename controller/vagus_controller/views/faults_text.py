@@ -356,8 +356,8 @@ def load(verdicts: Sequence[Verdict]) -> FaultText:
 
 
 def machine(verdict: Verdict) -> FaultText:
-    title, advice = (phrases.sentence(each, [verdict.subject]) for each in (verdict.facts.brief, verdict.facts.remedy))
-    return FaultText(title.removesuffix("."), advice, label=_capitalize(state_name(verdict.state)))
+    cause, advice = (phrases.sentence(each, [verdict.subject]) for each in (verdict.facts.brief, verdict.facts.remedy))
+    return FaultText(cause.removesuffix("."), advice, label=_capitalize(state_name(verdict.state)))
 
 
 def drift(nodes: Sequence[str], first: Verdict) -> FaultText:

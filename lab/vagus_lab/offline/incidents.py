@@ -179,7 +179,7 @@ class IncidentHarness:
                 continue
             self._last_links[name] = links
             self.fleet_harness.seq[name] += 1
-            busy = name in self.busy
+            busy, flags = name in self.busy, self.throttling.get(name, _NOT_THROTTLED)
             report = build.report(
                 name,
                 self.fleet_harness.seq[name],
@@ -187,8 +187,8 @@ class IncidentHarness:
                 system=_system(
                     runnable=40 if busy else 1,
                     blocked=0,
-                    temperature_c=86.4 if name in self.throttling else 55.0,
-                    throttling=self.throttling.get(name, _NOT_THROTTLED),
+                    temperature_c=86.4 if flags.throttled and not flags.undervoltage else 55.0,
+                    throttling=flags,
                     wifi="wlan0" if name in self.wifi else "",
                 ),
                 stalls=tuple(

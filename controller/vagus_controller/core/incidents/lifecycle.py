@@ -44,9 +44,9 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.machine.checks import BY_CODE
+from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
-from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, MachineFault
+from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -257,10 +257,9 @@ class Incidents:
         """Return the operator's thresholds that may have caused the problem."""
         if trouble.state == "over-threshold":
             return self._thresholds.for_pair(*nodes_of(trouble.key))
-        if trouble.key[0] == "machine" and trouble.state in BY_CODE:
-            check = trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]
-            limits = self._thresholds.for_node(trouble.subject)
-            return {key: value for key, value in limits.items() if key == check.threshold}
+        if trouble.key[0] == "machine":
+            used = THRESHOLDS.get(parse_fault(trouble.key[1])[1])
+            return {key: value for key, value in self._thresholds.for_node(trouble.subject).items() if key == used}
         return self._thresholds.for_node(trouble.subject) if trouble.key[0] == "load" else NO_LIMITS
 
     def _apply_verdict(self, verdict: Verdict, new_troubles: list[Trouble], now: float, at: float) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.machine import text as fault_text
-from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, printable
@@ -26,8 +26,9 @@ def describe(view: IncidentReport, recovered: Iterable[str], url: str) -> str:
         *(_line(other) for other in others if other.is_cause),
         _labelled("Probably as a result", _effects(others)),
         _labelled("To do", first.advice),
-        f"Incident {view.id}, began {seconds(first.since_s)} ago",
-        url and f"{url}/incidents/{view.id}",
+        _labelled("If this is expected", _how_to_ignore(view, first)),
+        f"Began {seconds(first.since_s)} ago.",
+        f"{url}/incidents/{view.id}" if url else f"Incident {view.id}",
     ]
     return "\n".join(filter(None, lines))
 
@@ -48,9 +49,19 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
         for trouble in view.troubles
         if is_over or not trouble.over
     )
-    lines += [_labelled("Also", ", ".join(rest)), url and f"{url}/nodes/{node}"]
+    can_ignore = not is_over and any(_how_to_ignore(view, each) for view in views for each in _ongoing(view)[:1])
+    lines += [
+        _labelled("Also", ", ".join(rest)),
+        "You can ignore a harmless fault on the node's page." * can_ignore,
+        url and f"{url}/nodes/{node}",
+    ]
     title = (views[0].ending if is_over else "") or views[0].title
     return f"{title}, and {count(len(views) - 1, 'more fault')}", "\n".join(filter(None, lines))
+
+
+def _how_to_ignore(view: IncidentReport, trouble: TroubleView) -> str:
+    faults = (each.facts for each in view.faults.values() if isinstance(each.facts, MachineFault))
+    return next((fault_text.how_to_ignore(fault) for fault in faults if fault.subject == trouble.name), "")
 
 
 def _ongoing(view: IncidentReport) -> list[TroubleView]:

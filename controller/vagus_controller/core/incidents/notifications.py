@@ -46,7 +46,7 @@ from msgspec import Struct
 
 from vagus_controller import config
 from vagus_controller.core.assessment.problem import PairTraffic, nodes_of
-from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
@@ -605,7 +605,7 @@ class NotificationPolicy:
         if not wanted or view.acknowledged_by:
             return None
         confirms = sent.unconfirmed and now - max(sent.at, self._leads_since) >= _CONFIRM_S
-        return "lasts" if confirms or 0 < channel.repeat_s <= now - sent.at else None
+        return "lasts" if confirms or (0 < channel.repeat_s <= now - sent.at and _has_reminders(view)) else None
 
     def _is_outdated(
         self, channel: config.Channel, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool
@@ -862,6 +862,11 @@ def _with_machine_faults(reported: dict[str, str], view: IncidentReport) -> dict
 
 def _unsent(view: IncidentReport, now: float) -> _SentRecord:
     return _SentRecord(severity=view.severity, at=now, over=True, ours=False)
+
+
+def _has_reminders(view: IncidentReport) -> bool:
+    facts = (fault.facts for fault in view.faults.values())
+    return any(not isinstance(each, MachineFault) or each.check.has_reminders for each in facts)
 
 
 def _is_more_severe(view: IncidentReport, sent: _SentRecord) -> bool:

@@ -15,7 +15,7 @@ from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
-from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockouts_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import machine_text, spikes
@@ -201,6 +201,8 @@ def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[
         if isinstance(fault.facts, LoadFacts):
             culprit = join_limited(fault.facts.takers) or fault.facts.brief
             yield f"likely cause: {culprit}" if culprit and not fault.facts.subsiding else ""
+        elif isinstance(fault.facts, MachineFault):
+            yield fault_text.detail(fault.facts)
         elif fault.kind not in ("link", "liveness", "quorum"):
             yield fault.facts.brief or _reason(view, fault)
         elif fault.state not in (Condition.DOWN, Condition.DIRECT_BUT_DEAD):
@@ -326,7 +328,11 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
     known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
     known = [each for each in known if each not in fixes]
-    is_diagnosed = any(item.facts.remedy in fixes for item in own)
+    # The remedy for a machine's heat does not replace the advice about the load that causes it.
+    is_diagnosed = any(
+        item.facts.remedy and item.kind != "stuck" and (item.is_cause or item.kind != "machine") for item in own
+    )
+    is_diagnosed = is_diagnosed or any(item.facts.remedy in fixes for item in own)
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
     stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""
@@ -343,7 +349,8 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
         *map(unprotected_text.remedy, view.lost[:1]),
         stopped,
         *limit_lines(list(fixes), _MAX_LISTED),
-        *(limit_lines(known, 3) or ["" if is_diagnosed else _check(view, faults)]),
+        "" if is_diagnosed else _check(view, faults),
+        *limit_lines(known, 3),
         advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum" or at_risk)),
     )
 

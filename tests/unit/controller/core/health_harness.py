@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
-from vagus_controller.config import Channel, HealthRule, NotifyConfig
+from vagus_controller.config import Channel, HealthRule, NotifyConfig, Threshold
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.history.open_faults import OpenFaults
@@ -43,7 +43,8 @@ def cluster(**of_a: Any) -> Kubernetes:
 
 
 class HealthHarness(ControllerHarness):
-    def __init__(self, *rules: HealthRule) -> None:
+    def __init__(self, *rules: HealthRule, step_s: float = STEP_S) -> None:
+        self.step_s = step_s
         self._fault, self._began_at = on_all(), 0.0
         super().__init__()
         self.set_rules(*rules)
@@ -54,11 +55,17 @@ class HealthHarness(ControllerHarness):
         )
         self.engine.reconfigure(self.config)
 
+    def set_thresholds(self, *thresholds: Threshold) -> None:
+        self.config = replace(self.config, thresholds=(*self.config.thresholds, *thresholds))
+        self.engine.reconfigure(self.config)
+
     def restart(self, removed: str = "") -> None:
         health = self.engine.machines.dump_state(self.now)
-        faults = self.open_faults.dump_state(self.now)
+        self.start_from(self.outbox.incident_state, health, self.open_faults.dump_state(self.now), removed)
+
+    def start_from(self, incidents: bytes, health: bytes, faults: bytes, removed: str = "") -> None:
         self.engine = Engine(self.config, KEY, "s2", self.outbox, self.now, removed=removed.split())
-        assert self.engine.incidents.restore(self.outbox.incident_state, self.now) == ""
+        assert self.engine.incidents.restore(incidents, self.now) == ""
         assert self.engine.machines.restore(health, self.now) == ""
         assert self.open_faults.restore(faults, self.now) == ""
         self.connect()
@@ -86,7 +93,9 @@ class HealthHarness(ControllerHarness):
             clock = round(NOON + self.now + fields.pop("clock_ahead_s", 0))
             system = build.system(**{key: fields.pop(key) for key in fields.keys() & System.__struct_fields__})
             self.receive(
-                node, "report", build.report(node, self.seq, system=system, clock=clock, interval_s=STEP_S, **fields)
+                node,
+                "report",
+                build.report(node, self.seq, system=system, clock=clock, interval_s=self.step_s, **fields),
             )
 
     def live(self, seconds: float, fault: Fault | None = None) -> list[Notification]:
@@ -94,8 +103,8 @@ class HealthHarness(ControllerHarness):
         if fault is not self._fault:
             self._fault, self._began_at = fault or on_all(), self.now
         before = len(self.outbox.notifications)
-        for _ in range(round(seconds / STEP_S)):
-            self.now += STEP_S
+        for _ in range(round(seconds / self.step_s)):
+            self.now += self.step_s
             # The engine would take such a long step for a suspension or an overload of its process.
             self.engine._last_call_at = self.engine._local_health._at = self.now
             self.report()

@@ -103,10 +103,10 @@ def test_headline_does_not_call_a_silent_node_hot(monkeypatch: pytest.MonkeyPatc
     report_everywhere(monkeypatch, temperature_c=85.0)
     fleet = SimulatedFleet(THREE)
     fleet.run(50)
-    assert [each.nodes for each in fleet.view().faults if each.kind == "machine"] == [tuple(fleet.agents)]
+    assert [each.nodes for each in fleet.view().faults if each.kind == "machine"] == [(name,) for name in fleet.agents]
     getattr(fleet, fault)("tokyo-1")
     fleet.run(40)
-    assert [each.nodes for each in fleet.view().faults if each.kind == "machine"] == [("austin-1", "berlin-1")]
+    assert [each.nodes for each in fleet.view().faults if each.kind == "machine"] == [("austin-1",), ("berlin-1",)]
     assert not nodes_of(fleet)["tokyo-1"].hot
 
 

@@ -95,6 +95,11 @@ class Check(Generic[F]):
     # Whether the remedy is carried out on the node. Its text then starts with "On NODE,".
     is_remedy_local: bool = True
 
+    # Whether the condition can be intended. The first notification then says how to ignore it.
+    can_be_harmless: bool = False
+    # False for a finding that the owner should hear of only once.
+    has_reminders: bool = True
+
     # The codes of the faults that this one can cause. They join its incident, and send no notification of their own.
     explains: Mapping[str, Relation] = field(default_factory=dict)
     # False for a fault that can stay open for days and has nothing to do with the release.

@@ -16,7 +16,7 @@ from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS, hardwar
 from vagus_controller.core.detect.machine.fault import IGNORED, RECOVERED, WELL, MachineFault, fault_id, parse_fault
 from vagus_controller.core.detect.machine.observation import Observation, Surroundings
 from vagus_controller.core.detect.machine.rules import NodeRules
-from vagus_controller.core.detect.machine.tracker import Evidence, FaultTracker
+from vagus_controller.core.detect.machine.tracker import FaultRecord, FaultTracker
 from vagus_controller.core.detect.machine.trends import SavedTrends, Trends
 from vagus_controller.core.detect.machine.witnesses import Witnesses
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
@@ -159,13 +159,13 @@ class MachineDetector:
             self._machines[node].was_known = True
         return ""
 
-    def open_faults(self) -> Iterator[tuple[str, Evidence]]:
+    def open_faults(self) -> Iterator[tuple[str, FaultRecord]]:
         """Yield the faults to save, each with its node."""
         for node, machine in self._machines.items():
             records = machine.tracker.records.values()
             yield from ((node, record) for record in records if record.is_fault and record.facts is not None)
 
-    def restore_fault(self, node: str, fault: Evidence) -> None:
+    def restore_fault(self, node: str, fault: FaultRecord) -> None:
         self._machines[node].tracker.records[fault.check.code, fault.subject] = fault
         self._machines[node].was_known = True
 
@@ -179,7 +179,7 @@ class MachineDetector:
                 # Only a newer release can check this fault.
                 self._updates.append(replace(verdict, state=IGNORED, severity=Severity.OK))
             elif verdict.fault not in _leading_stages(self._machines[node].tracker.records.values()):
-                self.restore_fault(node, Evidence(check, subject, None, verdict.since, is_fault=True))
+                self.restore_fault(node, FaultRecord(check, subject, None, verdict.since, is_fault=True))
 
     def retain(self, nodes: Collection[str]) -> None:
         """Forget every node that is not in `nodes`. The saved state may include nodes that have left the fleet."""
@@ -189,16 +189,16 @@ class MachineDetector:
         self._witnesses.removed = {each.source for each in facts if isinstance(each, services.FailingCheck)} - {*nodes}
 
 
-def _leading_stages(records: Iterable[Evidence]) -> dict[str, Evidence]:
+def _leading_stages(records: Iterable[FaultRecord]) -> dict[str, FaultRecord]:
     """Return the worst stage of each fault by the fault's ID, the most serious first, and then the newest."""
     shown = (record for record in records if record.severity is not Severity.OK)
-    stages: dict[str, Evidence] = {}
+    stages: dict[str, FaultRecord] = {}
     for record in sorted(shown, key=lambda each: (-rank(each.severity), _POSITION[each.check], -each.began_at)):
         stages.setdefault(fault_id(record.check, record.subject), record)
     return stages
 
 
-def _verdict(node: str, record: Evidence, previous: Verdict | None) -> Verdict:
+def _verdict(node: str, record: FaultRecord, previous: Verdict | None) -> Verdict:
     """Return the verdict on a fault, or `previous` itself if nothing has changed."""
     check, subject = record.check, record.subject
     if previous is not None and isinstance(old := previous.facts, MachineFault):
@@ -219,7 +219,7 @@ def _verdict(node: str, record: Evidence, previous: Verdict | None) -> Verdict:
     return Verdict("machine", node, check.code, record.severity, text.describe(fault), (), record.began_at, fault, name)
 
 
-def _ending(node: str, record: Evidence, state: str, now: float) -> Verdict:
+def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
     reason = describe(record.check.code, node, record.subject)
     return Verdict("machine", node, state, Severity.OK, reason, (), now, fault=fault_id(record.check, record.subject))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shlex import quote
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import Check
@@ -61,6 +62,12 @@ def detail(fault: MachineFault) -> str:
 
 def advice(fault: MachineFault) -> str:
     return sentence(fault.remedy)
+
+
+def how_to_ignore(fault: MachineFault) -> str:
+    if not fault.check.can_be_harmless:
+        return ""
+    return printable(f"`sudo vagusctl health ignore {quote(fault.subject)} --node {fault.node}`")
 
 
 def describe(fault: MachineFault) -> str:

@@ -23,7 +23,7 @@ _NEARLY_DUE_S: Final = 60.0
 
 
 @dataclass(slots=True)
-class Evidence:
+class FaultRecord:
     """The evidence for one condition. `is_fault` is true once there is enough."""
 
     check: Check[Any]
@@ -51,7 +51,7 @@ class FaultTracker:
 
     def __init__(self) -> None:
         self.joined_at: float | None = None
-        self.records: dict[tuple[str, str], Evidence] = {}
+        self.records: dict[tuple[str, str], FaultRecord] = {}
 
     @property
     def faults(self) -> dict[tuple[str, str], object]:
@@ -74,7 +74,7 @@ class FaultTracker:
         at_joining = self.joined_at is not None and seen.now - self.joined_at <= _JOINING_S
         for key, (check, facts) in found.items():
             if (record := self.records.get(key)) is None:
-                record = self.records[key] = Evidence(check, key[1], facts, seen.now, at_joining=at_joining)
+                record = self.records[key] = FaultRecord(check, key[1], facts, seen.now, at_joining=at_joining)
             elif check.timing.counts_during_boot or not is_booting:
                 record.present_s += step_s + record.absent_s * check.timing.comes_and_goes
             record.check, record.facts, record.absent_s, record.is_hidden = check, facts, 0.0, False
@@ -93,14 +93,14 @@ class FaultTracker:
         self._confirm([record for record in pending if not record.is_fault], seen)
         return dropped
 
-    def _reason_to_drop(self, record: Evidence, seen: Observation) -> str:
+    def _reason_to_drop(self, record: FaultRecord, seen: Observation) -> str:
         if seen.rules.ignores(record.subject) or record.check.is_unwatched(seen, record.subject):
             return IGNORED
         # Older releases saved some faults without their subject.
         is_named = not record.subject and any(subject for code, subject in self.faults if code == record.check.code)
         return REPLACED if is_named else ""
 
-    def _has_ended(self, record: Evidence, seen: Observation, step_s: float) -> bool:
+    def _has_ended(self, record: FaultRecord, seen: Observation, step_s: float) -> bool:
         """Count `step_s` seconds without the condition, and return whether the record can go."""
         check, timing = record.check, record.check.timing
         if record.is_fault:
@@ -117,14 +117,14 @@ class FaultTracker:
         record.present_s -= step_s
         return record.absent_s >= timing.clear_s if record.is_fault else record.present_s <= 0
 
-    def _has_pending_stage(self, record: Evidence) -> bool:
+    def _has_pending_stage(self, record: FaultRecord) -> bool:
         """Return whether the fault is turning into another stage, as a full disk that is now only nearly full does."""
         return any(
             not other.is_fault and (other.check.family, other.subject) == (record.check.family, record.subject)
             for other in self.records.values()
         )
 
-    def _confirm(self, pending: list[Evidence], seen: Observation) -> None:
+    def _confirm(self, pending: list[FaultRecord], seen: Observation) -> None:
         """Turn those of the `pending` conditions into faults that have lasted long enough."""
         due = [record for record in pending if record.due_in_s <= 0]
         if self._awaits_summary(pending, seen.now):
@@ -133,14 +133,14 @@ class FaultTracker:
         for record in (*due, *causes):
             record.is_fault = True
 
-    def _awaits_summary(self, pending: list[Evidence], now: float) -> bool:
+    def _awaits_summary(self, pending: list[FaultRecord], now: float) -> bool:
         if self.joined_at is None:
             return False
         left_s = self.joined_at + _SUMMARY_S - now
         return any(record.at_joining and 0 < record.due_in_s <= left_s for record in pending)
 
 
-def _causes_any(cause: Evidence, effects: Iterable[Evidence]) -> bool:
+def _causes_any(cause: FaultRecord, effects: Iterable[FaultRecord]) -> bool:
     return any(
         explains(cause.check, cause.subject, effect.check.code, effect.subject, effect.began_at - cause.began_at)
         for effect in effects

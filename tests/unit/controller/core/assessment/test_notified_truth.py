@@ -43,7 +43,7 @@ def kubernetes(not_ready=""):
     return Kubernetes(nodes=tuple(nodes))
 
 
-HEALTHY = {"kubernetes": kubernetes(), "pods": pods(), "system": build.system()}
+HEALTHY = {"kubernetes": kubernetes(), "pods": pods(), "system": build.system(throttling=Throttling())}
 
 
 def reports(**fields):
@@ -113,12 +113,12 @@ def test_fault_is_resolved_only_when_its_reporter_sees_it_end(kind):
 def test_fault_whose_threshold_is_removed_is_closed_but_not_called_resolved(restart):
     fleet = OwnerHarness()
     fleet.configure(thresholds=(Threshold(disk_used=0.5),))
-    reports(system=build.system(disks=(Disk(mount="/", used=0.6, free_bytes=10**10),)))(fleet)
+    reports(system=build.system(omitted_mounts=0, disks=(Disk(mount="/", used=0.6, free_bytes=10**10),)))(fleet)
     assert fleet.collect_notifications(100)
     fleet.configure(thresholds=())
     if restart:
         fleet.restart()
-    [closing] = fleet.collect_notifications(400)
+    [closing] = [each for each in fleet.collect_notifications(400) if "summary" not in each]
     assert "a threshold for a was changed" in closing
     assert "has not seen it recover" in closing
     assert "resolved" not in closing

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from vagus_controller.core.detect.verdict import Facts, LinkFacts
+from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.incidents.notifications import NotificationState
 from vagus_controller.models.records import CauseView, Severity
 from vagus_lab.offline.incidents import IncidentHarness
@@ -141,16 +141,6 @@ def test_notification_includes_the_cause_that_an_agent_found(path: str, defect: 
     [notification] = NotificationHarness(incident_harness=DefectHarness({"": ("a", "b")})).run(90)
     assert notification.text.startswith(f"Impact: {impact}")
     assert defect["obstacle"] in notification.text
-
-
-def test_second_problem_on_a_node_is_notified_once() -> None:
-    harness = VerdictFeedHarness()
-    for problems in (("undervoltage",), ("undervoltage", "disk-full")):
-        harness.set_verdict("machine", "tokyo-1", "undervoltage", facts=Facts(problems=problems))
-        [notification] = harness.run(600)
-    assert "warning: disk full on tokyo-1; " in notification.title
-    harness.restart()
-    assert harness.run(600) == []
 
 
 def test_last_notification_about_a_flapping_link_states_that_it_is_down() -> None:

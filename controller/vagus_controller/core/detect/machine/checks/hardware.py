@@ -46,15 +46,14 @@ def _flags(seen: Observation) -> Throttling:
 
 
 def _throttled(seen: Observation) -> Iterator[tuple[str, Throttled]]:
-    """The firmware also throttles the CPU for under-voltage, so heat is blamed only if the voltage is fine.
+    """The firmware also throttles the CPU for under-voltage, so heat is then blamed only if the machine is hot.
 
     The flag `soft_temp_limit` is ignored, because a Pi 3B+ reaches that limit routinely in warm weather.
     """
     flags = _flags(seen)
-    if (flags.throttled or flags.frequency_capped) and not flags.undervoltage and seen.system is not None:
+    if (flags.throttled or flags.frequency_capped) and seen.system is not None:
         celsius = seen.system.temperature_c
-        is_hot = celsius is not None and celsius >= DEFAULT_LIMIT_C
-        if is_hot or not seen.is_open("undervoltage", "power"):
+        if (celsius or 0.0) >= DEFAULT_LIMIT_C or not (flags.undervoltage or seen.is_open("undervoltage", "power")):
             yield "temperature", Throttled(celsius)
 
 

@@ -190,6 +190,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} is not mounted on {node}",
         recovery="{subject} on {node} is no longer missing",
         impact="programs lack that disk's data, and may write to the wrong disk",
+        can_be_harmless=True,
         remedy=lambda disk: f"check the disk's cable and power, then run `sudo mount {quote(disk.mount)}`",
         explains=_STOPPED_SERVICES,
     ),

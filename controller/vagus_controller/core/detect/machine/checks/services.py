@@ -14,7 +14,10 @@ from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
 
 CHECK_PREFIX: Final = "check:"
-_KUBERNETES_UNITS: Final = re.compile(r"(k3s|k0s|rke2|kubelet|kube-apiserver|containerd|crio|etcd|snap\.microk8s)\b.*")
+_KUBERNETES_UNITS: Final = re.compile(
+    r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
+    r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
+)
 _NO_UNITS: Final = Units()
 
 
@@ -149,6 +152,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} failed on {node}",
         recovery=_RECOVERY,
         remedy=_read_log,
+        can_be_harmless=True,
         explains=_CONSEQUENCES,
     ),
     Check(

@@ -96,6 +96,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             + f", and {cpu.process} uses the most" * bool(cpu.process)
         ),
         remedy=lambda _: "run `top`, and stop a process that is stuck",
+        can_be_harmless=True,
     ),
     Check(
         code="wrong-clock",

@@ -1,0 +1,168 @@
+"""One example for each row of the table of checks, and a way to have several of them on node a at once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from msgspec.structs import asdict, replace
+
+from unit.controller.core.health_harness import HEALTHY_UNITS, Fault, HealthHarness, cluster, disk
+from vagus_controller.config import HealthRule, Threshold
+from vagus_controller.core.fleet.facts import ClaimRefusal
+from vagus_protocol.messages import (
+    ClaimCode,
+    DamagedMount,
+    DegradedPool,
+    DegradedRaid,
+    Disk,
+    Kubernetes,
+    RefusedClaim,
+    Service,
+    Stalls,
+    Tailscale,
+    Throttling,
+    Units,
+    Unread,
+    Unwritten,
+    WornDisk,
+)
+
+
+class Sample(NamedTuple):
+    """`facts` is the name of the row's class of facts. `fields` returns what node a reports, after so many seconds."""
+
+    code: str
+    facts: str
+    subject: str
+    fields: dict[str, Any] | Callable[[float], dict[str, Any]] = {}  # noqa: RUF012
+    # What the other nodes report.
+    elsewhere: dict[str, Any] = {}  # noqa: RUF012
+    prepare: Callable[[HealthHarness], None] = lambda _: None
+
+    def __str__(self) -> str:
+        return f"{self.code}-{self.facts}"
+
+
+def _disk(mount: str, used: float = 0.4, **fields: Any) -> dict[str, Any]:
+    return {"disks": (Disk(mount=mount, used=used, free_bytes=int((1 - used) * 32e9), **fields),)}
+
+
+def _unread(mount: str, cause: str, **fields: Any) -> dict[str, Any]:
+    return {"unread": (Unread(what=mount, cause=cause, **fields),)}
+
+
+def _raid(device: str, **fields: Any) -> dict[str, Any]:
+    return {"degraded_raids": (DegradedRaid(device=device, disks=2, **fields),)}
+
+
+def _require(unit: str) -> Callable[[HealthHarness], None]:
+    return lambda harness: harness.set_rules(
+        *harness.config.health, HealthRule(scope="node", target="a", name=unit, action="require")
+    )
+
+
+def _refuse(harness: HealthHarness) -> None:
+    claim = RefusedClaim(peer="a", network="100.64.0.9/32", code=ClaimCode.NOT_JOINED)
+    harness.engine.fleet.refusals = lambda: {"a": [ClaimRefusal(claim, "b", excludes=False)]}
+
+
+_VOLUME = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/db/mount"
+_PRESSURE = {"kubernetes": cluster(pressures=("MemoryPressure",))}
+
+SAMPLES = (
+    Sample("full-disk", "LowSpace", "/full", _disk("/full", 1.0)),
+    Sample("full-disk", "LowInodes", "/no-inodes", _disk("/no-inodes", inodes_used=1.0)),
+    Sample(
+        *("full-disk", "FullDisk", "/limited", _disk("/limited", 0.85)),
+        prepare=lambda harness: harness.set_thresholds(Threshold(disk_used=0.8)),
+    ),
+    Sample("low-disk-space", "LowSpace", "/low", _disk("/low", 0.93)),
+    Sample("low-disk-space", "LowInodes", "/few-inodes", _disk("/few-inodes", inodes_used=0.95)),
+    Sample("read-only-disk", "ReadOnlyDisk", "/card", _disk("/card", read_only=True)),
+    Sample(
+        *("read-only-disk", "ReadOnlyVolume", _VOLUME),
+        {"damaged_mounts": (DamagedMount(mount=_VOLUME, read_only=True),)},
+    ),
+    Sample("missing-mount", "MissingMount", "/usb", _unread("/usb", "not-mounted")),
+    Sample("disk-errors", "DiskErrors", "/photos", _disk("/photos", errors=3)),
+    Sample("disk-errors", "BtrfsErrors", "/music", _disk("/music", errors=3, type="btrfs")),
+    Sample("disk-errors", "CrashedMount", "/pool", _unread("/pool", "ENOTCONN")),
+    Sample("worn-disk", "WornDisk", "/dev/mmcblk0", {"worn_disks": (WornDisk(device="/dev/mmcblk0", life_used=0.9),)}),
+    Sample("unresponsive-device", "Unread", "/nas", _unread("/nas", "hangs", since_s=90.0)),
+    Sample("unwritable-disk", "Unwritten", "agent-state", {"unwritten": Unwritten(what="state.json", cause="EACCES")}),
+    Sample("degraded-raid", "DegradedRaid", "/dev/md0", _raid("/dev/md0", working=1)),
+    Sample("degraded-raid", "InactiveRaid", "/dev/md1", _raid("/dev/md1", working=0, inactive=True)),
+    Sample(
+        *("degraded-raid", "DegradedPool", "zfs:tank"),
+        {"degraded_pools": (DegradedPool(type="zfs", name="tank", state="DEGRADED"),)},
+    ),
+    Sample("out-of-memory", "OutOfMemory", "oom", lambda elapsed_s: {"oom_kills": 1 + int(elapsed_s // 60)}),
+    Sample("low-memory", "LowMemory", "memory", {"memory_available_bytes": 80 << 20}),
+    Sample("undervoltage", "Undervoltage", "power", {"throttling": Throttling(undervoltage=True)}),
+    Sample(
+        *("thermal-throttling", "Throttled", "temperature"),
+        {"throttling": Throttling(throttled=True), "temperature_c": 85.0},
+    ),
+    Sample("high-temperature", "HighReading", "temperature", {"temperature_c": 85.0}),
+    Sample("high-nvme-temperature", "HighReading", "nvme_temperature", {"sensors": {"nvme_temperature": 80.0}}),
+    Sample(
+        *("high-fan-speed", "HighReading", "fan_speed", {"sensors": {"fan_speed": 9000.0}}),
+        prepare=lambda harness: harness.set_thresholds(Threshold(scope="node", target="a", fan_speed_rpm=7000.0)),
+    ),
+    Sample("refused-address", "FalseClaim", "address", prepare=_refuse),
+    Sample("full-conntrack-table", "FullConntrack", "conntrack", {"conntrack_used": 0.95}),
+    Sample("dns-failure", "DnsFailure", "dns", {"dns": False}),
+    Sample(
+        *("no-coordination-server", "NoCoordination", "tailscale"),
+        {"tailscale": Tailscale(backend_state="Running", offline=True)},
+    ),
+    Sample(
+        "network-stalls", "Stalled", "stalls", {"stalls": tuple(Stalls(peer=n, count=9, longest_s=0.4) for n in "bc")}
+    ),
+    Sample("failed-service", "FailedUnit", "backup.service", {"units": Units(failed=("backup.service",))}),
+    Sample("failed-service", "RestartingUnit", "jellyfin.service", {"units": Units(restarting=("jellyfin.service",))}),
+    Sample("failed-service", "StoppedUnit", "samba.service", prepare=_require("samba.service")),
+    Sample("failing-check", "FailingCheck", "check:pihole", {"services": (Service(name="pihole", ok=False),)}),
+    Sample(
+        *("unknown-service-state", "UnknownUnit", "k3s.service", {"units": Units(revision=7)}),
+        prepare=_require("k3s.service"),
+    ),
+    Sample("kubernetes-api-failure", "ApiServerDown", "kubernetes", {"kubernetes": Kubernetes(error="refused")}),
+    Sample("kubernetes-pressure", "NodePressure", "kubernetes", {"kubernetes": None}, _PRESSURE),
+    Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
+    Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),
+    Sample("blind-spot", "Unread", "/home/pi/data", _unread("/home/pi/data", "EACCES")),
+    Sample("blind-spot", "OmittedMounts", "mounts", {"omitted_mounts": 3}),
+    Sample("blind-spot", "NoSystemd", "systemd", {"units": Units(error="no bus")}),
+    Sample("blind-spot", "OmittedUnits", "job@*.service", {"units": Units(omitted=("job@*.service",))}),
+)
+
+
+def all_of(*samples: Sample, since_s: float = 0.0) -> Fault:
+    """Return a fault that combines the samples. The first one has lasted for `since_s` seconds already."""
+
+    def fault(node: str, elapsed_s: float) -> dict[str, Any]:
+        combined: dict[str, Any] = {"disks": disk(0.4), "units": HEALTHY_UNITS}
+        for index, sample in enumerate(samples):
+            fields = sample.fields if node == "a" else sample.elsewhere
+            for name, value in (fields(elapsed_s + since_s * (index == 0)) if callable(fields) else fields).items():
+                combined[name] = _combine(combined.get(name), value)
+        return combined
+
+    return fault
+
+
+def _combine(first: Any, second: Any) -> Any:
+    if first is None or second is None:
+        return second if first is None else first
+    if isinstance(first, tuple):
+        return first + second
+    if isinstance(first, dict):
+        return first | second
+    if isinstance(first, Units | Throttling):
+        defaults = asdict(type(second)())
+        changes = {name: value for name, value in asdict(second).items() if value != defaults[name]}
+        # A new revision without a list makes the list of services unknown.
+        return replace(first, **changes, **({"active": None} if "revision" in changes else {}))
+    return second

@@ -1,0 +1,126 @@
+"""Tests what must hold for every row of the table of checks, alone and beside every other row."""
+
+from __future__ import annotations
+
+import copy
+from functools import cache
+
+import pytest
+
+from unit.controller.core.detect.machine.samples import SAMPLES, Sample, all_of
+from unit.controller.core.health_harness import HealthHarness
+from vagus_controller.api.metrics import render_metrics
+from vagus_controller.config import HealthRule
+from vagus_controller.core.detect.machine.check import ETCD_MEMBER, NOT_READY
+from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
+from vagus_controller.core.detect.machine.fault import fault_id
+from vagus_controller.core.incidents.notifications import Notification
+from vagus_lab.offline.notifications import NOON
+
+STEP_S = 60.0
+LONGEST_HOLD_S = 4000.0
+ROWS = {(check.code, check.facts.__name__): check for check in CHECKS}
+# The pairs of rows that cannot both apply, or that are two stages of one fault.
+EXCLUSIVE = (
+    # The owner's threshold replaces the default limit.
+    {"full-disk-FullDisk", "low-disk-space-LowSpace"},
+    {"failed-service-StoppedUnit", "unknown-service-state-UnknownUnit"},
+    {"failed-service-StoppedUnit", "blind-spot-NoSystemd"},
+    {"thermal-throttling-Throttled", "high-temperature-HighReading"},
+)
+every_sample = pytest.mark.parametrize("sample", SAMPLES, ids=str)
+
+
+def row(sample: Sample):
+    return ROWS[sample.code, sample.facts]
+
+
+def key(sample: Sample) -> str:
+    return f"machine:a/{fault_id(row(sample), sample.subject)}"
+
+
+def settled_fleet() -> HealthHarness:
+    harness = HealthHarness(step_s=STEP_S)
+    assert harness.live(420) == []
+    return harness
+
+
+def start(harness: HealthHarness, *samples: Sample, since_s: float = 0.0, limit_s: float = LONGEST_HOLD_S):
+    """Add the last sample to the others. Return its notification or None, and the seconds until then."""
+    began, fault = harness.now, all_of(*samples, since_s=since_s)
+    samples[-1].prepare(harness)
+    while harness.now - began < limit_s:
+        for sent in harness.live(STEP_S, fault):
+            if key(samples[-1]) in sent.faults:
+                return sent, harness.now - began
+    return None, harness.now - began
+
+
+@cache
+def on_a_healthy_node(name: str) -> tuple[Notification, float]:
+    return start(settled_fleet(), next(sample for sample in SAMPLES if str(sample) == name))
+
+
+def test_every_row_has_a_sample() -> None:
+    assert [(sample.code, sample.facts) for sample in SAMPLES] == list(ROWS)
+    assert len(ROWS) == len(CHECKS)
+
+
+def test_every_consequence_is_a_known_code() -> None:
+    assert {code for check in CHECKS for code in check.explains} <= {*BY_CODE, NOT_READY, ETCD_MEMBER}
+
+
+@every_sample
+def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample: Sample) -> None:
+    harness = settled_fleet()
+    sent, lasted_s = start(harness, sample)
+    assert (sent.what, sent.faults, sent.cause.state) == ("began", {key(sample): sample.code}, sample.code)
+    assert len(f"{sent.title} {sent.text}".split()) <= 70
+    assert "To do: " in sent.text
+    series = f'vagus_node_fault{{code="{sample.code}",node="a",site="a",subject="{sample.subject}"}} 1'
+    assert series.encode() in render_metrics(harness.view, 0, 0)
+    assert [each.blocks_upgrade for each in harness.view.incidents] == [row(sample).blocks_upgrade]
+
+    fault = all_of(sample, since_s=lasted_s)
+    harness.restart()
+    if sample.code == "refused-address":
+        sample.prepare(harness)
+    assert {each.what for each in harness.live(600, fault)} <= {"summary"}
+    [listed] = harness.view.nodes[0].health
+    assert listed.incident == sent.incident
+    assert listed.since_s >= 600 - STEP_S
+
+    harness.set_rules(HealthRule(scope="node", target="a", name=sample.subject))
+    [closed] = harness.live(240, fault)
+    assert (closed.what, closed.incident) == ("over", sent.incident)
+    assert closed.title.startswith("[test] closed")
+    assert "ignored" in closed.title
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_acknowledged", [False, True], ids=["open", "acknowledged"])
+@every_sample
+def test_new_fault_beside_an_old_one_is_notified_as_on_a_healthy_node(sample: Sample, is_acknowledged: bool) -> None:
+    old, before = sample, settled_fleet()
+    first, old_s = start(before, old)
+    if is_acknowledged:
+        before.engine.incidents.acknowledge(first.incident, before.now, NOON + before.now, who="owner")
+    for new in SAMPLES:
+        if new is old or {str(old), str(new)} in EXCLUSIVE:
+            continue
+        # The rows of the table are compared by identity, so the copy must share them.
+        harness = copy.deepcopy(before, {id(check): check for check in CHECKS})
+        alone, alone_s = on_a_healthy_node(str(new))
+        sent, took_s = start(harness, old, new, since_s=old_s, limit_s=alone_s)
+        is_related = row(old).explains.get(new.code)
+        [listed] = [
+            each for each in harness.view.nodes[0].health if (each.code, each.subject) == (new.code, new.subject)
+        ]
+        if sent is None and not is_acknowledged and is_related and is_related(old.subject, new.subject):
+            assert listed.incident == first.incident, new
+            continue
+        assert sent is not None, new
+        assert (sent.what, sent.title, sent.faults) == ("began", alone.title, alone.faults), new
+        assert listed.incident == sent.incident != first.incident, new
+        assert listed.since_s <= took_s, new
+        assert not harness.engine.incidents.tracker.find(sent.incident, harness.now).acknowledged_by, new
