@@ -122,7 +122,7 @@ class ScriptedFleet:
                 fields = {
                     "links": tuple(self._link(node, peer, path) for peer in _peers(node) for path in build.PATHS),
                     "etcd": build.member(node, *_peers(node)),
-                    "system": build.system(),
+                    "system": build.system(throttling=Throttling()),
                     "units": Units(revision=1, active=ActiveServices()),
                 }
                 self._send(node, "report", build.report(node, self.seq, **fields | self.reports[node]))

@@ -186,7 +186,7 @@ def test_agent_restart_does_not_end_an_outage_of_its_tailscale(wait_s, stopped_s
     fleet.revive("a")
     fleet.run(150)
     assert [each.what for each in fleet.notifications if each.cause.kind == "link"] == ["began"]
-    assert not any("No action is needed" in each.text for each in fleet.notifications)
+    assert all("Still open: " in each.text for each in fleet.notifications if each.what == "over")
     assert [each.id for each in fleet.page.incidents] == [1]
 
 

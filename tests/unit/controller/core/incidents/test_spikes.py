@@ -103,4 +103,4 @@ def test_spike_hidden_by_quiet_hours_is_notified_when_it_recurs() -> None:
 def test_spike_without_an_identified_cause_does_not_silence_later_ones() -> None:
     feed, unidentified = VerdictFeedHarness(), LoadFacts(load=9.0, kinds=("cpu",))
     assert [spike(feed, unidentified) for _ in range(3)] == [NOTIFIED] * 3
-    assert not any("If this spike recurs" in notification.text for notification in feed.sent)
+    assert not any("Repeats are reported" in notification.text for notification in feed.sent)
