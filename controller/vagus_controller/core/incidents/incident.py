@@ -201,7 +201,7 @@ class Incident:
     def is_cause(self, trouble: Trouble) -> bool:
         if self.cause.scope == "apart":
             return self.cause.separates(trouble.key)
-        if self.cause == IncidentCause("machine", "node", trouble.subject):
+        if self.cause.kind == "machine" and self.cause[1:] == ("node", trouble.subject, ""):
             # Before release 0.7, all faults of a node shared one incident.
             return trouble.key[0] in ("machine", "kubelet")
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause

@@ -55,7 +55,7 @@ from vagus_controller.core.incidents import blips, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
-from vagus_controller.core.incidents.saved import SavedIncident, from_saved, split_machines, to_saved
+from vagus_controller.core.incidents.saved import SavedIncident, from_saved, restored_record, split_machines, to_saved
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
@@ -798,7 +798,7 @@ class Incidents:
         self._last_id = max((entry.kept.id for entry in entries), default=0)
         for entry in entries:
             incident = Incident(entry.kept.cause, now - entry.age_s, entry.kept.at)
-            incident.record = entry.kept
+            incident.record = restored_record(entry)
             incident.moved, incident.acted, incident.severity = set(entry.moved), entry.acted, entry.severity
             incident.since = now - (entry.age_s if entry.lasted_s is None else entry.lasted_s)
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s

@@ -55,6 +55,27 @@ def _saved_key(key: Key) -> Key:
     return ("machine", ":".join(key)) if key[0] in NODE_CONDITIONS else key
 
 
+def _unescape(name: str) -> str:
+    return name.replace("%3A", ":").replace("%25", "%")
+
+
+def _saved_record(record: IncidentRecord) -> IncidentRecord:
+    """Name the same unknown machine as the cause. Release 0.6 would otherwise announce that it has recovered."""
+    cause = record.cause
+    if cause.kind != "machine" or ":" not in cause.path:
+        return record
+    _, target = _saved_key(("machine", f"{cause.target}/{cause.path}"))
+    return msgspec.structs.replace(record, cause=cause._replace(target=target, path=""))
+
+
+def restored_record(saved: SavedIncident) -> IncidentRecord:
+    cause = saved.kept.cause
+    if cause.kind != "machine" or "/" not in cause.target:
+        return saved.kept
+    node, _, fault = _unescape(cause.target).partition("/")
+    return msgspec.structs.replace(saved.kept, cause=cause._replace(target=node, path=fault))
+
+
 def split_machines(troubles: Iterable[_SavedTrouble]) -> Iterator[_SavedTrouble]:
     """Yield the troubles, with one for each fault of a machine. Before release 0.7, a machine had only one in all."""
     for saved in troubles:
@@ -78,7 +99,7 @@ def from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) ->
     if kind == "machine" and ":" in subject:
         kind, _, subject = subject.rpartition(":")
     elif kind == "machine":
-        subject, _, fault = subject.replace("%3A", ":").replace("%25", "%").partition("/")
+        subject, _, fault = _unescape(subject).partition("/")
     severity = saved.rated_as or saved.severity
     if saved.kind in ("link", "stuck") and saved.rated_as is None and incident_severity is not Severity.CRITICAL:
         # Releases before 0.6 saved only the detector's severity, which is critical for any dead link.
@@ -93,7 +114,7 @@ def from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) ->
 
 def to_saved(incident: Incident, now: float) -> SavedIncident:
     return SavedIncident(
-        kept=incident.record,
+        kept=_saved_record(incident.record),
         age_s=now - incident.opened,
         quiet_s=None if incident.quiet_since is None else now - incident.quiet_since,
         ended_s=None if incident.ended is None else now - incident.ended,

@@ -41,6 +41,10 @@ class _Machine:
         # Whether an earlier controller process had reports from the node.
         self.was_known = False
 
+    @property
+    def has_reported(self) -> bool:
+        return self.trends.reported_at is not None
+
 
 class MachineDetector:
     def __init__(
@@ -88,7 +92,7 @@ class MachineDetector:
 
     def on_report(self, node: str, report: Report, now: float, around: Surroundings = _NOTHING_KNOWN) -> None:
         machine = self._machines[node]
-        if machine.trends.reported_at is None and not machine.was_known:
+        if not (machine.has_reported or machine.was_known):
             machine.tracker.joined_at = now
         machine.trends.observe(report, now)
         self._witnesses.observe(report)
@@ -145,7 +149,7 @@ class MachineDetector:
 
     def dump_state(self, now: float) -> bytes:
         """Return what takes long to learn: the usual CPU jobs and the history of the disks."""
-        known = {node: each for node, each in self._machines.items() if each.was_known or each.trends.reported_at}
+        known = {node: each for node, each in self._machines.items() if each.was_known or each.has_reported}
         return msgspec.json.encode({node: machine.trends.save(now) for node, machine in known.items()})
 
     def restore(self, state: bytes, now: float) -> str:
