@@ -118,6 +118,9 @@ def test_incidents_of_an_earlier_release_are_restored(
             if (name := Path(member.name).name).startswith("vagus.db"):
                 database.file.with_name(name).write_bytes(files.extractfile(member).read())
     store = opened(database)
-    state = store.load_state("incidents")
-    assert json.loads(incident_parts.join(state, {})[0]) == json.loads(state)
+    head, parts = store.load_state("incidents"), store.load_parts("incidents")
+    state, missing = incident_parts.join(head, parts)
+    assert missing == 0
+    # Releases before 0.6 saved the state in one piece.
+    assert parts or json.loads(state) == json.loads(head)
     assert restored_ids(store) == incident_ids(state) != set()
