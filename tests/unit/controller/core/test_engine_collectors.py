@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from unit.agent.collectors.scripted_bus import ScriptedBus
 from unit.controller.core.health_harness import HealthHarness, on_a
@@ -187,6 +188,7 @@ def test_only_the_scratch_disk_of_cloud_init_may_be_absent(machine: Machine) -> 
     machine.write("fstab", "/dev/sdb /mnt auto defaults,nofail 0 2\n")
     sent = machine.live()
     assert ("/mnt is not mounted" in sent, "cable and power" in sent) == (True, True)
+    assert "`sudo vagusctl health ignore /mnt --node a`" in sent
 
 
 @pytest.mark.parametrize(
@@ -297,6 +299,15 @@ def test_required_unit_that_cannot_be_watched_is_not_called_stopped(machine: Mac
 def test_missing_bus_is_a_blind_spot(machine: Machine) -> None:
     [sent] = machine.fleet.live(400, on_a(units=Units(error="No such file or directory")))
     assert "cannot watch the services on a" in sent.title
+
+
+def test_blind_spot_gets_no_reminders(machine: Machine) -> None:
+    fleet = machine.fleet
+    channel = replace(fleet.config.notify.channel[0], repeat_s=300.0)
+    fleet.engine.reconfigure(replace(fleet.config, notify=replace(fleet.config.notify, channel=(channel,))))
+    fleet.live(100)
+    sent = fleet.live(600, on_a(units=Units(error="no answer"), conntrack_used=0.95))
+    assert [list(each.faults.values()) for each in sent if each.what == "lasts"] == [["full-conntrack-table"]]
 
 
 def test_job_that_runs_again_has_not_recovered_when_the_agent_restarts(machine: Machine) -> None:

@@ -169,6 +169,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="disk {subject} on {node} is writable again",
         impact="programs cannot save data there",
         remedy=lambda _: _CHECK_DISK,
+        can_be_harmless=True,
         explains={**REFUSED_WRITES, "disk-errors": same_subject},
     ),
     Check(

@@ -70,6 +70,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery=_RECOVERY,
         impact="its data is unavailable",
         remedy=lambda raid: f"run `sudo mdadm --detail {quote(raid.device)}`, and check its disks' cables and power",
+        can_be_harmless=True,
     ),
     Check(
         code="degraded-raid",

@@ -166,6 +166,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} keeps restarting on {node}",
         recovery=_RECOVERY,
         remedy=_read_log,
+        can_be_harmless=True,
         explains=_CONSEQUENCES,
     ),
     Check(
@@ -202,5 +203,6 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="the state of {subject} on {node} is known again",
         impact="vagus cannot tell whether this required service is running",
         remedy=_explain_unknown,
+        has_reminders=False,
     ),
 )
