@@ -6,8 +6,9 @@ from msgspec.structs import replace
 
 from browser import samples
 from browser.samples import BERLIN, OSAKA
+from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.models.views import FleetView
+from vagus_controller.models.views import FleetView, HealthFaultView
 from vagus_controller.views.snapshot import verdict_view
 from vagus_protocol.messages import DiskIo, Etcd, EtcdMember, Process, Service, Tailscale, Throttling, Unwritten
 
@@ -73,5 +74,18 @@ def failing_hardware() -> FleetView:
     )
     for now in (0.0, 20.0, 40.0):
         machines.on_report(OSAKA, report, now)
-    node = replace(node, report=report, machine=verdict_view(next(iter(machines.verdicts(OSAKA))), 60.0))
+    verdicts = list(machines.verdicts(OSAKA))
+    health = tuple(
+        HealthFaultView(
+            code=verdict.state,
+            subject=verdict.facts.subject,
+            severity=verdict.severity,
+            text=verdict.reason,
+            title=verdict.facts.brief,
+            detail=text.detail(verdict.facts),
+            advice=text.advice(verdict.facts),
+        )
+        for verdict in verdicts
+    )
+    node = replace(node, report=report, machine=verdict_view(verdicts[0], 60.0), health=health)
     return replace(fleet, nodes=tuple(node if entry.name == OSAKA else entry for entry in fleet.nodes))

@@ -37,7 +37,8 @@ export function drawHeadline(target, fleet) {
         'div.headline-words',
         {},
         h('h1', { 'aria-live': 'polite' }, withCode(closed(first?.text ?? fleet.summary))),
-        h(
+        // The heading of a healthy fleet already says that all is well.
+        (severity !== 'ok' || advice) && h(
           'p.advice',
           {},
           h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), severity !== 'info' && first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
