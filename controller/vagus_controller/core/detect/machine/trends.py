@@ -25,6 +25,7 @@ class Trends:
     """`step_s` is the time that the latest report covers. It is 0 after a gap in the reports.
 
     `watched_s` is for how long this controller has had reports from the same run of the agent, without a gap.
+    `kills_counted_s` is for how long these reports have also had the kernel's count of OOM kills.
     """
 
     def __init__(self) -> None:
@@ -32,7 +33,7 @@ class Trends:
         self.cpu = CpuWatch()
         self.oom = OomHistory()
         self.forecasts: dict[str, DiskForecast] = {}
-        self.step_s = self.watched_s = 0.0
+        self.step_s = self.watched_s = self.kills_counted_s = 0.0
         self.reported_at: float | None = None
         self._valid_until = 0.0
         self._session = ""
@@ -48,6 +49,8 @@ class Trends:
         self._valid_until = now + max(_CURRENT_S, 2 * report.interval_s)
         self.units.observe(report)
         self.oom.observe(report, now)
+        has_count = report.system is not None and report.system.oom_kills is not None
+        self.kills_counted_s = min(self.kills_counted_s + self.step_s, self.watched_s) if has_count else 0.0
         if (system := report.system) is None:
             return
         if system.cpu_user is not None and system.cpu_system is not None:

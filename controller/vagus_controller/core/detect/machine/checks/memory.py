@@ -56,8 +56,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code=OUT_OF_MEMORY,
         find=_killed,
         facts=OutOfMemory,
-        # A new controller process does not know when the last kill was.
-        is_hidden=lambda seen, _: not seen.trends.oom.kills and seen.trends.watched_s < WARM_UP_S,
+        # After a gap in the count of kills, the time of the last kill is unknown.
+        is_hidden=lambda seen, _: seen.trends.kills_counted_s < WARM_UP_S,
         timing=WHILE_REPORTED,
         title="out of memory on {node}",
         recovery="no more processes were killed on {node}",

@@ -1,0 +1,25 @@
+"""Tests that a fault which continues is not reported as over when the evidence for it is interrupted or moves."""
+
+from __future__ import annotations
+
+import pytest
+
+from unit.controller.core.health_harness import Fault, HealthHarness, on_a
+from vagus_controller.core.incidents.notifications import Notification
+
+
+def recovered(notifications: list[Notification]) -> list[str]:
+    return [key for each in notifications for key in each.recovered if key.startswith("machine:")]
+
+
+def silent(name: str, fault: Fault) -> Fault:
+    return lambda node, seconds: None if node == name else fault(node, seconds)
+
+
+@pytest.mark.parametrize("gap", [on_a(oom_kills=None), silent("a", on_a())], ids=["unreadable", "silent"])
+def test_out_of_memory_ends_only_after_five_minutes_of_counted_kills(gap: Fault) -> None:
+    harness = HealthHarness()
+    [began] = harness.live(60, on_a(oom_kills=1))
+    assert not recovered(harness.live(1200, gap))
+    assert not recovered(harness.live(280, on_a(oom_kills=9)))
+    assert recovered(harness.live(120, on_a(oom_kills=9))) == list(began.faults)
