@@ -23,3 +23,14 @@ def test_out_of_memory_ends_only_after_five_minutes_of_counted_kills(gap: Fault)
     assert not recovered(harness.live(1200, gap))
     assert not recovered(harness.live(280, on_a(oom_kills=9)))
     assert recovered(harness.live(120, on_a(oom_kills=9))) == list(began.faults)
+
+
+def test_busy_cpu_continues_after_a_crash_that_lost_the_last_minutes_of_its_history() -> None:
+    harness, busy = HealthHarness(), on_a(cpu_user=0.97)
+    harness.live(3300, busy)
+    saved = harness.engine.machines.dump_state(harness.now)
+    [began] = harness.live(400, busy)
+    harness.restart()
+    assert harness.engine.machines.restore(saved, harness.now) == ""
+    assert not recovered(harness.live(600, busy))
+    assert recovered(harness.live(300)) == list(began.faults)

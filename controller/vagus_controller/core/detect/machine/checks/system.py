@@ -40,9 +40,13 @@ def _no_api_server(seen: Observation) -> Iterator[tuple[str, ApiServerDown]]:
 
 
 def _busy_cpu(seen: Observation) -> Iterator[tuple[str, BusyCpu]]:
-    """A load spike has its own incident, which names the same process."""
+    """A load spike has its own incident, which names the same process.
+
+    An open fault lasts as long as the busy period. After a crash, the saved length of that period may be too short.
+    """
     cpu, system = seen.trends.cpu, seen.system
-    if system is not None and cpu.is_unusual and (not seen.around.has_load_spike or seen.is_open("busy-cpu", "cpu")):
+    is_busy = cpu.busy_s > 0 if seen.is_open("busy-cpu", "cpu") else cpu.is_unusual and not seen.around.has_load_spike
+    if system is not None and is_busy:
         top = max((*system.busiest, *system.processes), key=lambda process: process.cpu, default=None)
         yield "cpu", BusyCpu(cpu.busy_s, top.name if top is not None and top.cpu >= system.cores / 5 else "")
 
