@@ -6,6 +6,7 @@ import pytest
 
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a
 from vagus_controller.core.incidents.notifications import Notification
+from vagus_protocol.messages import Service
 
 
 def recovered(notifications: list[Notification]) -> list[str]:
@@ -34,3 +35,11 @@ def test_busy_cpu_continues_after_a_crash_that_lost_the_last_minutes_of_its_hist
     assert harness.engine.machines.restore(saved, harness.now) == ""
     assert not recovered(harness.live(600, busy))
     assert recovered(harness.live(300)) == list(began.faults)
+
+
+def test_failing_check_of_a_silent_peer_does_not_pass_when_the_peer_reports_again() -> None:
+    harness, failing = HealthHarness(), on_a(services=(Service(name="web", peer="b", ok=False),))
+    sent = harness.live(400, silent("b", failing))
+    assert any("machine:a/failing-check:check:web" in each.faults for each in sent)
+    assert not recovered(harness.live(600, failing))
+    assert len(recovered(harness.live(200, on_a(services=(Service(name="web", peer="b", ok=True),))))) == 2

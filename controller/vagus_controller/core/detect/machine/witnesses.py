@@ -61,9 +61,11 @@ class Witnesses:
             if self._is_reporting(source, now):
                 yield from ((source, check) for check in self._failing[source] if check.peer == node)
 
-    def has_result(self, source: str, check: str, now: float) -> bool:
-        """Return whether `source` has recently run the check, and could reach its peer."""
-        return self._is_reporting(source, now) and check not in self._blocked[source]
+    def may_fail(self, source: str, check: str, now: float) -> bool:
+        """Return whether `source` is silent, or its check still fails, whichever node that now counts against."""
+        if not self._is_reporting(source, now):
+            return True
+        return check in self._blocked[source] or any(each.name == check for each in self._failing[source])
 
     def sharing(self, server: str, node: str, now: float, *, is_lost: bool, is_open: bool) -> tuple[str, ...]:
         """Record whether `node` has lost a server that the fleet shares. Return all such nodes if it was the first.

@@ -112,9 +112,9 @@ def _failing_checks(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
         yield CHECK_PREFIX + check.name, FailingCheck(check.name, source, check.reason)
 
 
-def _lacks_result(seen: Observation, subject: str) -> bool:
+def _may_still_fail(seen: Observation, subject: str) -> bool:
     check = seen.faults.get(("failing-check", subject))
-    return isinstance(check, FailingCheck) and not seen.witnesses.has_result(check.source, check.name, seen.now)
+    return isinstance(check, FailingCheck) and seen.witnesses.may_fail(check.source, check.name, seen.now)
 
 
 def _has_lost_its_source(seen: Observation, subject: str) -> bool:
@@ -184,7 +184,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="failing-check",
         find=_failing_checks,
         facts=FailingCheck,
-        is_hidden=_lacks_result,
+        is_hidden=_may_still_fail,
         is_unwatched=_has_lost_its_source,
         title="{subject} fails on {node}",
         recovery="{subject} on {node} passes again",
