@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from unit.controller.core.health_harness import Fault, HealthHarness, on_a
+from unit.controller.core.health_harness import Fault, HealthHarness, on_a, on_all
 from vagus_controller.core.incidents.notifications import Notification
-from vagus_protocol.messages import Service
+from vagus_protocol.messages import Service, Tailscale
 
 
 def recovered(notifications: list[Notification]) -> list[str]:
@@ -43,3 +43,12 @@ def test_failing_check_of_a_silent_peer_does_not_pass_when_the_peer_reports_agai
     assert any("machine:a/failing-check:check:web" in each.faults for each in sent)
     assert not recovered(harness.live(600, failing))
     assert len(recovered(harness.live(200, on_a(services=(Service(name="web", peer="b", ok=True),))))) == 2
+
+
+def test_node_that_still_lacks_a_shared_server_is_notified_soon_after_the_first_node_recovers() -> None:
+    harness, offline = HealthHarness(), {"tailscale": Tailscale(backend_state="Running", offline=True)}
+    online = {"tailscale": Tailscale(backend_state="Running")}
+    [began] = harness.live(1900, on_all(**offline))
+    over, still = harness.live(180, lambda node, _: offline if node == "b" else online)
+    assert over.recovered == tuple(began.faults) == ("machine:a/no-coordination-server:tailscale",)
+    assert list(still.faults) == ["machine:b/no-coordination-server:tailscale"]

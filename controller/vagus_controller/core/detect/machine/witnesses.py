@@ -26,7 +26,8 @@ class Witnesses:
         # For each node, the nodes that have had a failing check of it.
         self._checked_by: defaultdict[str, set[str]] = defaultdict(set)
         # For each server that the fleet shares, the nodes that cannot reach it, in the order in which they lost it.
-        self._cut_off: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        # The values are the seconds for which each node has been listed in the fault of another.
+        self._cut_off: defaultdict[str, dict[str, float]] = defaultdict(dict)
         self._on_wifi: set[str] = set()
         # Network stalls by reporting node and then by peer.
         self._stalls: dict[str, dict[str, Stalls]] = {}
@@ -67,7 +68,9 @@ class Witnesses:
             return True
         return check in self._blocked[source] or any(each.name == check for each in self._failing[source])
 
-    def sharing(self, server: str, node: str, now: float, *, is_lost: bool, is_open: bool) -> tuple[str, ...]:
+    def sharing(
+        self, server: str, node: str, now: float, step_s: float, *, is_lost: bool, is_open: bool
+    ) -> tuple[str, ...]:
         """Record whether `node` has lost a server that the fleet shares. Return all such nodes if it was the first.
 
         The first node gets the fault, so that one failed server causes one incident. `is_open` is true if `node`
@@ -78,10 +81,17 @@ class Witnesses:
             affected.pop(node, None)
             return ()
         if is_open and node not in affected:
-            affected = self._cut_off[server] = {node: None, **affected}
-        affected[node] = None
+            affected = self._cut_off[server] = {node: 0.0, **affected}
+        affected.setdefault(node, 0.0)
         reporting = (name for name in affected if self._is_reporting(name, now))
-        return (node, *reporting) if next(reporting) == node else ()
+        if next(reporting) == node:
+            return node, *reporting
+        affected[node] += step_s
+        return ()
+
+    def waited_s(self, server: str, node: str) -> float:
+        """Return for how many seconds `node` has lacked the server while the fault belonged to another node."""
+        return self._cut_off[server].get(node, 0.0)
 
     def stalls_caused_by(self, node: str) -> dict[str, Stalls]:
         """Return the network stalls that are blamed on `node`, by peer.

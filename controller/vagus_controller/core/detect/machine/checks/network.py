@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
+from vagus_controller.core.detect.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited
@@ -14,6 +14,8 @@ from vagus_protocol.messages import LinkState, RefusedClaim
 
 # The used shares of the conntrack table at which the fault begins and ends.
 _CONNTRACK: Final = 0.9, 0.8
+# Existing connections work without the coordination server, so an outage of fewer seconds needs no attention.
+_COORDINATION_S: Final = 1800.0
 
 
 class FalseClaim(NamedTuple):
@@ -48,7 +50,17 @@ class Stalled(NamedTuple):
 def nodes_without(seen: Observation, code: str, server: str, *, is_lost: bool) -> tuple[str, ...]:
     """Return all nodes that have lost a server that the fleet shares, if the fault belongs to this node."""
     is_lost = is_lost and not seen.rules.ignores(server)
-    return seen.witnesses.sharing(server, seen.node, seen.now, is_lost=is_lost, is_open=seen.is_open(code, server))
+    return seen.witnesses.sharing(
+        server, seen.node, seen.now, seen.trends.step_s, is_lost=is_lost, is_open=seen.is_open(code, server)
+    )
+
+
+def remaining_hold(server: str, hold_s: float) -> Callable[[Observation], float]:
+    """Return the hold time for a node that takes over a shared fault, less the time that it has already waited.
+
+    Some time always remains, because the nodes do not notice at the same moment that the server is back.
+    """
+    return lambda seen: max(hold_s - seen.witnesses.waited_s(server, seen.node), LASTING.hold_s)
 
 
 def other_nodes(nodes: tuple[str, ...]) -> str:
@@ -150,8 +162,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_no_coordination,
         facts=NoCoordination,
         is_hidden=_may_lack_coordination,
-        # Existing connections work without the coordination server, so a short outage needs no attention.
-        timing=Timing(hold_s=1800.0),
+        timing=Timing(hold_s=_COORDINATION_S),
+        shorter_hold=remaining_hold("tailscale", _COORDINATION_S),
         title="Tailscale on {node} cannot reach its coordination server",
         recovery="Tailscale on {node} reaches its coordination server again",
         detail=lambda lost: other_nodes(lost.nodes),

@@ -6,13 +6,15 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
-from vagus_controller.core.detect.machine.checks.network import nodes_without, other_nodes
+from vagus_controller.core.detect.machine.checks.network import nodes_without, other_nodes, remaining_hold
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_and
 
 # A clock's error in seconds at which the fault begins and ends.
 _CLOCK_ERROR_S: Final = 5.0, 3.0
+# Seconds for which the API server may be down. k3s needs minutes to restart on a Pi.
+_API_SERVER_S: Final = 240.0
 
 
 class ApiServerDown(NamedTuple):
@@ -65,8 +67,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_no_api_server,
         facts=ApiServerDown,
         is_hidden=lambda seen, _: bool(seen.around.api_error),
-        # k3s needs minutes to restart on a Pi.
-        timing=Timing(hold_s=240.0),
+        timing=Timing(hold_s=_API_SERVER_S),
+        shorter_hold=remaining_hold("kubernetes", _API_SERVER_S),
         title="{node} cannot reach the Kubernetes API",
         recovery="{node} reaches the Kubernetes API again",
         detail=lambda api: ", and ".join(filter(None, (api.error, other_nodes(api.nodes)))),
