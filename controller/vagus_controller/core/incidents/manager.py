@@ -92,6 +92,8 @@ class IncidentManager:
             self._changed.pop(report.id, None)
             self._changed[report.id] = report.view()
         notifications = self.policy.tick(changed, now, wall, leads=leads, epoch=epoch)
+        if notifications:
+            self.policy.on_queued(notifications, self._outbox.unsent(), now)
         for dropped in self._outbox.notify(notifications):
             self.policy.on_dropped(dropped, now)
         for incident_id, reasons in self.policy.pop_explanations().items():

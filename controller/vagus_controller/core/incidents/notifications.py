@@ -292,6 +292,18 @@ class NotificationPolicy:
             if sent := self._sent.get((notification.channel, incident)):
                 sent.unconfirmed, sent.at = True, now
 
+    def on_queued(self, notifications: list[Notification], waiting: list[Notification], now: float) -> None:
+        """Send a summary at once if a new notification replaces a `waiting` one that also reports other incidents.
+
+        A channel's queue keeps only the newest notification of each incident, and a shared message is queued under one.
+        """
+        newest = {(each.channel, each.incident): each for each in notifications}
+        for old in waiting:
+            new = newest.get((old.channel, old.incident))
+            if new is not None and not set(old.other_incidents) <= set(new.other_incidents):
+                self.on_dropped(old, now)
+                self._summaries[old.channel] = now
+
     def _apply_changes(self, changed: list[IncidentReport]) -> None:
         merged = {view.id: view.merged_into for view in changed if view.state == "merged"}
         self._incidents |= {view.id: view for view in changed}

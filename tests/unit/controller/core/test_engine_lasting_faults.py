@@ -52,3 +52,15 @@ def test_node_that_still_lacks_a_shared_server_is_notified_soon_after_the_first_
     over, still = harness.live(180, lambda node, _: offline if node == "b" else online)
     assert over.recovered == tuple(began.faults) == ("machine:a/no-coordination-server:tailscale",)
     assert list(still.faults) == ["machine:b/no-coordination-server:tailscale"]
+
+
+def test_faults_are_not_lost_when_a_recovery_replaces_their_shared_message_in_a_channel_queue(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness, units = HealthHarness(), tuple(f"{name}.service" for name in "wxyz")
+    [shared] = harness.live(400, on_a(units=Units(failed=units)))
+    monkeypatch.setattr(harness.outbox, "unsent", lambda: [shared])
+    first, *others = shared.faults
+    over, summary = harness.live(120, on_a(units=Units(failed=tuple(key.rpartition(":")[2] for key in others))))
+    assert (over.incident, over.recovered) == (shared.incident, (first,))
+    assert set(summary.faults) == set(others)
