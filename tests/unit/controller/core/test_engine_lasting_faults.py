@@ -6,7 +6,7 @@ import pytest
 
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a, on_all
 from vagus_controller.core.incidents.notifications import Notification
-from vagus_protocol.messages import Service, Tailscale
+from vagus_protocol.messages import Service, Tailscale, Units
 
 
 def recovered(notifications: list[Notification]) -> list[str]:
@@ -64,3 +64,13 @@ def test_faults_are_not_lost_when_a_recovery_replaces_their_shared_message_in_a_
     over, summary = harness.live(120, on_a(units=Units(failed=tuple(key.rpartition(":")[2] for key in others))))
     assert (over.incident, over.recovered) == (shared.incident, (first,))
     assert set(summary.faults) == set(others)
+
+
+def test_restart_loop_ends_only_when_the_agent_has_had_time_to_find_it_after_a_reboot() -> None:
+    def rebooted(node: str, seconds: float) -> dict[str, object]:
+        return {"uptime_s": seconds, "session": "new", "boot_id": "new"} if node == "a" else {}
+
+    harness = HealthHarness()
+    [began] = harness.live(60, on_a(units=Units(restarting=("web.service",))))
+    assert not recovered(harness.live(800, rebooted))
+    assert recovered(harness.live(300, rebooted)) == list(began.faults)

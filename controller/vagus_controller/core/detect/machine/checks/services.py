@@ -18,6 +18,9 @@ _KUBERNETES_UNITS: Final = re.compile(
     r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
     r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
 )
+# A reboot resets systemd's restart counters, so the agent cannot tell which services had a loop before. Within this
+# many seconds, it finds the loop again if the service crashes at least every three minutes.
+_LOOP_AFTER_BOOT_S: Final = 900.0
 _NO_UNITS: Final = Units()
 
 
@@ -67,6 +70,11 @@ def _failed(seen: Observation) -> list[str]:
 def _restarting(seen: Observation) -> list[str]:
     names = _units(seen).restarting + _units(seen).more_restarting
     return [name for name in names if not _is_ignored_by_alias(seen, name)]
+
+
+def _may_still_loop(seen: Observation, name: str) -> bool:
+    has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < _LOOP_AFTER_BOOT_S
+    return may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S or has_just_booted
 
 
 def _is_not_required(seen: Observation, name: str) -> bool:
@@ -160,7 +168,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=lambda seen: ((name, RestartingUnit(name)) for name in _restarting(seen)),
         facts=RestartingUnit,
         # An agent must watch a service for minutes to find a restart loop. That also makes a hold time needless.
-        is_hidden=lambda seen, name: may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S,
+        is_hidden=_may_still_loop,
         is_unwatched=_is_ignored_by_alias,
         timing=AT_ONCE,
         title="{subject} keeps restarting on {node}",
