@@ -6,7 +6,7 @@ import pytest
 
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a, on_all
 from vagus_controller.core.incidents.notifications import Notification
-from vagus_protocol.messages import Service, Tailscale, Units
+from vagus_protocol.messages import Service, Tailscale, Throttling, Units
 
 
 def recovered(notifications: list[Notification]) -> list[str]:
@@ -74,3 +74,12 @@ def test_restart_loop_ends_only_when_the_agent_has_had_time_to_find_it_after_a_r
     [began] = harness.live(60, on_a(units=Units(restarting=("web.service",))))
     assert not recovered(harness.live(800, rebooted))
     assert recovered(harness.live(300, rebooted)) == list(began.faults)
+
+
+def test_missing_reports_do_not_end_an_under_voltage_that_comes_and_goes() -> None:
+    harness, dip = HealthHarness(), on_a(throttling=Throttling(undervoltage=True))
+    assert harness.live(60, dip)
+    sent = harness.live(20) + harness.live(40, silent("a", on_a())) + harness.live(10)
+    [fault] = next(node.health for node in harness.view.nodes if node.name == "a")
+    assert fault.code == "undervoltage"
+    assert not recovered(sent + harness.live(60, dip))

@@ -110,7 +110,9 @@ class FaultTracker:
                 return False
         elif record.due_in_s <= 0:
             return False
-        record.absent_s += step_s
+        # A condition that comes and goes may have been there while a few reports were missing.
+        is_brief = record.is_fault and timing.comes_and_goes
+        record.absent_s += min(step_s, seen.report.interval_s) if is_brief else step_s
         if timing.comes_and_goes:
             # One report without the condition proves little, however rarely the node reports.
             return record.absent_s > max(timing.clear_s, 2 * seen.report.interval_s)
