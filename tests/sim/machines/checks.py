@@ -1,7 +1,7 @@
 """Compares the delivered notifications with the true state of the machines. It sees nothing else of the controller.
 
-A fault is *visible* while the controller runs, its node reports, its symptom can be read, and the channel works. Each
-deadline counts only unbroken visible time, so a restart or a silent node starts it again.
+A fault is *visible* while the controller runs, its node and most of the fleet report, its symptom can be read, and the
+channel works. Each deadline counts only unbroken visible time, so a restart or a silent node starts it again.
 """
 
 from __future__ import annotations
@@ -70,6 +70,11 @@ def fault_id(node: str, code: str, subject: str) -> FaultId:
         # While the checked node is silent, the same failing check is listed under the node that runs it.
         node = CHECKED
     return FaultId(node, _SAME_FAULT.get(code, code), subject if code in _WITH_SUBJECT else "")
+
+
+def may_explain(cause: str, effect: str) -> bool:
+    """Return whether a fault with the code `cause` can have a consequence with the code `effect`."""
+    return any(KINDS[kind].code == cause and effect in effects for kind, effects in _EXPLAINS.items())
 
 
 class Moment(NamedTuple):
@@ -171,7 +176,9 @@ class _Judge:
             is_checked &= any("api" not in moment.active[node] for node in moment.reporting)
         if fault.subject == KINDS["peer-check-fails"].subject:
             is_checked &= CHECKER in moment.reporting
-        is_visible = is_checked and fault.node not in moment.starting and moment.can_deliver
+        # A controller that has lost contact with most of the fleet announces only that.
+        can_notify = moment.can_deliver and 2 * len(moment.reporting) > len(NODES)
+        is_visible = is_checked and can_notify and fault.node not in moment.starting
         before = history.visible_s
         history.visible_s = {
             kind: (before.get(kind, 0) + STEP_S) * is_visible for kind in history.kinds if kind in active

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 from unittest.mock import patch
 
-from sim.machines.checks import Moment, fault_id
+from sim.machines.checks import Moment, fault_id, may_explain
 from sim.machines.controller import RestartingController
 from sim.machines.node import SimMachine
 from sim.machines.schedule import ACK, CHANNEL_DOWN, KINDS, NODES, OUTAGES, STEP_S
@@ -75,10 +75,16 @@ class MachineFleet:
         )
 
     def _acknowledge(self, event: TimedFault) -> bool:
-        """Acknowledge the incident that the node's page shows for the fault. Return False if it shows none."""
+        """Acknowledge the incident that the node's page shows for the fault, unless that is the incident of its cause.
+
+        Return whether there was such an incident.
+        """
         [node], kind = event.nodes, KINDS[event.kind.removeprefix(ACK)]
-        for fault in self._controller.faults_on_page(node):
+        faults = self._controller.faults_on_page(node)
+        for fault in faults:
             if fault.incident and fault_id(node, fault.code, fault.subject) == fault_id(node, kind.code, kind.subject):
+                if any(other.incident == fault.incident and may_explain(other.code, fault.code) for other in faults):
+                    return False
                 self._controller.acknowledge(fault.incident)
                 return True
         return False
