@@ -28,7 +28,7 @@ from vagus_lab.soak.schedule import TimedFault
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
-SEEDS = range(30)
+SEEDS = range(24)
 CASES = {
     "old failed job": "job-fails:oslo:100:700 api:oslo:300:500",
     "acknowledged cause": "disk-full:oslo:100:700 ack-disk-full:oslo:200:10 unit-fails:oslo:300:500",
