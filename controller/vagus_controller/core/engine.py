@@ -399,6 +399,7 @@ class Engine:
             api_error=cluster.errors.get(node, ""),
             has_load_spike=load is not None and load.severity in (Severity.WARNING, Severity.CRITICAL),
             wall_offset=self._wall_offset,
+            agent_version=presence.version if (presence := self.fleet.nodes[node].presence) else "",
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:

@@ -45,7 +45,7 @@ from vagus_controller.models.names import name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
 from vagus_controller.notify.sender import channel_url, create_service
 from vagus_protocol.codec import Rejected
-from vagus_protocol.metrics import LIMITS
+from vagus_protocol.metrics import LIMITS, SENSORS
 from vagus_protocol.signing import parse_key
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_runtime import checks, extras, settings
@@ -75,10 +75,11 @@ _MAX_PREFIX_LENGTH = 200
 # must stay small, because the controller includes them in every message that assigns paths to a node.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
-_HEALTH_SUBJECT = re.compile(
-    r"/.*|check:.+|cpu|clock|conntrack|dns|tailscale|kubernetes"
-    r"|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
+_NAMED_SUBJECTS = (
+    *("cpu", "clock", "conntrack", "dns", "tailscale", "kubernetes", "power", "temperature", "memory", "oom"),
+    *("stalls", "address", "agent-state", "agent-version", "mounts", "systemd", *(sensor.name for sensor in SENSORS)),
 )
+_HEALTH_SUBJECT = re.compile(r"/.*|(check|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))")
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.
 _MIN_HEARTBEATS = 5
@@ -350,11 +351,11 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
         report_error(
             "name", f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}"
         )
-    elif not _HEALTH_SUBJECT.fullmatch(rule.name):
+    elif rule.name not in _NAMED_SUBJECTS and not _HEALTH_SUBJECT.fullmatch(rule.name):
         report_error(
             "name",
-            "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, cpu, clock, conntrack, "
-            f"dns, tailscale or kubernetes, not {format_value(rule.name)}",
+            "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, zfs:POOL, or one of "
+            f"{', '.join(_NAMED_SUBJECTS)}, not {format_value(rule.name)}",
         )
 
 

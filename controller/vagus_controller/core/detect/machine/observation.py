@@ -26,6 +26,7 @@ class Surroundings(NamedTuple):
     api_error: str = ""
     has_load_spike: bool = False
     wall_offset: float | None = None
+    agent_version: str = ""
 
 
 class Observation(Struct, frozen=True, kw_only=True):

@@ -7,10 +7,11 @@ from fnmatch import fnmatchcase
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check, always
+from vagus_controller.core.detect.machine.check import Check, Timing, always
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.phrases import count
 from vagus_protocol.messages import MAX_BROKEN_UNITS, Unread, UnreadCause
+from vagus_protocol.upgrades import is_older
 
 # The reasons for an unread mount point that show that nothing is mounted there, or that the file system is broken.
 NOT_MOUNTED: Final = (UnreadCause.NOT_MOUNTED, "ENOENT")
@@ -35,6 +36,10 @@ class NoSystemd(NamedTuple):
 
 class OmittedUnits(NamedTuple):
     pass
+
+
+class OldAgent(NamedTuple):
+    version: str
 
 
 def is_before_0_6(seen: Observation) -> bool:
@@ -89,6 +94,11 @@ def _no_systemd(seen: Observation) -> Iterator[tuple[str, NoSystemd]]:
 def _omitted_units(seen: Observation) -> Iterator[tuple[str, OmittedUnits]]:
     """A template is its own subject, so that a rule which ignores its instances covers this too."""
     return (("systemd" if pattern == "*" else pattern, OmittedUnits()) for pattern in _omitted_patterns(seen))
+
+
+def _old_agent(seen: Observation) -> Iterator[tuple[str, OldAgent]]:
+    if (version := seen.around.agent_version) and is_older(version, "0.6"):
+        yield "agent-version", OldAgent(version)
 
 
 def _explain(entry: Unread) -> tuple[str, str]:
@@ -166,5 +176,19 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         has_reminders=False,
         impact="so many have failed that a new failure may go unnoticed",
         remedy=lambda _: "run `systemctl --failed`, and clear the old failures with `sudo systemctl reset-failed`",
+    ),
+    Check(
+        code=_CODE,
+        find=_old_agent,
+        facts=OldAgent,
+        is_hidden=lambda seen, _: not seen.around.agent_version,
+        # The controller is upgraded first, so leave time for the nodes.
+        timing=Timing(hold_s=1800.0),
+        title="the agent on {node} is too old for most checks",
+        recovery="the agent on {node} supports the checks now",
+        detail=lambda agent: f"release {agent.version} does not watch services, RAID or most disks",
+        remedy=lambda _: "upgrade the agent, for example with `sudo vagusctl upgrade`",
+        is_remedy_local=False,
+        has_reminders=False,
     ),
 )

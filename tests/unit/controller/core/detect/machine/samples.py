@@ -10,6 +10,7 @@ from msgspec.structs import asdict, replace
 from unit.controller.core.health_harness import HEALTHY_UNITS, Fault, HealthHarness, cluster, disk
 from vagus_controller.config import HealthRule, Threshold
 from vagus_controller.core.fleet.facts import ClaimRefusal
+from vagus_lab.offline import messages as build
 from vagus_protocol.messages import (
     ClaimCode,
     DamagedMount,
@@ -136,6 +137,10 @@ SAMPLES = (
     Sample("blind-spot", "OmittedMounts", "mounts", {"omitted_mounts": 3}),
     Sample("blind-spot", "NoSystemd", "systemd", {"units": Units(error="no bus")}),
     Sample("blind-spot", "OmittedUnits", "job@*.service", {"units": Units(omitted=("job@*.service",))}),
+    Sample(
+        *("blind-spot", "OldAgent", "agent-version"),
+        prepare=lambda harness: harness.receive("a", "presence", build.presence("a", "b", "c", version="0.5.0")),
+    ),
 )
 
 

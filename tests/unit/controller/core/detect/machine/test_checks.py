@@ -15,6 +15,7 @@ from vagus_controller.core.detect.machine.check import ETCD_MEMBER, NOT_READY
 from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
 from vagus_controller.core.detect.machine.fault import fault_id
 from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.settings.loader import validation_errors
 from vagus_lab.offline.notifications import NOON
 
 STEP_S = 60.0
@@ -64,6 +65,10 @@ def on_a_healthy_node(name: str) -> tuple[Notification, float]:
 def test_every_row_has_a_sample() -> None:
     assert [(sample.code, sample.facts) for sample in SAMPLES] == list(ROWS)
     assert len(ROWS) == len(CHECKS)
+
+
+def test_a_rule_can_name_every_subject() -> None:
+    assert [sample.subject for sample in SAMPLES if validation_errors(HealthRule(name=sample.subject))] == []
 
 
 def test_every_consequence_is_a_known_code() -> None:
