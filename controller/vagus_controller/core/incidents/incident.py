@@ -159,6 +159,8 @@ class Incident:
         # The cause that the incident had before a larger one replaced it, for example when an outage of one node seemed
         # to spread to a whole site. The old cause is restored if the larger one proves wrong.
         self.former: IncidentCause | None = None
+        # The nodes whose tailscaled was probably killed for lack of memory.
+        self._oom_killed: list[str] = []
         # Entries that have not been added to the timeline yet. They are grouped by (kind, topic), so that similar
         # entries can be combined into one.
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
@@ -297,8 +299,9 @@ class Incident:
                 # Keep the saved explanation until they have reported on all of them.
                 record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time, self._size)
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
-                if killed := self._tailscale_killed_on(fleet):
-                    record.why, record.doubts = text.after_tailscale_oom(killed, record.why), ()
+                self._oom_killed = self._tailscale_killed_on(fleet)
+                if self._oom_killed:
+                    record.why, record.doubts = f"{text.tailscale_oom(self._oom_killed)}. {record.why}", ()
             causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
             height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
@@ -575,6 +578,7 @@ class Incident:
             **msgspec.structs.asdict(self.view(now)),
             faults=faults,
             harmless=self.is_harmless,
+            tailscale_killed_on=tuple(self._oom_killed),
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
             ending="" if active else self._ending(),

@@ -8,7 +8,7 @@ cannot fail over.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Iterable, Sized
 from typing import Final
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE
@@ -421,9 +421,8 @@ def cause_chain(
     return " ".join(sentence(clause, names) for clause in (*clauses, *effects) if clause)
 
 
-def after_tailscale_oom(nodes: list[str], chain: str) -> str:
-    """Prefix the explanation with the out-of-memory kill of tailscaled on `nodes`."""
-    return f"tailscaled on {join_limited(nodes)} was {OOM_KILLED}. {chain}"
+def tailscale_oom(nodes: Iterable[str]) -> str:
+    return f"tailscaled on {join_limited(nodes)} was {OOM_KILLED}"
 
 
 def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:

@@ -20,7 +20,13 @@ from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockout
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import machine_text, spikes
 from vagus_controller.core.incidents.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
-from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, location, quorum_name
+from vagus_controller.core.incidents.incident_text import (
+    describe_cause,
+    link_problem,
+    location,
+    quorum_name,
+    tailscale_oom,
+)
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import IncidentCause, own_cause
 from vagus_controller.core.incidents.suppression import Suppression
@@ -196,6 +202,8 @@ def _unsaid(clauses: Iterable[str], *said: str) -> list[str]:
 
 def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[str]:
     """Yield what the detectors know about the cause among `faults`, such as a link's loss or a busy process."""
+    if view.tailscale_killed_on:
+        yield tailscale_oom(view.tailscale_killed_on)
     causes = sorted((fault for fault in faults if fault.is_cause), key=lambda fault: -rank(fault.severity))
     for fault in causes[:1]:
         if isinstance(fault.facts, LoadFacts):

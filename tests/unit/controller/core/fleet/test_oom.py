@@ -146,6 +146,9 @@ def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: EtcdHarness
     assert any("probably why tailscaled stopped" in item for item in cluster.collect_notifications(10))
     [link_incident] = [item for item in cluster.incidents.open(cluster.now) if item.cause.kind == "link"]
     assert link_incident.why.startswith(f"tailscaled on a was {KILLED}. The overlay of a is down")
+    cluster.run(90)
+    alerts = [each.text for each in cluster.notifications if each.incident == link_incident.id]
+    assert any(f"tailscaled on a was {KILLED}" in alert for alert in alerts)
 
 
 def test_failed_service_is_blamed_on_an_oom_kill_on_its_node(cluster: EtcdHarness) -> None:
