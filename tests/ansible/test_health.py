@@ -47,8 +47,8 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
     (vps.dir / "notified").touch()
     host.spawn([sys.executable, str(HERE / "webhook.py"), "8080", str(vps.dir / "notified")], name="webhook")
     host.ssh("vagusctl notify add phone", input="json://127.0.0.1:8080\n")
-    # The root disk and any RAID belong to the machine that runs the tests.
-    host.ssh("for name in / '/dev/md*' unwanted.service; do vagusctl health ignore \"$name\"; done")
+    # The root disk, the CPU and any RAID belong to the machine that runs the tests.
+    host.ssh("for name in / cpu io '/dev/md*' unwanted.service; do vagusctl health ignore \"$name\"; done")
     host.ssh("vagusctl health require web.service --node austin")
     return vps
 

@@ -263,7 +263,7 @@ def test_traffic_fails_over_and_the_user_is_notified_when_the_overlay_dies(user:
     form.get_by_role("button", name="Save and send a test").click()
     expect(page.get_by_text("phone: test sent.")).to_be_visible()
     page.get_by_role("link", name="Fleet").click()
-    user.hosts["austin"].ssh("vagusctl health ignore '/*'")
+    user.hosts["austin"].ssh("for name in '/*' cpu io; do vagusctl health ignore \"$name\"; done")
     # A fresh fleet has no incidents, except for load and disk warnings caused by the test machine itself.
     assert set(user.incidents()) <= {"load", "machine"}, user.hosts["austin"].ssh("vagusctl incidents").stdout
     user.until(lambda: user.route_device("tokyo", "berlin") == "tailscale0")

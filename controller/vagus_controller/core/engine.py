@@ -400,6 +400,8 @@ class Engine:
             has_load_spike=load is not None and load.severity in (Severity.WARNING, Severity.CRITICAL),
             wall_offset=self._wall_offset,
             agent_version=presence.version if (presence := self.fleet.nodes[node].presence) else "",
+            stalls=self.load.stalls(node),
+            spike_reports_thrashing=self.load.reports_thrashing(node),
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:

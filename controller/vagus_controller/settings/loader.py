@@ -76,7 +76,7 @@ _MAX_PREFIX_LENGTH = 200
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
 _NAMED_SUBJECTS = (
-    *("cpu", "clock", "conntrack", "dns", "tailscale", "kubernetes", "power", "temperature", "memory", "oom"),
+    *("cpu", "clock", "conntrack", "dns", "tailscale", "kubernetes", "power", "temperature", "memory", "oom", "io"),
     *("stalls", "address", "agent-state", "agent-version", "mounts", "systemd", *(sensor.name for sensor in SENSORS)),
 )
 _HEALTH_SUBJECT = re.compile(r"/.*|(check|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))")

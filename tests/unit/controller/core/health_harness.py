@@ -61,13 +61,15 @@ class HealthHarness(ControllerHarness):
 
     def restart(self, removed: str = "") -> None:
         health = self.engine.machines.dump_state(self.now)
-        self.start_from(self.outbox.incident_state, health, self.open_faults.dump_state(self.now), removed)
+        load = self.engine.load.dump_state(self.now)
+        self.start_from(self.outbox.incident_state, health, self.open_faults.dump_state(self.now), removed, load)
 
-    def start_from(self, incidents: bytes, health: bytes, faults: bytes, removed: str = "") -> None:
+    def start_from(self, incidents: bytes, health: bytes, faults: bytes, removed: str = "", load: bytes = b"") -> None:
         self.engine = Engine(self.config, KEY, "s2", self.outbox, self.now, removed=removed.split())
         assert self.engine.incidents.restore(incidents, self.now) == ""
         assert self.engine.machines.restore(health, self.now) == ""
         assert self.open_faults.restore(faults, self.now) == ""
+        assert not load or self.engine.load.restore(load, self.now) == ""
         self.connect()
 
     @property

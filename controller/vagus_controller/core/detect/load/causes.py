@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.load.facts import SpikeCause
+from vagus_controller.core.detect.load.stall import busiest_disk, is_thrashing
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
@@ -83,16 +84,17 @@ def find_causes(report: Report, system: System, context: SpikeContext) -> list[S
     return causes
 
 
-def is_benign(report: Report, system: System, context: SpikeContext, election_s: float) -> bool:
-    """Return whether a load spike is harmless.
-
-    A spike is harmless if tasks only wait for CPU, no link is degraded, and etcd answers reads within its election
-    timeout.
-    """
+def does_harm(report: Report, election_s: float) -> bool:
+    """Return whether a link is degraded, or etcd does not answer reads within its election timeout."""
     etcd = report.etcd
     if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= election_s):
-        return False
-    if any(each.state is LinkState.DEGRADED for each in report.links):
+        return True
+    return any(each.state is LinkState.DEGRADED for each in report.links)
+
+
+def is_benign(report: Report, system: System, context: SpikeContext, election_s: float) -> bool:
+    """Return whether a load spike does no harm, and its tasks only wait for CPU."""
+    if does_harm(report, election_s):
         return False
     # Ignore the tasks that appear only in the one-minute load average (`hung`). When the load drops, the average stays
     # high for a while, so tasks that have ended would look like blocked tasks.
@@ -110,7 +112,7 @@ def is_throttled(system: System) -> bool:
 
 
 def _is_low_on_memory(system: System) -> bool:
-    if system.psi_memory is not None and system.psi_memory.some >= _MEMORY_PRESSURE:
+    if is_thrashing(system) or (system.psi_memory is not None and system.psi_memory.some >= _MEMORY_PRESSURE):
         return True
     if not system.memory_bytes or system.memory_available_bytes is None:
         return False
@@ -122,7 +124,7 @@ def _find_io_wait(system: System, context: SpikeContext) -> SpikeCause | None:
 
     The cause's kind is "io" if the tasks may be waiting for a local disk, and "blocked" if all disks are mostly idle.
     """
-    disk = max(system.disk_io, key=lambda device: (device.busy or 0.0, device.await_s or 0.0), default=None)
+    disk = busiest_disk(system)
     disk_busy = disk is not None and (disk.busy or 0.0) >= _DISK_BUSY
     blocked = (system.blocked or 0) + context.hung
     # Blocked tasks outnumber the running ones.

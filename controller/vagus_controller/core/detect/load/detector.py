@@ -17,6 +17,9 @@ once three consecutive updates of load1 have shown them.
 A node's usual load is called its baseline. `dump_state` and `restore` keep the baselines across a restart of the
 controller. A new node has no baseline, and may already be in a spike. Its baseline is therefore estimated from the
 kernel's three load averages.
+
+A stall (see `stall.py`) is reported once. If a spike begins with the stall and names its cause, that spike lasts as
+long as the stall. Otherwise the machine's checks report the stall, and its waiting tasks do not count towards a spike.
 """
 
 from __future__ import annotations
@@ -29,10 +32,11 @@ import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import Config, LoadConfig
-from vagus_controller.core.detect.load import causes, text
+from vagus_controller.core.detect.load import causes, stall, text
 from vagus_controller.core.detect.load.causes import SpikeContext
-from vagus_controller.core.detect.load.facts import SpikeCause
+from vagus_controller.core.detect.load.facts import SpikeCause, SpikeKind
 from vagus_controller.core.detect.load.load1 import Load1
+from vagus_controller.core.detect.load.stall import Stall
 from vagus_controller.core.detect.load.steal import Steal
 from vagus_controller.core.detect.load.surge import Surge
 from vagus_controller.core.detect.quorum import members
@@ -68,6 +72,13 @@ _PROCESS_SAMPLE_S: Final = 10.0
 _MIN_SAMPLES: Final = 30
 _MAX_SAMPLES: Final = 500
 _MAX_PROCESSES: Final = 4
+# A spike can report a stall that began at most this many seconds before it. The cause that a spike has within
+# `_FIRST_CAUSE_S` seconds is the one in its notification.
+_SAME_ONSET_S: Final = 300.0
+_FIRST_CAUSE_S: Final = 30.0
+# After a spike of this many seconds, the next one with the same cause may not be notified for more than half an hour
+# (see `incidents/spikes.py`). It therefore cannot report a stall.
+_LONG_SPIKE_S: Final = 600.0
 
 
 class _SavedBaseline(msgspec.Struct, array_like=True):
@@ -75,13 +86,16 @@ class _SavedBaseline(msgspec.Struct, array_like=True):
 
     `average` is the node's average load, and `minutes` is the extra load that recurs at each minute of the hour (see
     `Surge`). `spike` is True if a spike was in progress. `steals` counts the recent periods of CPU steal (see
-    `Steal.episodes`).
+    `Steal.episodes`). `stalls` holds the length and the evidence of each stall. `_NodeLoad` explains the rest.
     """
 
     average: float
     minutes: bytes
     spike: bool = False
     steals: float = 0.0
+    stalls: dict[str, tuple[float, float]] = {}
+    covered: tuple[str, ...] = ()
+    long_causes: tuple[str, ...] = ()
 
 
 class _SavedBaselines(msgspec.Struct):
@@ -100,11 +114,14 @@ class _NodeLoad:
     __slots__ = (
         "at",
         "cause_at",
+        "covered",
         "culprits",
         "load1",
+        "long_causes",
         "processes",
         "reported_level",
         "retransmits",
+        "stalls",
         "steal",
         "surge",
         "throttled_at",
@@ -116,6 +133,10 @@ class _NodeLoad:
         self.surge = Surge(config.load, 0.0)
         self.load1 = Load1()
         self.steal = Steal()
+        self.stalls: dict[str, Stall] = {}
+        # The kinds of stall that the current spike reports, and the main causes of the node's long spikes.
+        self.covered: tuple[str, ...] = ()
+        self.long_causes: tuple[str, ...] = ()
         self.processes = _ProcessBaselines()
         self.at: float | None = None
         # The last time at which the reports were consistent with the spike's known cause.
@@ -130,6 +151,40 @@ class _NodeLoad:
         self.throttled_at: float | None = None
         # TCP's counters from the last report, and the retransmission rate derived from them.
         self.retransmits = _RetransmitRate()
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the current spike reports a stall that continues."""
+        return any(
+            kind in self.covered and (each.is_waiting or each.is_confirmed) for kind, each in self.stalls.items()
+        )
+
+    def save(self) -> _SavedBaseline:
+        surge = self.surge
+        stalls = {kind: (each.length_s, each.evidence) for kind, each in self.stalls.items()}
+        return _SavedBaseline(
+            surge.average,
+            surge.minutes.tobytes(),
+            surge.active,
+            self.steal.episodes,
+            stalls,
+            self.covered,
+            self.long_causes,
+        )
+
+    def restore(self, saved: _SavedBaseline) -> None:
+        self.steal.episodes, self.covered, self.long_causes = saved.steals, saved.covered, saved.long_causes
+        self.stalls = {kind: Stall(*each) for kind, each in saved.stalls.items()}
+
+    def on_spike(self, cause: SpikeKind, lasted_s: float) -> None:
+        """Note the main cause of a spike that was detected `lasted_s` seconds ago."""
+        if cause in self.long_causes:
+            return
+        if lasted_s <= _FIRST_CAUSE_S:
+            older = {kind for kind, each in self.stalls.items() if each.length_s > _SAME_ONSET_S}
+            self.covered = tuple(sorted({*self.covered, *(set(stall.NAMED_BY.get(cause, ())) - older)}))
+        elif lasted_s >= _LONG_SPIKE_S:
+            self.long_causes += (cause,)
 
 
 class _ProcessBaselines:
@@ -196,13 +251,7 @@ class LoadDetector:
         self._restored: dict[str, _SavedBaseline] = {}
 
     def dump_state(self, now: float) -> bytes:
-        nodes = {
-            name: _SavedBaseline(
-                series.surge.average, series.surge.minutes.tobytes(), series.surge.active, series.steal.episodes
-            )
-            for name, series in self._series.items()
-            if series.uptime
-        }
+        nodes = {name: series.save() for name, series in self._series.items() if series.uptime}
         return msgspec.json.encode(_SavedBaselines(now, self._restored | nodes))
 
     def restore(self, saved: bytes, now: float) -> str:
@@ -233,6 +282,20 @@ class LoadDetector:
         """The load per core up to which no sample counts towards a spike, on any node."""
         limits = (each.limits.get("load_per_core", math.inf) for each in self._config.thresholds)
         return min((self._config.load.enter_per_core, *limits))
+
+    def stalls(self, node: str) -> dict[str, float]:
+        """Return the length in seconds of each stall by its kind, or 0 if it is unconfirmed or a spike reports it."""
+        if (series := self._series.get(node)) is None:
+            return {}
+        return {
+            kind: each.length_s if each.is_confirmed and kind not in series.covered else 0.0
+            for kind, each in series.stalls.items()
+        }
+
+    def reports_thrashing(self, node: str) -> bool:
+        """Return whether the node is thrashing, and its spike says so."""
+        series = self._series.get(node)
+        return series is not None and "memory" in series.covered and "memory" in series.stalls
 
     def pop_updates(self) -> list[Verdict]:
         """Return the load verdicts that changed since the last call."""
@@ -266,8 +329,10 @@ class LoadDetector:
         if system is None:
             return self._mark_unknown(series, node, "no-figures", now)
         if not series.uptime:
-            series.steal.episodes = self._restored[node].steals if node in self._restored else 0.0
+            if node in self._restored:
+                series.restore(self._restored[node])
             series.surge = self._create_surge(node, system)
+            series.surge.active |= series.is_held
         previous_at, series.at = series.at, now
         step = 0.0 if previous_at is None else now - previous_at
         held_s = report.samples[0].age_s if report.samples else 0.0
@@ -282,6 +347,7 @@ class LoadDetector:
             series.surge.reset()
             series.load1.reset()
         series.retransmits.update(system, step)
+        stall.observe(series.stalls, system, step)
         for sample in report.samples:
             if sample.age_s < step:
                 earlier = replace(system, active_mean=sample.active_mean, load1=sample.load1)
@@ -299,7 +365,7 @@ class LoadDetector:
             series.reported_level = -1.0
         else:
             self.causes.pop(node, None)
-            series.culprits = ()
+            series.culprits = series.covered = ()
             level, usual = _per_core(series.surge, system)
             if series.reported_level < 0.0 or abs(level - series.reported_level) >= _TEXT_UPDATE_STEP:
                 series.reported_level = level
@@ -311,7 +377,7 @@ class LoadDetector:
     def _mark_unknown(
         self, series: _NodeLoad, node: str, cause: Literal["stopped", "no-figures"], now: float
     ) -> Verdict:
-        series.surge.active = False
+        series.surge.active, series.covered = False, ()
         series.surge.reset()
         series.load1.reset()
         series.at = None
@@ -364,15 +430,18 @@ class LoadDetector:
         boot_allowance = _BOOT_TASKS_PER_CORE * max(0.0, 1.0 - system.uptime_s / _BOOT_S)
         settings, level = self._settings(node), _level(tasks, system)
         queued = series.steal.update(system, tasks, surge.average * max(system.cores, MIN_CORES), step, now)
+        # If an operator has set the threshold, apply it exactly and make no exception for harmless load.
+        can_excuse = not surge.active and self._thresholds.for_node(node).get("load_per_core") is None
         benign = (
             (queued > 0.0 or level > settings.enter_per_core)
-            and not surge.active
-            # If an operator has set the threshold, apply it exactly and make no exception for harmless load.
-            and self._thresholds.for_node(node).get("load_per_core") is None
+            and can_excuse
             and causes.is_benign(report, system, _context(series, system, now), self._election_s(report))
         )
-        excused = boot_allowance + (_level(queued, system) if benign else 0.0)
-        return surge.update(settings, level, step, now, excused=excused, builds=benign and system.cores > _PI_CORES)
+        queued *= benign
+        if can_excuse and series.stalls and not causes.does_harm(report, self._election_s(report)):
+            queued = max(queued, _stalled_tasks(series, system, tasks))
+        excused, builds = boot_allowance + _level(queued, system), benign and system.cores > _PI_CORES
+        return surge.update(settings, level, step, now, excused=excused, builds=builds, holds=series.is_held)
 
     def _spike_verdict(self, series: _NodeLoad, node: str, report: Report, system: System, now: float) -> Verdict:
         surge = series.surge
@@ -384,7 +453,7 @@ class LoadDetector:
         # tasks, because the load average lags. So a new "cpu", "blocked" or "io" cause replaces the known cause only
         # after `_LOAD1_LAG_S` seconds.
         doubtful = all(cause.kind in ("cpu", "blocked", "io") and cause.kind not in known_kinds for cause in found)
-        ending = surge.level <= surge.usual + self._settings(node).exit_per_core
+        ending = surge.level <= surge.average + self._settings(node).exit_per_core and not series.is_held
         if ending or not doubtful:
             series.cause_at = now
         if ending or (doubtful and now - series.cause_at < _LOAD1_LAG_S):
@@ -396,13 +465,19 @@ class LoadDetector:
             # Keep blaming the process that caused the spike, even if it now uses less CPU or is no longer reported.
             found[-1] = SpikeCause("process", processes=series.culprits)
         self.causes[node] = tuple(found)
+        previous = series.verdict
+        series.on_spike(
+            found[0].kind, now - previous.since if previous is not None and previous.state == "spike" else 0.0
+        )
+        # The busiest process of a thrashing machine is the kernel's kswapd, or a victim.
+        is_thrashing = found[0].kind == "memory" and "memory" in series.stalls
         evidence = text.evidence(system, causes.impaired_links(report))
         reason = text.subsiding(level, system.cores) if ending else text.spike(level, usual, system.cores, found)
         facts = LoadFacts(
             brief=text.describe(found[0]),
             load=level * system.cores,
             kinds=tuple(cause.kind for cause in found),
-            takers=culprits or series.culprits,
+            takers=() if is_thrashing else culprits or series.culprits,
             subsiding=ending,
         )
         return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
@@ -417,6 +492,13 @@ def _context(series: _NodeLoad, system: System, started_at: float) -> SpikeConte
         usual=series.processes.usual,
         hung=hung if system.runnable is not None else 0.0,
     )
+
+
+def _stalled_tasks(series: _NodeLoad, system: System, tasks: float) -> float:
+    """Return how many of the `tasks` wait because of a stall that the machine's checks report."""
+    if any(each.is_confirmed for each in series.stalls.values()):
+        return max(tasks - (system.runnable or 0), 0.0)
+    return 0.0
 
 
 def _active_tasks(system: System) -> float:

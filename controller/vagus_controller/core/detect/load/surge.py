@@ -12,8 +12,8 @@ The usual load (`usual`, also called the baseline) is the sum of two parts:
 - `average` is the average load of the last 15 minutes.
 - `minutes` holds the extra load seen at each minute of recent hours, such as the load of hourly cron jobs.
 
-Neither part is updated during the first minutes of a surge, so that the surge does not become the usual load. Hourly
-jobs are assumed to be short. Load that stays far above `average` for `_MAX_JOB_S` seconds is a surge at any minute.
+Neither part is updated during a surge, so a surge ends only when the load falls. Hourly jobs are assumed to be
+short. Load that stays far above `average` for `_MAX_JOB_S` seconds is a surge at any minute.
 
 Minutes are counted on the monotonic clock, which cannot jump. It does not matter when the real hour starts.
 """
@@ -31,8 +31,6 @@ _USUAL_TAU_S: Final = 900.0
 # Upper limit of the baseline in tasks per core. A machine that is always this busy is overloaded, and must not learn
 # that load as normal.
 _MAX_USUAL: Final = 3.0
-# After this many seconds, a surge may be the node's new normal, so the baseline starts to learn it.
-_LEARN_AFTER_S: Final = 900.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
 # The load of an hourly job is the current load minus the load this many minutes earlier. The subtraction keeps work
@@ -102,12 +100,21 @@ class Surge:
         self._recovery.reset()
 
     def update(
-        self, settings: LoadConfig, level: float, step: float, now: float, *, excused: float = 0.0, builds: bool = False
+        self,
+        settings: LoadConfig,
+        level: float,
+        step: float,
+        now: float,
+        *,
+        excused: float = 0.0,
+        builds: bool = False,
+        holds: bool = False,
     ) -> bool:
         """Process a sample that covers the last `step` seconds, and return whether there is a surge.
 
         `level` is the load in tasks per core, and `excused` is the part of `level` to ignore. The baseline is updated
-        only while `excused` is 0. `builds` is True if the load may come from a software build.
+        only while `excused` is 0. `builds` is True if the load may come from a software build. A surge cannot end
+        while `holds` is True.
         """
         self.level = level
         minute = int(now // _MINUTE_S) % _MINUTES
@@ -117,16 +124,15 @@ class Surge:
         above_usual = level - excused - self.usual
         above_average = level - excused - self.average
         builds = builds and level < _BUILD_FACTOR * settings.enter_per_core
-        if not excused and (
-            not self.active or (self.started_at is not None and now - self.started_at > _LEARN_AFTER_S)
-        ):
+        if not excused and not self.active:
             self.average = min(self.average + above_average * min(step / _USUAL_TAU_S, 1.0), _MAX_USUAL)
             # Do not record a software build as an hourly job. The recorded load would hide a real spike at the same
             # minute of a later hour.
             self._minute_sum += 0.0 if builds else above_average * step
             self._minute_s += step
         if self.active:
-            return self._check_recovery(settings, above_usual, now)
+            # The start of this surge may be remembered as an hourly job, which must not end it an hour later.
+            return self._check_recovery(above_average <= settings.exit_per_core and not holds, now)
         allowed = settings.enter_per_core
         threshold = allowed * settings.enter_for_s
         if builds:
@@ -142,12 +148,12 @@ class Surge:
             self._recovery = Hysteresis(settings.exit_for_s, settings.exit_for_s)
         return self.active
 
-    def _check_recovery(self, settings: LoadConfig, above: float, now: float) -> bool:
+    def _check_recovery(self, is_low: bool, now: float) -> bool:
         if self.started_at is None:
             # The surge has continued across a gap in the samples or a restart, so its start time was lost.
             self.started_at = now
         # `_recovery` tracks the end of the surge: it becomes active once the load has stayed low for long enough.
-        if self._recovery.update(above <= settings.exit_per_core, above > settings.exit_per_core, now):
+        if self._recovery.update(is_low, not is_low, now):
             self.active = False
             self.reset()
         return self.active

@@ -19,7 +19,8 @@ class Surroundings(NamedTuple):
     """What other detectors know about a node.
 
     `pressures` are the conditions of its Kubernetes Node, or None if they are unknown. `api_error` is why the node
-    cannot read the API server. `wall_offset` is the controller's wall clock minus its monotonic time.
+    cannot read the API server. `wall_offset` is the controller's wall clock minus its monotonic time. `stalls`
+    holds the length in seconds of each kind of stall, or 0 if it is unconfirmed or a load spike reports it.
     """
 
     pressures: tuple[str, ...] | None = None
@@ -27,6 +28,8 @@ class Surroundings(NamedTuple):
     has_load_spike: bool = False
     wall_offset: float | None = None
     agent_version: str = ""
+    stalls: Mapping[str, float] = {}
+    spike_reports_thrashing: bool = False
 
 
 class Observation(Struct, frozen=True, kw_only=True):

@@ -1,13 +1,14 @@
-"""The checks of memory."""
+"""The checks of memory, and of a machine that is stuck waiting for memory or a disk."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import WARM_UP_S, WHILE_REPORTED, Check, Timing
+from vagus_controller.core.detect.machine.check import AT_ONCE, WARM_UP_S, WHILE_REPORTED, Check, Timing, always
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.fleet.oom import SERVICE
+from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited
 from vagus_protocol.metrics import MEMORY_USED, memory_used
 
@@ -29,10 +30,43 @@ class OutOfMemory(NamedTuple):
     victims: tuple[str, ...]
 
 
+class Thrashing(NamedTuple):
+    lasted_s: float
+    available_bytes: int | None
+
+
+class SlowDisk(NamedTuple):
+    lasted_s: float
+    device: str
+
+
+def _thrashing(seen: Observation) -> Iterator[tuple[str, Thrashing]]:
+    if seen.system is not None and (lasted_s := seen.around.stalls.get("memory")):
+        yield "io", Thrashing(lasted_s, seen.system.memory_available_bytes)
+
+
+def _slow_disk(seen: Observation) -> Iterator[tuple[str, SlowDisk]]:
+    if seen.system is not None and (lasted_s := seen.around.stalls.get("io")):
+        disk = max(seen.system.disk_io, key=lambda each: each.busy or 0.0, default=None)
+        yield "io", SlowDisk(lasted_s, disk.device if disk is not None and disk.busy else "")
+
+
+def _may_be_stuck(seen: Observation, _subject: str) -> bool:
+    """A controller that has crashed may have lost the evidence of a stall."""
+    return seen.system is None or "memory" in seen.around.stalls or "io" in seen.around.stalls
+
+
+def _describe_thrashing(memory: Thrashing) -> str:
+    available = "" if memory.available_bytes is None else f", with {memory.available_bytes >> 20} MiB available"
+    return f"it has been swapping or rereading its programs for {seconds(memory.lasted_s)}{available}"
+
+
 def _low(seen: Observation) -> Iterator[tuple[str, LowMemory]]:
     if seen.system is None or (used := memory_used(seen.system)) is None:
         return
     threshold, shortage = seen.limits.get("memory_used", MEMORY_USED), seen.faults.get(("low-memory", "memory"))
+    if seen.around.spike_reports_thrashing and shortage is None and "memory_used" not in seen.limits:
+        return
     if used >= threshold:
         yield "memory", LowMemory(used, seen.system.memory_available_bytes or 0, threshold)
     elif isinstance(shortage, LowMemory) and used >= threshold - _CLEAR_MARGIN:
@@ -83,5 +117,32 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ),
         impact="the kernel may soon kill a process",
         remedy=lambda _: "run `top -o %MEM`, and stop or move a workload",
+        explains={"io-stall": always},
+    ),
+    Check(
+        code="io-stall",
+        find=_thrashing,
+        facts=Thrashing,
+        is_hidden=_may_be_stuck,
+        # `load/stall.py` has already waited, here and in the next row.
+        timing=AT_ONCE,
+        title="{node} is stuck waiting for memory",
+        recovery="{node} is no longer stuck",
+        detail=_describe_thrashing,
+        impact="everything on it is slow",
+        remedy=lambda _: "run `top -o %MEM`, and stop or move a workload",
+        explains={"low-memory": always},
+    ),
+    Check(
+        code="io-stall",
+        find=_slow_disk,
+        facts=SlowDisk,
+        is_hidden=_may_be_stuck,
+        timing=AT_ONCE,
+        title="{node} is stuck waiting for a disk",
+        recovery="{node} is no longer stuck",
+        detail=lambda disk: f"it has mostly waited for {disk.device or 'I/O'} for {seconds(disk.lasted_s)}",
+        remedy=lambda _: "run `ps -eo state,pid,comm | grep ^D` to see what waits, and `sudo dmesg` for disk errors",
+        can_be_harmless=True,
     ),
 )

@@ -102,15 +102,13 @@ def test_eight_tasks_on_one_core_are_a_spike_but_three_are_not() -> None:
 def test_steadily_busy_machine_is_not_in_a_spike() -> None:
     """The first machine is already busy in its first report.
 
-    The second machine becomes busy later, and the detector takes hours to accept that load as normal.
+    The second machine becomes busy later, which stays a spike.
     """
     steady = LoadHarness()
     assert set(steady.run(7200.0, runnable=10, load15=10.0)) == {"normal"}
-    learned = LoadHarness()
-    learned.run(60.0)
-    assert learned.run(4 * 3600.0, runnable=9)[-1] == "normal"
-    assert set(learned.run(4200.0, runnable=9)) == {"normal"}
-    assert learned.run(10.0, runnable=25)[-1] == "spike"
+    later = LoadHarness()
+    later.run(60.0)
+    assert later.run(4 * 3600.0, runnable=9)[-1] == "spike"
 
 
 def test_extreme_load_present_at_controller_start_is_a_spike() -> None:
@@ -204,13 +202,13 @@ def test_ongoing_spike_is_reported_again_after_controller_restart(into_s: float)
     assert restart_detector(machine).sample(runnable=1).state == "normal"
 
 
-def test_lasting_load_is_learned_as_normal_despite_missed_reports_or_a_controller_restart() -> None:
+def test_lasting_load_stays_a_spike_despite_missed_reports_or_a_controller_restart() -> None:
     machine = LoadHarness()
     machine.run(3600.0, runnable=1)
     assert machine.run(60.0, runnable=9)[-1] == "spike"
     machine.sample(step=60.0, runnable=9)
     for candidate in (machine, restart_detector(machine)):
-        assert candidate.run(7200.0, runnable=9)[-1] == "normal"
+        assert set(candidate.run(7200.0, runnable=9)) == {"spike"}
 
 
 def test_usual_load_of_a_node_is_remembered_across_controller_restarts() -> None:

@@ -93,7 +93,7 @@ def test_one_surge_does_not_hide_another_at_the_same_time_next_day() -> None:
     assert node.run(4.0, 30.0) is not None
 
 
-def test_only_lasting_load_changes_what_counts_as_normal() -> None:
+def test_surge_does_not_change_what_counts_as_normal() -> None:
     node = SurgeHarness()
     node.run(0.25, 6 * 3600.0)
     before = node.surge.usual
@@ -102,7 +102,7 @@ def test_only_lasting_load_changes_what_counts_as_normal() -> None:
     assert not node.surge.active
     assert node.surge.usual == pytest.approx(before, abs=0.05)
     assert node.run(3.0, 900.0) is not None
-    assert node.run(3.0, 8 * 3600.0) is None
+    assert node.run(3.0, 8 * 3600.0) is not None
 
 
 def test_moderate_lasting_load_is_learned_as_normal_within_an_hour() -> None:
@@ -150,13 +150,12 @@ def test_surge_ends_within_a_minute_after_load_drops(
     assert node.run(before, 600.0, noise=noise, seed=seed) is None
 
 
-def test_surge_ends_within_an_hour_if_load_stays_slightly_raised() -> None:
+def test_surge_ends_only_when_load_is_close_to_its_usual_level() -> None:
     node = SurgeHarness()
     node.run(0.25, 3600.0)
     assert node.run(4.0, 60.0) is not None
-    assert node.run(1.4, 540.0) is not None
-    assert node.run(1.4, 3000.0) is None
-    assert node.run(1.4, 3600.0) is None
+    assert node.run(1.4, 7200.0) is not None
+    assert node.run(1.0, 60.0) is None
     assert node.run(1.4 + 4.0, 20.0) is not None
 
 

@@ -17,7 +17,9 @@ from vagus_protocol.messages import (
     DegradedPool,
     DegradedRaid,
     Disk,
+    DiskIo,
     Kubernetes,
+    Pressure,
     RefusedClaim,
     Service,
     Stalls,
@@ -100,6 +102,8 @@ SAMPLES = (
     ),
     Sample("out-of-memory", "OutOfMemory", "oom", lambda elapsed_s: {"oom_kills": 1 + int(elapsed_s // 60)}),
     Sample("low-memory", "LowMemory", "memory", {"memory_available_bytes": 80 << 20}),
+    Sample("io-stall", "Thrashing", "io", {"psi_memory": Pressure(some=0.8, full=0.6)}),
+    Sample("io-stall", "SlowDisk", "io", {"cpu_iowait": 0.7, "disk_io": (DiskIo(device="sda", busy=1.0),)}),
     Sample("undervoltage", "Undervoltage", "power", {"throttling": Throttling(undervoltage=True)}),
     Sample(
         *("thermal-throttling", "Throttled", "temperature"),

@@ -27,6 +27,9 @@ EXCLUSIVE = (
     {"full-disk-FullDisk", "low-disk-space-LowSpace"},
     {"failed-service-StoppedUnit", "unknown-service-state-UnknownUnit"},
     {"failed-service-StoppedUnit", "blind-spot-NoSystemd"},
+    {"io-stall-Thrashing", "io-stall-SlowDisk"},
+    # Together, these two are thrashing.
+    {"low-memory-LowMemory", "io-stall-SlowDisk"},
     {"thermal-throttling-Throttled", "high-temperature-HighReading"},
 )
 every_sample = pytest.mark.parametrize("sample", SAMPLES, ids=str)

@@ -1,0 +1,114 @@
+"""Detects that a machine gets little work done, because it keeps waiting for memory or a disk.
+
+Such a stall needs only a few tasks, so it does not always cause a load spike. It is never a node's usual load.
+
+Backups and package upgrades wait for the disk too. So each report says how long its kind of waiting may last, and adds
+that fraction to the evidence. A disk that moves data quickly may be waited for much longer than one that hangs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, Literal
+
+from vagus_controller.core.detect.load.facts import SpikeKind
+from vagus_protocol.messages import DiskIo, System
+
+StallKind = Literal["memory", "io"]
+
+# A machine is waiting if it loses this share of its time.
+_LOST_SHARE: Final = 0.5
+# A machine thrashes if all its tasks wait for memory for this share of the time.
+_MEMORY_PRESSURE: Final = 0.25
+# Without pressure statistics, it thrashes if it is waiting with less than this share and these bytes available.
+_SCARCE_SHARE, _SCARCE_BYTES = 0.1, 400 << 20
+# A disk hangs if it is busy for this share of the time, and a request takes this many seconds.
+_BUSY_SHARE, _HANGING_AWAIT_S = 0.9, 10.0
+# A disk that moves this many bytes per second is doing a job, such as a backup.
+_WORKING_BPS: Final = 1e6
+# How many seconds each kind of waiting may last.
+_THRASHING_S: Final = 1200.0
+_HANGING_DISK_S: Final = 1200.0
+_SLOW_DISK_S: Final = 3 * 3600.0
+_WORKING_DISK_S: Final = 12 * 3600.0
+# A stall ends once the time without waiting outweighs the waiting by this many seconds.
+_PAUSE_S: Final = 180.0
+
+
+def is_thrashing(system: System) -> bool:
+    if system.psi_memory is not None and system.psi_memory.full is not None:
+        return system.psi_memory.full >= _MEMORY_PRESSURE
+    available = system.memory_available_bytes
+    if available is None or available >= min(_SCARCE_SHARE * (system.memory_bytes or 0), _SCARCE_BYTES):
+        return False
+    # Reclaiming pages and swapping to zram count as system time.
+    return (system.cpu_iowait or 0.0) + (system.cpu_system or 0.0) >= _LOST_SHARE
+
+
+def busiest_disk(system: System) -> DiskIo | None:
+    return max(system.disk_io, key=lambda disk: (disk.busy or 0.0, disk.await_s or 0.0), default=None)
+
+
+def _memory_limit_s(system: System) -> float | None:
+    return _THRASHING_S if is_thrashing(system) else None
+
+
+def _disk_limit_s(system: System) -> float | None:
+    pressure = system.psi_io.full if system.psi_io is not None else None
+    if max(system.cpu_iowait or 0.0, pressure or 0.0) < _LOST_SHARE:
+        return None
+    if (disk := busiest_disk(system)) is None:
+        return _SLOW_DISK_S
+    if disk.read_bps + disk.write_bps >= _WORKING_BPS:
+        return _WORKING_DISK_S
+    # A busy disk without a latency has completed no request.
+    hangs = (disk.busy or 0.0) >= _BUSY_SHARE and (disk.await_s is None or disk.await_s >= _HANGING_AWAIT_S)
+    return _HANGING_DISK_S if hangs else _SLOW_DISK_S
+
+
+# For each kind of stall, how many seconds a report's waiting may last. None means that the machine is not waiting.
+_LIMITS: Final[Mapping[StallKind, Callable[[System], float | None]]] = {
+    "memory": _memory_limit_s,
+    "io": _disk_limit_s,
+}
+# The kinds of stall that the owner learns of from a spike with each main cause.
+NAMED_BY: Final[Mapping[SpikeKind, tuple[StallKind, ...]]] = {
+    "memory": ("memory", "io"),
+    "io": ("io",),
+    "blocked": ("io",),
+}
+
+
+class Stall:
+    """One kind of stall on one node. `length_s` is the time spent waiting, and `evidence` is enough from 1."""
+
+    __slots__ = ("_rest_s", "evidence", "is_waiting", "length_s")
+
+    def __init__(self, length_s: float = 0.0, evidence: float = 0.0) -> None:
+        self.length_s, self.evidence, self._rest_s = length_s, evidence, 0.0
+        self.is_waiting = False
+
+    @property
+    def is_confirmed(self) -> bool:
+        return self.evidence >= 1.0
+
+    def observe(self, limit_s: float | None, step_s: float) -> None:
+        self.is_waiting = limit_s is not None
+        if limit_s is not None:
+            self.length_s += step_s
+            self.evidence += step_s / limit_s
+            self._rest_s = max(self._rest_s - step_s, 0.0)
+        elif self.length_s:
+            self._rest_s += step_s
+            if self._rest_s >= _PAUSE_S:
+                self.length_s = self.evidence = self._rest_s = 0.0
+
+
+def observe(stalls: dict[str, Stall], system: System, step_s: float) -> None:
+    """Add a report that covers `step_s` seconds to a node's `stalls`, which holds only those in progress."""
+    for kind, limit in _LIMITS.items():
+        if (limit_s := limit(system)) is not None or kind in stalls:
+            stall = stalls.setdefault(kind, Stall())
+            stall.observe(limit_s, step_s)
+            if not (stall.is_waiting or stall.length_s):
+                del stalls[kind]

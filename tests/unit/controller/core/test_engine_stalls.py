@@ -1,0 +1,89 @@
+"""Tests the notifications about a machine that gets little work done."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from unit.controller.core.health_harness import Fault, HealthHarness, on_a
+from vagus_controller.core.incidents.notifications import Notification
+from vagus_protocol.messages import DiskIo, Pressure, Process, Units
+
+HOUR = 3600
+THRASHING = {"memory_bytes": 1 << 30, "memory_available_bytes": 62 << 20, "cpu_iowait": 0.75, "cpu_system": 0.19}
+
+
+def card(**fields: Any) -> dict[str, Any]:
+    return {"cpu_iowait": 0.7, "disk_io": (DiskIo(device="mmcblk0", busy=1.0, **fields),)}
+
+
+def waiting(tasks: int, fields: dict[str, Any]) -> Fault:
+    return on_a(blocked=tasks, **fields)
+
+
+def fleet() -> HealthHarness:
+    harness = HealthHarness(step_s=60)
+    assert harness.live(600) == []
+    return harness
+
+
+def kinds(sent: list[Notification]) -> list[str]:
+    return [each.what for each in sent if each.what != "lasts"]
+
+
+@pytest.mark.parametrize("tasks", [2, 8])
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        (THRASHING | {"busiest": (Process(name="kswapd0", count=1, cpu=0.7, rss_bytes=0),)}, "memory"),
+        (THRASHING | {"memory_available_bytes": 30 << 20}, "memory"),
+        ({"psi_memory": Pressure(some=0.8, full=0.6)}, "memory"),
+        (card(), "mmcblk0"),
+    ],
+    ids=["thrashing", "thrashing with low memory", "memory pressure", "hanging disk"],
+)
+def test_stuck_machine_is_one_incident_until_it_recovers(fields: dict[str, Any], cause: str, tasks: int) -> None:
+    harness = fleet()
+    sent = harness.live(HOUR, waiting(tasks, fields))
+    assert cause in sent[0].text + sent[0].title
+    # The number of tasks changes, the machine has a better minute, and the controller restarts.
+    sent += harness.live(600, waiting(10 - tasks, fields)) + harness.live(60)
+    harness.restart()
+    sent += harness.live(1200, waiting(10 - tasks, fields))
+    assert "over" not in kinds(sent)
+    assert {each.incident for each in sent if each.what != "summary"} == {sent[0].incident}
+    assert kinds(harness.live(1200)) == ["over"]
+
+
+def test_stall_is_notified_beside_an_older_fault_and_blocks_no_upgrade() -> None:
+    harness, units = fleet(), {"units": Units(failed=("backup.service",))}
+    assert kinds(harness.live(600, on_a(**units))) == ["began"]
+    [sent] = harness.live(1500, waiting(2, THRASHING | units))
+    assert "a is stuck waiting for memory" in sent.title
+    assert not any(each.blocks_upgrade for each in harness.view.incidents)
+
+
+def test_second_stall_is_notified_although_its_spike_is_routine() -> None:
+    harness = fleet()
+    assert kinds(harness.live(HOUR, waiting(8, THRASHING)) + harness.live(HOUR)) == ["began", "over"]
+    assert kinds(harness.live(1800, waiting(8, THRASHING))) == ["began"]
+
+
+def test_slow_disk_is_notified_after_hours() -> None:
+    [sent] = fleet().live(3.2 * HOUR, waiting(2, card(write_bps=5e4, await_s=2.0)))
+    assert "a is stuck waiting for a disk" in sent.title
+
+
+@pytest.mark.parametrize(
+    ("fields", "hours"),
+    [(card(read_bps=8e6, await_s=0.3), 4), (card(write_bps=2e5, await_s=3.0), 1.5), (THRASHING, 0.2)],
+    ids=["backup", "package upgrade", "short of memory for minutes"],
+)
+def test_job_on_a_slow_card_is_silent(fields: dict[str, Any], hours: float) -> None:
+    harness = fleet()
+    assert harness.live(hours * HOUR, waiting(3, fields)) + harness.live(600) == []
+
+
+def test_load_that_stays_high_is_never_announced_as_over() -> None:
+    assert kinds(fleet().live(2 * HOUR, on_a(runnable=10))) == ["began"]
