@@ -85,5 +85,21 @@ def test_job_on_a_slow_card_is_silent(fields: dict[str, Any], hours: float) -> N
     assert harness.live(hours * HOUR, waiting(3, fields)) + harness.live(600) == []
 
 
+@pytest.mark.parametrize("tasks", [2, 12])
+def test_server_that_loses_its_cpu_is_one_incident_until_it_recovers(tasks: int) -> None:
+    harness = fleet()
+    sent = harness.live(1.1 * HOUR, on_a(cpu_steal=0.9, runnable=tasks))
+    sent += harness.live(HOUR, on_a(cpu_steal=0.9, runnable=14 - tasks))
+    assert kinds(sent) == ["began"]
+    assert "CPU steal" in sent[0].text
+    assert kinds(harness.live(1200)) == ["over"]
+
+
+@pytest.mark.parametrize(("share", "hours"), [(0.9, 0.75), (0.3, 3)], ids=["short", "ordinary"])
+def test_harmless_cpu_steal_is_silent(share: float, hours: float) -> None:
+    harness = fleet()
+    assert harness.live(hours * HOUR, on_a(cpu_steal=share)) + harness.live(600) == []
+
+
 def test_load_that_stays_high_is_never_announced_as_over() -> None:
     assert kinds(fleet().live(2 * HOUR, on_a(runnable=10))) == ["began"]

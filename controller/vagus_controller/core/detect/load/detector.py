@@ -496,9 +496,10 @@ def _context(series: _NodeLoad, system: System, started_at: float) -> SpikeConte
 
 def _stalled_tasks(series: _NodeLoad, system: System, tasks: float) -> float:
     """Return how many of the `tasks` wait because of a stall that the machine's checks report."""
-    if any(each.is_confirmed for each in series.stalls.values()):
-        return max(tasks - (system.runnable or 0), 0.0)
-    return 0.0
+    confirmed = {kind for kind, each in series.stalls.items() if each.is_confirmed}
+    if "steal" in confirmed:
+        return tasks
+    return max(tasks - (system.runnable or 0), 0.0) if confirmed else 0.0
 
 
 def _active_tasks(system: System) -> float:

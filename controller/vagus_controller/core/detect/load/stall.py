@@ -1,4 +1,4 @@
-"""Detects that a machine gets little work done, because it keeps waiting for memory or a disk.
+"""Detects that a machine gets little work done, because it keeps waiting for memory, a disk or its host's CPU.
 
 Such a stall needs only a few tasks, so it does not always cause a load spike. It is never a node's usual load.
 
@@ -14,7 +14,7 @@ from typing import Final, Literal
 from vagus_controller.core.detect.load.facts import SpikeKind
 from vagus_protocol.messages import DiskIo, System
 
-StallKind = Literal["memory", "io"]
+StallKind = Literal["memory", "io", "steal"]
 
 # A machine is waiting if it loses this share of its time.
 _LOST_SHARE: Final = 0.5
@@ -26,11 +26,15 @@ _SCARCE_SHARE, _SCARCE_BYTES = 0.1, 400 << 20
 _BUSY_SHARE, _HANGING_AWAIT_S = 0.9, 10.0
 # A disk that moves this many bytes per second is doing a job, such as a backup.
 _WORKING_BPS: Final = 1e6
+# A virtual machine is starved if its host takes this share of the CPU time.
+_STARVED_SHARE: Final = 0.75
 # How many seconds each kind of waiting may last.
 _THRASHING_S: Final = 1200.0
 _HANGING_DISK_S: Final = 1200.0
 _SLOW_DISK_S: Final = 3 * 3600.0
 _WORKING_DISK_S: Final = 12 * 3600.0
+_STARVED_S: Final = 3600.0
+_STOLEN_S: Final = 2 * 3600.0
 # A stall ends once the time without waiting outweighs the waiting by this many seconds.
 _PAUSE_S: Final = 180.0
 
@@ -66,16 +70,24 @@ def _disk_limit_s(system: System) -> float | None:
     return _HANGING_DISK_S if hangs else _SLOW_DISK_S
 
 
+def _steal_limit_s(system: System) -> float | None:
+    if (share := system.cpu_steal or 0.0) < _LOST_SHARE:
+        return None
+    return _STARVED_S if share >= _STARVED_SHARE else _STOLEN_S
+
+
 # For each kind of stall, how many seconds a report's waiting may last. None means that the machine is not waiting.
 _LIMITS: Final[Mapping[StallKind, Callable[[System], float | None]]] = {
     "memory": _memory_limit_s,
     "io": _disk_limit_s,
+    "steal": _steal_limit_s,
 }
 # The kinds of stall that the owner learns of from a spike with each main cause.
 NAMED_BY: Final[Mapping[SpikeKind, tuple[StallKind, ...]]] = {
     "memory": ("memory", "io"),
     "io": ("io",),
     "blocked": ("io",),
+    "steal": ("steal",),
 }
 
 

@@ -31,6 +31,10 @@ class BusyCpu(NamedTuple):
     process: str
 
 
+class StolenCpu(NamedTuple):
+    lasted_s: float
+
+
 class WrongClock(NamedTuple):
     ahead_s: float
 
@@ -51,6 +55,11 @@ def _busy_cpu(seen: Observation) -> Iterator[tuple[str, BusyCpu]]:
     if system is not None and is_busy:
         top = max((*system.busiest, *system.processes), key=lambda process: process.cpu, default=None)
         yield "cpu", BusyCpu(cpu.busy_s, top.name if top is not None and top.cpu >= system.cores / 5 else "")
+
+
+def _stolen_cpu(seen: Observation) -> Iterator[tuple[str, StolenCpu]]:
+    if seen.system is not None and (lasted_s := seen.around.stalls.get("steal")):
+        yield "cpu", StolenCpu(lasted_s)
 
 
 def _wrong_clock(seen: Observation) -> Iterator[tuple[str, WrongClock]]:
@@ -102,6 +111,21 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             + f", and {cpu.process} uses the most" * bool(cpu.process)
         ),
         remedy=lambda _: "run `top`, and stop a process that is stuck",
+        can_be_harmless=True,
+    ),
+    Check(
+        code="stolen-cpu",
+        find=_stolen_cpu,
+        facts=StolenCpu,
+        is_hidden=lambda seen, _: seen.system is None or "steal" in seen.around.stalls,
+        # `load/stall.py` has already waited for an hour or more.
+        timing=AT_ONCE,
+        title="{node} loses most of its CPU to its host",
+        recovery="{node} no longer loses most of its CPU",
+        detail=lambda cpu: f"CPU steal has been above 50% for {seconds(cpu.lasted_s)}",
+        impact="everything on it is slow",
+        remedy=lambda _: "check the server's CPU credits or limit with its provider, and reduce its work or resize it",
+        is_remedy_local=False,
         can_be_harmless=True,
     ),
     Check(

@@ -136,6 +136,7 @@ SAMPLES = (
     Sample("kubernetes-api-failure", "ApiServerDown", "kubernetes", {"kubernetes": Kubernetes(error="refused")}),
     Sample("kubernetes-pressure", "NodePressure", "kubernetes", {"kubernetes": None}, _PRESSURE),
     Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
+    Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),
     Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),
     Sample("blind-spot", "Unread", "/home/pi/data", _unread("/home/pi/data", "EACCES")),
     Sample("blind-spot", "OmittedMounts", "mounts", {"omitted_mounts": 3}),
