@@ -402,6 +402,7 @@ class Engine:
             agent_version=presence.version if (presence := self.fleet.nodes[node].presence) else "",
             stalls=self.load.stalls(node),
             spike_reports_thrashing=self.load.reports_thrashing(node),
+            is_kubernetes_node=node in cluster.nodes,
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:

@@ -30,6 +30,7 @@ class Surroundings(NamedTuple):
     agent_version: str = ""
     stalls: Mapping[str, float] = {}
     spike_reports_thrashing: bool = False
+    is_kubernetes_node: bool = False
 
 
 class Observation(Struct, frozen=True, kw_only=True):

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, WHILE_REPORTED, Check, always
 from vagus_controller.core.detect.machine.checks.mounts import REFUSED_WRITES, is_unread
+from vagus_controller.core.detect.machine.eviction import disks_of, find_kubelet
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Disk
@@ -39,6 +40,13 @@ class FullDisk(NamedTuple):
     mount: str
     used: float
     threshold: float
+
+
+class NearEviction(NamedTuple):
+    mount: str
+    used: float
+    warns_at: float
+    evicts_at: float
 
 
 def _exceeds(disk: Disk, share: float, free_bytes: int, *, lenient: bool) -> bool:
@@ -78,6 +86,22 @@ def _low(seen: Observation) -> Iterator[tuple[str, LowSpace]]:
             yield disk.mount, LowSpace(disk.mount, disk.used, disk.free_bytes, full_in_s)
 
 
+def _near_eviction(seen: Observation) -> Iterator[tuple[str, NearEviction]]:
+    """The kubelet's limit is a share of the disk, however many bytes that leaves."""
+    if "disk_used" in seen.limits:
+        return
+    # The fault continues while the kubelet is stopped, or the node's services are unknown.
+    known = {each.mount: each for each in seen.faults.values() if isinstance(each, NearEviction)}
+    if (kubelet := find_kubelet(seen)) is not None:
+        for disk in disks_of(kubelet, seen):
+            known.setdefault(disk.mount, NearEviction(disk.mount, disk.used, kubelet.warns_at, kubelet.evicts_at))
+    for disk in seen.disks:
+        if (near := known.get(disk.mount)) is not None:
+            limit = near.warns_at - seen.is_open("low-disk-space", disk.mount) * _CLEAR_MARGIN
+            if disk.used >= limit:
+                yield disk.mount, near._replace(used=disk.used)
+
+
 def _describe_space(disk: LowSpace) -> str:
     free = f"{disk.free_bytes / 2**30:.1f} GiB" if disk.free_bytes >= 2**30 else f"{disk.free_bytes >> 20} MiB"
     forecast = "" if disk.full_in_s is None else f", and will be full in about {_roughly(disk.full_in_s)}"
@@ -88,7 +112,7 @@ def _roughly(value_s: float) -> str:
     return f"{value_s / 3600:.0f} h" if value_s >= 5400 else f"{max(round(value_s / 600), 1) * 10} min"
 
 
-def _find_large_files(disk: LowSpace | FullDisk) -> str:
+def _find_large_files(disk: LowSpace | FullDisk | NearEviction) -> str:
     return f"run `sudo du -xh -d2 {quote(disk.mount)} | sort -h | tail` to see what takes the space"
 
 
@@ -165,6 +189,19 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery=_HAS_ROOM,
         detail=lambda disk: f"it has used {disk.used:.0%} of them, and each new file needs one",
         remedy=_find_small_files,
+        explains={"kubernetes-pressure": always},
+    ),
+    Check(
+        code="low-disk-space",
+        find=_near_eviction,
+        facts=NearEviction,
+        is_hidden=is_unread,
+        title="disk {subject} is filling up on {node}",
+        recovery=_HAS_ROOM,
+        detail=lambda disk: (
+            f"it is {disk.used:.0%} full, and by default Kubernetes evicts pods at {disk.evicts_at:.0%}"
+        ),
+        remedy=_find_large_files,
         explains={"kubernetes-pressure": always},
     ),
 )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
 from vagus_controller.core.detect.machine.checks.network import nodes_without, other_nodes, remaining_hold
+from vagus_controller.core.detect.machine.eviction import disks_of, find_kubelet
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_and
@@ -26,6 +28,12 @@ class NodePressure(NamedTuple):
     conditions: tuple[str, ...]
 
 
+class DiskPressure(NamedTuple):
+    conditions: tuple[str, ...]
+    mount: str
+    used: float
+
+
 class BusyCpu(NamedTuple):
     busy_s: float
     process: str
@@ -43,6 +51,13 @@ def _no_api_server(seen: Observation) -> Iterator[tuple[str, ApiServerDown]]:
     error = seen.around.api_error
     if nodes := nodes_without(seen, "kubernetes-api-failure", "kubernetes", is_lost=bool(error)):
         yield "kubernetes", ApiServerDown(error, nodes)
+
+
+def _disk_pressure(seen: Observation) -> Iterator[tuple[str, DiskPressure]]:
+    conditions = seen.around.pressures or ()
+    if "DiskPressure" in conditions and (kubelet := find_kubelet(seen)) is not None:
+        for disk in disks_of(kubelet, seen)[:1]:
+            yield "kubernetes", DiskPressure(conditions, disk.mount, disk.used)
 
 
 def _busy_cpu(seen: Observation) -> Iterator[tuple[str, BusyCpu]]:
@@ -85,6 +100,19 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `sudo kubectl get --raw /readyz` on a server, and check the log of k3s or the kubelet",
         is_remedy_local=False,
         blocks_upgrade=True,
+    ),
+    Check(
+        code="kubernetes-pressure",
+        find=_disk_pressure,
+        facts=DiskPressure,
+        is_hidden=lambda seen, _: seen.around.pressures is None,
+        title="Kubernetes is short of resources on {node}",
+        recovery="Kubernetes has enough resources on {node} again",
+        detail=lambda node: (
+            f"the Node has {join_and(list(node.conditions))}, and disk {node.mount} is {node.used:.0%} full"
+        ),
+        impact="pods may be evicted",
+        remedy=lambda node: f"run `sudo du -xh -d2 {quote(node.mount)} | sort -h | tail` to see what takes the space",
     ),
     Check(
         code="kubernetes-pressure",

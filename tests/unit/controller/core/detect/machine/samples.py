@@ -82,6 +82,10 @@ SAMPLES = (
     ),
     Sample("low-disk-space", "LowSpace", "/low", _disk("/low", 0.93)),
     Sample("low-disk-space", "LowInodes", "/few-inodes", _disk("/few-inodes", inodes_used=0.95)),
+    Sample(
+        *("low-disk-space", "NearEviction", "/var/lib/kubelet"),
+        {"disks": (Disk(mount="/var/lib/kubelet", used=0.93, free_bytes=35 << 30),)},
+    ),
     Sample("read-only-disk", "ReadOnlyDisk", "/card", _disk("/card", read_only=True)),
     Sample(
         *("read-only-disk", "ReadOnlyVolume", _VOLUME),
@@ -134,6 +138,10 @@ SAMPLES = (
         prepare=_require("k3s.service"),
     ),
     Sample("kubernetes-api-failure", "ApiServerDown", "kubernetes", {"kubernetes": Kubernetes(error="refused")}),
+    Sample(
+        *("kubernetes-pressure", "DiskPressure", "kubernetes", {"kubernetes": None} | _disk("/")),
+        {"kubernetes": cluster(pressures=("DiskPressure",))},
+    ),
     Sample("kubernetes-pressure", "NodePressure", "kubernetes", {"kubernetes": None}, _PRESSURE),
     Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
     Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),

@@ -25,6 +25,8 @@ ROWS = {(check.code, check.facts.__name__): check for check in CHECKS}
 EXCLUSIVE = (
     # The owner's threshold replaces the default limit.
     {"full-disk-FullDisk", "low-disk-space-LowSpace"},
+    {"full-disk-FullDisk", "low-disk-space-NearEviction"},
+    {"kubernetes-pressure-DiskPressure", "kubernetes-pressure-NodePressure"},
     {"failed-service-StoppedUnit", "unknown-service-state-UnknownUnit"},
     {"failed-service-StoppedUnit", "blind-spot-NoSystemd"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
