@@ -22,7 +22,9 @@ _SAMPLE_S: Final = 300.0
 _DAY_S: Final = 86_400.0
 _REMEMBERED_DAYS: Final = 8
 # Each window is a number of sample periods, and how many seconds it may look ahead. The short one finds a runaway log.
-_WINDOWS: Final = ((12, 3600.0), (48, _DAY_S))
+_WINDOWS: Final = ((12, 4800.0), (48, _DAY_S))
+# After a day, the peak of a nightly job is known, and the short window may look further ahead.
+_LEARNED_WINDOWS: Final = ((12, 3 * 3600.0), _WINDOWS[1])
 _MAX_SAMPLES: Final = _WINDOWS[-1][0] + 1
 
 
@@ -37,13 +39,15 @@ class SavedForecast(Struct, frozen=True):
 class DiskForecast:
     """`full_in_s` is the expected time until the disk is full, or None if there is no reason for a warning."""
 
-    __slots__ = ("_free", "_lowest_by_day", "_times", "full_in_s")
+    __slots__ = ("_free", "_lowest_by_day", "_since", "_times", "full_in_s")
 
     def __init__(self) -> None:
         self.full_in_s: float | None = None
         self._times, self._free = array("d"), array("d")
         # The least free space on each day, among the samples that have left `_free`.
         self._lowest_by_day: dict[int, float] = {}
+        # When the history begins.
+        self._since = inf
 
     def observe(self, free_bytes: int, now: float) -> None:
         if self._times and now - self._times[-1] < _SAMPLE_S:
@@ -52,7 +56,9 @@ class DiskForecast:
             self._remember(self._free.pop(0), int(self._times.pop(0) // _DAY_S))
         self._times.append(now)
         self._free.append(free_bytes)
-        if self.full_in_s is not None or any(self._is_filling(*window) for window in _WINDOWS):
+        self._since = min(self._since, self._times[0])
+        windows = _LEARNED_WINDOWS if now - self._since >= _DAY_S else _WINDOWS
+        if self.full_in_s is not None or any(self._is_filling(*window) for window in windows):
             self.full_in_s = self._estimate()
 
     def save(self, now: float) -> SavedForecast:
@@ -66,6 +72,8 @@ class DiskForecast:
         forecast.full_in_s = saved.full_in_s
         for age_s, free in saved.peaks:
             forecast._remember(free, int((now - age_s) // _DAY_S))
+            # A peak's age is that of the middle of its day.
+            forecast._since = min(forecast._since, now - age_s + _DAY_S / 2)
         for age_s, free in saved.samples[-_MAX_SAMPLES:]:
             forecast._times.append(now - age_s)
             forecast._free.append(free)
@@ -75,7 +83,7 @@ class DiskForecast:
         """Call this while the disk is full. Such a peak was not harmless, and must not hide the next one."""
         self._lowest_by_day.clear()
         del self._times[:], self._free[:]
-        self.full_in_s = None
+        self.full_in_s, self._since = None, inf
 
     def _remember(self, free: float, day: int) -> None:
         if day not in self._lowest_by_day:
