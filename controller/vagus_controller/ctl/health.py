@@ -19,7 +19,7 @@ _Name = Annotated[
     str,
     typer.Argument(
         metavar="NAME",
-        help="A unit, a mount point, a RAID device, check:NAME, cpu, clock, conntrack, dns, tailscale or kubernetes.",
+        help="A fault's subject: a unit, a mount point, a device, check:NAME, or a word such as cpu, dns or power.",
     ),
 ]
 _Service = Annotated[str, typer.Argument(metavar="SERVICE", help="A systemd service, such as k3s.service.")]
