@@ -39,13 +39,14 @@ from vagus_controller.config import (
     Window,
     is_private_address,
 )
+from vagus_controller.core.detect.machine.checks import CHECKS
 from vagus_controller.core.failover.damping import max_penalty
 from vagus_controller.models.hours import parse as parse_hours
 from vagus_controller.models.names import name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
 from vagus_controller.notify.sender import channel_url, create_service
 from vagus_protocol.codec import Rejected
-from vagus_protocol.metrics import LIMITS, SENSORS
+from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_runtime import checks, extras, settings
@@ -75,10 +76,7 @@ _MAX_PREFIX_LENGTH = 200
 # must stay small, because the controller includes them in every message that assigns paths to a node.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
-_NAMED_SUBJECTS = (
-    *("cpu", "clock", "conntrack", "dns", "tailscale", "kubernetes", "power", "temperature", "memory", "oom", "io"),
-    *("stalls", "address", "agent-state", "agent-version", "mounts", "systemd", *(sensor.name for sensor in SENSORS)),
-)
+_NAMED_SUBJECTS = sorted({check.fixed_subject for check in CHECKS} - {""})
 _HEALTH_SUBJECT = re.compile(r"/.*|(check|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))")
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.

@@ -101,6 +101,7 @@ CASES = (
     Case("network", "conntrack table is nearly full", on_a(conntrack_used=0.95)),
     Case("network", "coordination server\nThis also affects b, c.", on_all(tailscale=OFFLINE), 1900),
     Case("network", "DNS lookups fail on a\nThis also affects b, c.", on_all(dns=False), healthy=on_all(dns=True)),
+    Case("blind spots", "cannot watch /home/pi/data", on_a(unread=(Unread(what="/home/pi/data", cause="EACCES"),))),
     Case("clock", "90 s behind", on_a(clock_ahead_s=-90), 2500),
 )
 
@@ -116,6 +117,7 @@ REAL_FAULT_TESTS = {
     "CPU": "tailscale/test_slow_faults.py::test_busy_cpu_and_filling_disk",
     "Kubernetes": "kubernetes/test_node_health.py::test_pressure_not_ready_and_a_hung_api_server",
     "network": "tailscale/test_health.py::test_full_conntrack_table",
+    "blind spots": "ansible/test_health.py::test_disk_in_a_private_home_is_a_blind_spot_until_its_command_is_run",
     "clock": "tailscale/test_health.py::test_wrong_clock",
     "hardware": "kernel/test_health.py::test_hanging_network_disk",
     "etcd": "kubernetes/test_node_health.py::test_lost_quorum_and_a_dead_link",

@@ -72,6 +72,8 @@ class Check(Generic[F]):
     # The condition. It yields the subject and the facts of each occurrence. The owner ignores a fault by its subject.
     find: Callable[[Observation], Iterable[tuple[str, F]]]
     facts: type[F]
+    # The subject, if it is a word such as "power" and not the name of a unit or a disk. Rules accept these words.
+    fixed_subject: str = ""
     # Whether the condition cannot be checked for a subject now. An open fault does not end then.
     is_hidden: Callable[[Observation, str], bool] = lacks_metrics
     # Whether the subject has stopped being watched. An open fault then ends at once, but not as a recovery.

@@ -143,6 +143,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code=_CODE,
         find=_omitted_mounts,
         facts=OmittedMounts,
+        fixed_subject="mounts",
         is_hidden=lambda seen, _: is_before_0_7(seen),
         title="vagus cannot watch all file systems on {node}",
         recovery=_SEES_AGAIN,
@@ -155,6 +156,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code=_CODE,
         find=_no_systemd,
         facts=NoSystemd,
+        fixed_subject="systemd",
         is_hidden=lambda seen, _: seen.report.units is None,
         title="vagus cannot watch the services on {node}",
         recovery=_SEES_AGAIN,
@@ -181,6 +183,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code=_CODE,
         find=_old_agent,
         facts=OldAgent,
+        fixed_subject="agent-version",
         is_hidden=lambda seen, _: not seen.around.agent_version,
         # The controller is upgraded first, so leave time for the nodes.
         timing=Timing(hold_s=1800.0),

@@ -90,6 +90,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code=OUT_OF_MEMORY,
         find=_killed,
         facts=OutOfMemory,
+        fixed_subject="oom",
         # After a gap in the count of kills, the time of the last kill is unknown.
         is_hidden=lambda seen, _: seen.trends.kills_counted_s < WARM_UP_S,
         timing=WHILE_REPORTED,
@@ -106,6 +107,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="low-memory",
         find=_low,
         facts=LowMemory,
+        fixed_subject="memory",
         is_hidden=lambda seen, _: seen.system is None or memory_used(seen.system) is None,
         threshold="memory_used",
         timing=Timing(hold_s=30.0, counts_during_boot=True),
@@ -123,6 +125,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="io-stall",
         find=_thrashing,
         facts=Thrashing,
+        fixed_subject="io",
         is_hidden=_may_be_stuck,
         # `load/stall.py` has already waited, here and in the next row.
         timing=AT_ONCE,
@@ -137,6 +140,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="io-stall",
         find=_slow_disk,
         facts=SlowDisk,
+        fixed_subject="io",
         is_hidden=_may_be_stuck,
         timing=AT_ONCE,
         title="{node} is stuck waiting for a disk",

@@ -275,6 +275,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="unwritable-disk",
         find=lambda seen: [("agent-state", seen.report.unwritten)] if seen.report.unwritten is not None else [],
         facts=Unwritten,
+        fixed_subject="agent-state",
         is_hidden=never,
         timing=WHILE_REPORTED,
         title="the agent on {node} cannot save its state",

@@ -90,6 +90,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="kubernetes-api-failure",
         find=_no_api_server,
         facts=ApiServerDown,
+        fixed_subject="kubernetes",
         is_hidden=lambda seen, _: bool(seen.around.api_error),
         timing=Timing(hold_s=_API_SERVER_S),
         shorter_hold=remaining_hold("kubernetes", _API_SERVER_S),
@@ -105,6 +106,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="kubernetes-pressure",
         find=_disk_pressure,
         facts=DiskPressure,
+        fixed_subject="kubernetes",
         is_hidden=lambda seen, _: seen.around.pressures is None,
         title="Kubernetes is short of resources on {node}",
         recovery="Kubernetes has enough resources on {node} again",
@@ -118,6 +120,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="kubernetes-pressure",
         find=lambda seen: [("kubernetes", NodePressure(seen.around.pressures))] if seen.around.pressures else [],
         facts=NodePressure,
+        fixed_subject="kubernetes",
         is_hidden=lambda seen, _: seen.around.pressures is None,
         title="Kubernetes is short of resources on {node}",
         recovery="Kubernetes has enough resources on {node} again",
@@ -130,6 +133,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="busy-cpu",
         find=_busy_cpu,
         facts=BusyCpu,
+        fixed_subject="cpu",
         # `cpu.py` has already waited for an hour or more.
         timing=AT_ONCE,
         title="the CPU stays busy on {node}",
@@ -145,6 +149,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="stolen-cpu",
         find=_stolen_cpu,
         facts=StolenCpu,
+        fixed_subject="cpu",
         is_hidden=lambda seen, _: seen.system is None or "steal" in seen.around.stalls,
         # `load/stall.py` has already waited for an hour or more.
         timing=AT_ONCE,
@@ -160,6 +165,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="wrong-clock",
         find=_wrong_clock,
         facts=WrongClock,
+        fixed_subject="clock",
         is_hidden=lambda seen, _: seen.report.clock is None,
         # systemd-timesyncd asks its server at least every 34 minutes.
         timing=Timing(hold_s=2400.0),
