@@ -67,7 +67,7 @@ def never_hidden(code: str) -> Patch:
     return changes_row(code, "is_hidden", lambda _: never)
 
 
-def tells_only_the_oldest_fault(patch: pytest.MonkeyPatch) -> None:
+def reports_only_the_oldest_fault(patch: pytest.MonkeyPatch) -> None:
     original = detector._leading_stages
     patch.setattr(detector, "_leading_stages", lambda records: dict(list(original(records).items())[-1:]))
 
@@ -100,7 +100,7 @@ def acknowledges_every_incident(patch: pytest.MonkeyPatch) -> None:
 
 # Each entry is the check that must fail, the case in which it must fail, and the mutant.
 MUTANTS: list[tuple[str, str, Patch]] = [
-    ("missed-fault", "old failed job", tells_only_the_oldest_fault),
+    ("missed-fault", "old failed job", reports_only_the_oldest_fault),
     ("missed-fault", "old failed job", sets(machine_causes, "explains", lambda *facts: facts[-1] > 0)),
     ("missed-fault", "acknowledged cause", sets(Incident, "is_unanswered", True)),
     ("missed-fault", "late failure", sets(fault, "_EFFECT_WITHIN_S", inf)),

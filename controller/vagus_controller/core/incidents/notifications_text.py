@@ -150,12 +150,12 @@ def _alert(
     new = list(dict.fromkeys(_faults(sorted(changes.new, key=lambda fault: -rank(fault.severity)))))
     subject = view.title if kind in ("began", "back") else _news_first(view, kind, changes, new)
     effect, to_do = impact(view), remedy(view, fixes)
-    new = _unsaid(new, subject)
+    new = _unstated(new, subject)
     # An update is about what has changed. The channel knows the rest, unless the incident has become worse.
     is_full = kind != "update"
-    said = (subject, effect, to_do, *new)
-    details = _unsaid(_details(view, list(view.faults.values()) if is_full else changes.new), *said)
-    also = _unsaid([*etcd_facts(view).others, *_consequences(view) * is_full], *said, *details)
+    stated = (subject, effect, to_do, *new)
+    details = _unstated(_details(view, list(view.faults.values()) if is_full else changes.new), *stated)
+    also = _unstated([*etcd_facts(view).others, *_consequences(view) * is_full], *stated, *details)
     is_routine = view.harmless and any(spikes.causes(each.facts) for each in view.faults.values())
     parts = {
         "New": _sentences(view, *limit_lines(new, _MAX_LISTED)),
@@ -179,16 +179,16 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
         return view.title
     if new:
         rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
-        return f"{new[0]}; {rest}" if _unsaid(new[:1], rest) else view.title
+        return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title
     if kind == "update" and changes.advice:
         needs_approval = any(f"approve:{pair}" in changes.advice for pair in view.awaiting)
         return f"{'approval needed' if needs_approval else 'cause found'}; {view.title}"
     return f"partly recovered; {view.title}" if changes.recovered else view.title
 
 
-def _unsaid(clauses: Iterable[str], *said: str) -> list[str]:
-    """Return `clauses` without the sentences that appear in `said` or in an earlier clause."""
-    seen, kept = " ".join(said).lower(), []
+def _unstated(clauses: Iterable[str], *stated: str) -> list[str]:
+    """Return `clauses` without the sentences that appear in `stated` or in an earlier clause."""
+    seen, kept = " ".join(stated).lower(), []
     for clause in clauses:
         parts = []
         for part in clause.removesuffix(".").split(". "):

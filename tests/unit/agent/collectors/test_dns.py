@@ -34,7 +34,7 @@ def test_dns_fails_only_after_it_has_worked_even_across_a_restart(tmp_path, monk
     [(3, 0, True), (0, 0, True), (2, 0, False), (5, 0, False), (0, 1, False)],
     ids=["filtered", "no address", "SERVFAIL", "refused", "only the system's resolver fails"],
 )
-def test_unknown_name_is_an_answer_only_if_the_server_says_so(tmp_path, monkeypatch, code, answers, works):
+def test_unknown_name_is_an_answer_only_if_the_server_confirms_it(tmp_path, monkeypatch, code, answers, works):
     script_lookups(monkeypatch, [0, socket.EAI_NONAME])
     (tmp_path / "resolv.conf").write_text("# nameserver 127.0.0.2\nnameserver 127.0.0.1\n")
     with socket.socket(type=socket.SOCK_DGRAM) as server, ThreadPoolExecutor() as pool:

@@ -26,7 +26,7 @@ HUNG = Tailscale(backend_state="", error="tailscaled.sock: tailscaled did not an
 RESTART = "tailscaled does not answer on a. Run `sudo systemctl restart tailscaled` there."
 
 
-def everything_said(fleet: OwnerHarness) -> str:
+def all_text(fleet: OwnerHarness) -> str:
     incidents = fleet.outbox.incident_views.values()
     texts = [f"{each.title} {each.text}" for each in (*fleet.notifications, *fleet.page.faults)]
     texts += [f"{each.title} {each.why}" for each in incidents]
@@ -64,14 +64,14 @@ def test_each_path_is_named_with_its_own_problem(fields, pairs, backup):
     fleet.run(90)
     title = f"the overlay is down across the fleet, and {backup}"
     assert title in fleet.notifications[-1].title
-    assert "no path works for the whole fleet" not in everything_said(fleet)
+    assert "no path works for the whole fleet" not in all_text(fleet)
     fleet.link_fields.clear()
     fleet.restore_links()
     fleet.run(200)
     [incident] = fleet.outbox.incident_views.values()
     assert incident.state == "over"
     assert title in incident.title
-    assert "every path is down" not in everything_said(fleet)
+    assert "every path is down" not in all_text(fleet)
 
 
 def test_every_path_is_down_only_while_that_is_so():
@@ -105,8 +105,8 @@ def test_loss_is_called_loss_while_the_load_comes_and_goes():
     assert states == ["degraded"]
     assert "between a and b loses packets" in fleet.notifications[0].title
     assert "between a and b loses packets" in fleet.page.faults[0].text
-    assert "18% packet loss" in everything_said(fleet)
-    assert "overloaded" not in everything_said(fleet)
+    assert "18% packet loss" in all_text(fleet)
+    assert "overloaded" not in all_text(fleet)
 
 
 def test_slow_link_stays_blamed_on_a_load_that_comes_and_goes():

@@ -20,7 +20,7 @@ def test_failover_and_its_recovery_have_no_needless_lines():
     assert recovery.splitlines()[1:] == ["This problem is over.", "Incident 1"]
 
 
-def test_details_are_what_the_title_does_not_say():
+def test_details_do_not_repeat_the_title():
     fleet = OwnerHarness(default_channel(wait_s=0))
     fleet.link_fields["a--b", "backup"] = {"state": LinkState.DEGRADED, "loss_10s": 0.2, "loss_60s": 0.2}
     [alert] = fleet.collect_notifications(40)

@@ -33,7 +33,7 @@ from vagus_protocol.messages import (
 
 
 class Sample(NamedTuple):
-    """`facts` is the name of the row's class of facts. `fields` returns what node a reports, after so many seconds."""
+    """`facts` is the name of the row's class of facts. `fields` are node a's report, or a function of time."""
 
     code: str
     facts: str
