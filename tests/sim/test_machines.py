@@ -31,9 +31,9 @@ Patch = Callable[[pytest.MonkeyPatch], None]
 SEEDS = range(24)
 CASES = {
     "old failed job": "job-fails:oslo:100:700 api:oslo:300:500",
-    "acknowledged cause": "disk-full:oslo:100:700 ack-disk-full:oslo:200:10 unit-fails:oslo:300:500",
-    "late failure": "disk-full:oslo:100:2400 unit-fails:oslo:2100:400",
-    "lasting consequence": "disk-full:oslo:100:300 unit-fails:oslo:130:1000",
+    "acknowledged cause": "disk-full:oslo:100:700 ack-disk-full:oslo:200:10 unit-stops:oslo:300:500",
+    "late failure": "disk-full:oslo:100:2400 unit-stops:oslo:2100:400",
+    "lasting consequence": "disk-full:oslo:100:300 unit-stops:oslo:130:1000",
     "voltage dips": "voltage-dips:oslo:100:500",
     "crash before sending": "raid:oslo:100:700 crash-before-send::200:100",
     "summary waits": "channel-down::0:700 raid:oslo:0:400 conntrack:oslo:0:1000",

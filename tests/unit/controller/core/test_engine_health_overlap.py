@@ -59,11 +59,17 @@ def test_incident_of_a_full_disk_keeps_its_title_when_a_service_fails_later(harn
 
 
 def test_consequence_that_outlasts_its_cause_is_notified_by_itself(harness: HealthHarness) -> None:
-    [full] = harness.live(300, on_a(disks=disk(1.0), units=failed("jellyfin.service")))
-    sent = harness.live(300, on_a(units=failed("jellyfin.service")))
+    [full] = harness.live(300, on_a(disks=disk(1.0), units=failed("k3s.service")))
+    sent = harness.live(300, on_a(units=failed("k3s.service")))
     assert [(each.what, each.incident == full.incident) for each in sent] == [("began", False), ("over", True)]
-    assert titles(sent) == ["jellyfin.service failed on a", "disk /mnt/my-data on a has room again"]
+    assert titles(sent) == ["k3s.service failed on a", "disk /mnt/my-data on a has room again"]
     assert harness.outbox.incident_views[full.incident].title == "disk /mnt/my-data is full on a"
+
+
+@pytest.mark.parametrize(("mount", "incidents"), [("/", 1), ("/var", 1), ("/mnt/photos", 2)])
+def test_only_a_system_disk_explains_any_service(harness: HealthHarness, mount: str, incidents: int) -> None:
+    sent = harness.live(300, on_a(disks=(Disk(mount=mount, used=1.0, free_bytes=0),), units=failed("pihole.service")))
+    assert len(sent) == len(harness.view.incidents) == incidents
 
 
 def test_acknowledged_disk_gets_reminders_again_once_it_is_full(harness: HealthHarness) -> None:

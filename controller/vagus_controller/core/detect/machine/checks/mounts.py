@@ -19,6 +19,7 @@ from vagus_controller.core.detect.machine.check import (
 )
 from vagus_controller.core.detect.machine.checks import blind_spots
 from vagus_controller.core.detect.machine.checks.blind_spots import BROKEN, CRASHED, NOT_MOUNTED
+from vagus_controller.core.detect.machine.checks.services import runs_kubernetes
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.verdict import UNKNOWN_S
 from vagus_controller.models.phrases import count
@@ -39,11 +40,20 @@ _WRITE_ERRORS: Final = {
     "hangs": ("its disk is not responding", "check `sudo dmesg`, and the disk's cable or server"),
 }
 
-_STOPPED_SERVICES: Final = dict.fromkeys(("failed-service", "failing-check"), always)
+_SYSTEM_DISK: Final = re.compile(r"/|/(run|tmp|usr|var|var/lib|var/log)|/var/lib/(rancher|kubelet|containerd|docker)")
+
+
+def _can_stop(mount: str, subject: str) -> bool:
+    """Any service needs the system's disks, and pods' data can be anywhere. Who uses another disk is unknown."""
+    return _SYSTEM_DISK.fullmatch(mount) is not None or runs_kubernetes(subject)
+
+
+_STOPPED_SERVICES: Final = dict.fromkeys(("failed-service", "failing-check"), _can_stop)
 # The consequences of a disk that accepts no writes.
 REFUSED_WRITES: Final = {
     **_STOPPED_SERVICES,
-    **dict.fromkeys(("kubernetes-api-failure", "unwritable-disk", NOT_READY, ETCD_MEMBER), always),
+    "unwritable-disk": _can_stop,
+    **dict.fromkeys(("kubernetes-api-failure", NOT_READY, ETCD_MEMBER), always),
 }
 
 

@@ -130,7 +130,7 @@ def _has_lost_its_source(seen: Observation, subject: str) -> bool:
     return isinstance(check, FailingCheck) and check.source in seen.witnesses.removed
 
 
-def _runs_kubernetes(unit: str, _effect: str) -> bool:
+def runs_kubernetes(unit: str) -> bool:
     return _KUBERNETES_UNITS.fullmatch(unit) is not None
 
 
@@ -146,7 +146,7 @@ def _read_log(unit: FailedUnit | RestartingUnit) -> str:
 
 _CONSEQUENCES: Final = {
     "failing-check": _is_checked_by,
-    **dict.fromkeys(("kubernetes-api-failure", NOT_READY), _runs_kubernetes),
+    **dict.fromkeys(("kubernetes-api-failure", NOT_READY), lambda unit, _: runs_kubernetes(unit)),
 }
 _RECOVERY: Final = "{subject} on {node} has recovered"
 
