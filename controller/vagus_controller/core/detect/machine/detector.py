@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS, hardware, network, services
+from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network, services
 from vagus_controller.core.detect.machine.fault import IGNORED, RECOVERED, WELL, MachineFault, fault_id, parse_fault
 from vagus_controller.core.detect.machine.observation import Observation, Surroundings
 from vagus_controller.core.detect.machine.rules import NodeRules
@@ -179,7 +179,9 @@ class MachineDetector:
             if verdict.kind != "machine":
                 continue
             node, _, subject = parse_fault(verdict.key[1])
-            if (check := BY_CODE.get(verdict.state)) is None or fault_id(check, subject) != verdict.fault:
+            rows = (check for check in CHECKS if check.code == verdict.state)
+            check = min(rows, key=lambda row: row.severity is not verdict.severity, default=None)
+            if check is None or fault_id(check, subject) != verdict.fault:
                 # Only a newer release can check this fault.
                 self._updates.append(replace(verdict, state=IGNORED, severity=Severity.OK))
             elif verdict.fault not in _leading_stages(self._machines[node].tracker.records.values()):

@@ -118,7 +118,7 @@ def test_fault_whose_threshold_is_removed_is_closed_but_not_called_resolved(rest
     fleet.configure(thresholds=())
     if restart:
         fleet.restart()
-    [closing] = [each for each in fleet.collect_notifications(400) if "summary" not in each]
+    [closing] = fleet.collect_notifications(400)
     assert "a threshold for a was changed" in closing
     assert "has not seen it recover" in closing
     assert "resolved" not in closing
