@@ -12,7 +12,7 @@ from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
 
-# A summary gives details and advice for this many faults, and only the names of the others.
+# A summary gives details and advice for this many faults, and only names the others.
 _MAX_DETAILED: Final = 4
 
 
@@ -44,7 +44,7 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
             effects = _labelled(" Probably as a result", _effects(ongoing[1:]))
             lines.append(_line(ongoing[0]) + effects)
     rest = (
-        printable(trouble.name or trouble.title)
+        printable(trouble.name) if trouble.state == views[0].cause.state else trouble.title or trouble.reason
         for view in views[_MAX_DETAILED:]
         for trouble in view.troubles
         if is_over or not trouble.over
