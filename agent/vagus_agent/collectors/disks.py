@@ -161,7 +161,7 @@ class DiskProbe:
             return Unread(what=point, cause="EACCES", closed_directory=_closed_directory(point))
         except OSError as error:
             return Unread(what=point, cause=errno.errorcode.get(error.errno or 0, "error"))
-        # FUSE shows only zeros to other users than the one who has mounted it.
+        # FUSE reports zero sizes to every user except the mount's owner.
         if mount and not usage.f_blocks and mount.type.startswith("fuse") and "allow_other" not in mount.options:
             return Unread(what=point, cause="EACCES")
         return mount, usage

@@ -76,5 +76,5 @@ class MountTable:
         return mounts.has_turned_read_only(mount, self.fstab, was_writable=mount.device in self._writable)
 
     def is_leftover(self, point: str) -> bool:
-        """Return whether a missing mount has probably never existed on this machine."""
+        """Return whether `point` is a stale fstab entry: a cloud-init scratch disk that was never seen mounted."""
         return point not in self._used and mounts.is_scratch_disk(point, self.fstab)

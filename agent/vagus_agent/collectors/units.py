@@ -118,7 +118,7 @@ class UnitProbe:
         return False
 
     def _undecided(self, starting: set[str], looping: set[str], now: float) -> set[str]:
-        """Return the services for which an earlier run of the agent may have found a fault that still lasts."""
+        """Return the services that may still have a fault from before the agent restarted."""
         restarted = {name for name, history in self._restarts.items() if history.count} - looping
         if self._began_at is None:
             self._began_at, self._starting, self._restarted = now, starting, restarted

@@ -15,7 +15,7 @@ from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import IncidentView, Severity, rank
 from vagus_controller.models.views import FaultView, FleetView, HealthFaultView, NodeView
 
-# The fleet's overview shows this many faults of one machine, so that they cannot hide the faults of other nodes.
+# The fleet overview shows at most this many faults per machine, to leave room for the faults of other nodes.
 _MAX_OF_A_MACHINE: Final = 3
 
 

@@ -104,7 +104,7 @@ class EventLog:
                 continue
             unrecorded = previous is None or key in self._unrecorded
             if verdict.fault:
-                # A machine's fault has verdicts only while it exists, so all of them are news.
+                # Log every verdict on a machine fault. A healthy machine produces none.
                 if verdict.severity is Severity.OK:
                     del self._verdicts[key]
             elif unrecorded and verdict.severity in (_QUIET if previous is None else (Severity.OK,)):

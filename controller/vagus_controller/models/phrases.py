@@ -26,7 +26,7 @@ _UNPRINTABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\
 
 
 def printable(text: str) -> str:
-    """Escape the characters that could break a line or disguise its text. A second call changes nothing."""
+    """Escape control characters, line separators and text direction marks. Escaping twice is harmless."""
     return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 

@@ -82,7 +82,7 @@ def _shorten(line: str, width: int) -> str:
     tail = f" {last}" if len(last) < width // 2 else ""
     head = line[: width - len(_CUT) - len(tail)]
     if head.count("`") % 2:
-        # A part of a command could do something else than the whole command.
+        # A truncated command could do something different from the full command.
         head = head.rpartition("`")[0]
     elif len(words := head.rpartition(" ")[0]) > len(head) // 2 and not words.count("`") % 2:
         head = words

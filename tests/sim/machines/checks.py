@@ -242,7 +242,7 @@ def _parse(keys: Sequence[str] | Mapping[str, str]) -> Iterator[FaultId]:
 
 
 def judge(moments: Sequence[Moment]) -> list[Failure]:
-    """Return the first failure of each check for each fault."""
+    """Check the invariants at every moment of a run. Return the first violation of each one for each fault."""
     state = _Judge()
     failures: dict[tuple[str, FaultId], Failure] = {}
     for moment in moments:

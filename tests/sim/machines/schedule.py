@@ -20,7 +20,7 @@ REQUIRED: Final = "k3s.service"
 UNKNOWN_STATE: Final = "state-unknown"
 # For each kind of restart loop: its unit, and the seconds between two crashes.
 LOOPS: Final = {"fast-loop": ("frigate.service", 30), "slow-loop": ("zigbee.service", 120)}
-# While the kind "oom-kills" is active, the kernel kills a process this often.
+# Seconds between OOM kills while the simulated fault "oom-kills" is active.
 OOM_INTERVAL_S: Final = 120
 
 

@@ -1,4 +1,4 @@
-"""Decides which problems of a node another fault of its machine explains. The table of checks has the rules."""
+"""Decides whether a machine fault caused another problem on the same node, using the checks' `explains` column."""
 
 from __future__ import annotations
 

@@ -486,7 +486,7 @@ class NotificationPolicy:
         sent = self._sent.setdefault((channel.name, view.id), _unsent(view, now))
         changes = self._changes(channel.name, view, kind, sent, now)
         if kind == "over" and not sent.missed and sent.cause not in ("", view.cause.kind):
-            # The incident got another cause, such as a blip of its node, of which the channel knows nothing.
+            # The incident's cause has changed, for example to a brief node outage, and the channel was not notified.
             view = msgspec.structs.replace(view, title=sent.title, ending="")
         self._record(channel.name, view, kind, changes.recovered, now)
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)

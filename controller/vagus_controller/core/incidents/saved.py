@@ -50,7 +50,7 @@ class SavedIncident(msgspec.Struct):
 def _saved_key(key: Key) -> Key:
     """Save newer kinds as problems of an unknown machine, which an older release simply ends after a rollback."""
     if key[0] == "machine":
-        # Release 0.6 takes a colon for the end of such a kind.
+        # Escape colons, because release 0.6 parses a saved machine subject as "KIND:SUBJECT".
         return key[0], key[1].replace("%", "%25").replace(":", "%3A")
     return ("machine", ":".join(key)) if key[0] in NODE_CONDITIONS else key
 

@@ -134,7 +134,7 @@ class LinkEvaluator:
                 condition = _DEFECT_CONDITIONS[usability]
             elif condition in _EXCUSABLE:
                 overload = self._find_overload(fleet, now)
-                # Loss keeps its name. The incidents blame it on the node only if that has a load spike.
+                # Packet loss is still reported as loss. Incidents blame it on the node only during a load spike.
                 condition = Condition.OVERLOADED if overload and condition is Condition.SLOW else condition
         return LinkStatus(
             pair=pair,

@@ -99,7 +99,7 @@ class Check(Generic[F]):
 
     # Whether the condition can be intended. The first notification then says how to ignore it.
     can_be_harmless: bool = False
-    # False for a finding that the owner should hear of only once.
+    # False if the fault gets one notification and no reminders.
     has_reminders: bool = True
 
     # The codes of the faults that this one can cause. They join its incident, and send no notification of their own.

@@ -1,4 +1,4 @@
-"""Defines a fault of a machine, and the key under which the assessment and the incidents know it."""
+"""Defines a machine fault, and the key that identifies it in assessments and incidents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The checks for what vagus ought to watch but cannot, and the tests that keep a blind spot from ending a fault."""
+"""The checks for blind spots: disks, files and services that the agent should monitor but cannot read.
+
+Other checks use the helpers here so that they do not mistake missing data for a recovery.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +95,7 @@ def _no_systemd(seen: Observation) -> Iterator[tuple[str, NoSystemd]]:
 
 
 def _omitted_units(seen: Observation) -> Iterator[tuple[str, OmittedUnits]]:
-    """A template is its own subject, so that a rule which ignores its instances covers this too."""
+    """Use a unit template as the subject, so that a rule which ignores its instances also ignores this fault."""
     return (("systemd" if pattern == "*" else pattern, OmittedUnits()) for pattern in _omitted_patterns(seen))
 
 

@@ -127,7 +127,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=Thrashing,
         fixed_subject="io",
         is_hidden=_may_be_stuck,
-        # `load/stall.py` has already waited, here and in the next row.
+        # This row and the next need no hold time, because `load/stall.py` reports only stalls that have lasted.
         timing=AT_ONCE,
         title="{node} is stuck waiting for memory",
         recovery="{node} is no longer stuck",

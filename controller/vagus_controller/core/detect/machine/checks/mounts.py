@@ -44,7 +44,11 @@ _SYSTEM_DISK: Final = re.compile(r"/|/(run|tmp|usr|var|var/lib|var/log)|/var/lib
 
 
 def _can_stop(mount: str, subject: str) -> bool:
-    """Any service needs the system's disks, and pods' data can be anywhere. Who uses another disk is unknown."""
+    """Return whether a fault of the disk at `mount` can explain the failure of `subject`.
+
+    Every service depends on the system disks, and Kubernetes may keep pod data on any disk. For other disks and
+    services, the dependency is unknown, so their faults are reported separately.
+    """
     return _SYSTEM_DISK.fullmatch(mount) is not None or runs_kubernetes(subject)
 
 
@@ -156,7 +160,7 @@ def _may_still_be_missing(seen: Observation, mount: str) -> bool:
 
 
 def _hanging(seen: Observation) -> Iterator[tuple[str, Unread]]:
-    """A new agent counts the seconds from zero again, so an open fault needs no minimum."""
+    """An open fault needs no minimum duration, because a restarted agent counts from zero again."""
     for entry in seen.unread:
         is_lasting = (entry.since_s or 0.0) >= UNKNOWN_S or seen.is_open("unresponsive-device", entry.what)
         if entry.cause == "hangs" and is_lasting:

@@ -115,7 +115,7 @@ def _explain_unknown(unit: UnknownUnit) -> str:
 
 
 def _failing_checks(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
-    """Many nodes may check one service, which is one fault."""
+    """Report one fault for each service, even if several nodes check it."""
     for source, check in seen.witnesses.failing_checks(seen.node, seen.now):
         yield CHECK_PREFIX + check.name, FailingCheck(check.name, source, check.reason)
 

@@ -134,7 +134,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_busy_cpu,
         facts=BusyCpu,
         fixed_subject="cpu",
-        # `cpu.py` has already waited for an hour or more.
+        # No hold time is needed: `cpu.py` reports a busy CPU only after an hour or more.
         timing=AT_ONCE,
         title="the CPU stays busy on {node}",
         recovery="the CPU on {node} is no longer busy",
@@ -151,7 +151,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=StolenCpu,
         fixed_subject="cpu",
         is_hidden=lambda seen, _: seen.system is None or "steal" in seen.around.stalls,
-        # `load/stall.py` has already waited for an hour or more.
+        # No hold time is needed: `load/stall.py` reports CPU steal only after an hour or more.
         timing=AT_ONCE,
         title="{node} loses most of its CPU to its host",
         recovery="{node} no longer loses most of its CPU",
