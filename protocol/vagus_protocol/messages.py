@@ -561,6 +561,52 @@ class Tailscale(Message, frozen=True, kw_only=True):
     path: Text = "overlay"
 
 
+class RestartOutcome(StrEnum):
+    """What a node did with an order to restart tailscaled. After any value but the first two, nothing was restarted."""
+
+    RESTARTED = "restarted"
+    # systemd could not restart the unit.
+    FAILED = "failed"
+    # The node's settings do not allow restarts.
+    NOT_ALLOWED = "not-allowed"
+    # The node has used all of its attempts.
+    LIMIT_REACHED = "limit-reached"
+    # The owner has stopped, masked or removed tailscaled's unit.
+    UNIT_STOPPED = "unit-stopped"
+    # The owner has run `tailscale down`.
+    SWITCHED_OFF = "switched-off"
+    # The node is logged out, waits for approval, or has an expired key.
+    LOGGED_OUT = "logged-out"
+    # The node's internet connection is down, so a new tailscaled could not reach its coordination server.
+    LINE_DOWN = "line-down"
+    CARRIES_TRAFFIC = "carries-traffic"
+    # The node could not check that a restart is safe.
+    UNCHECKED = "unchecked"
+
+
+class RestartResult(Message, frozen=True, kw_only=True):
+    """A node's answer to the `RestartOrder` with the same `id`. `detail` is the error of a failure, if there is one."""
+
+    id: Text
+    outcome: RestartOutcome
+    detail: Text = ""
+
+
+class Repair(Message, frozen=True, kw_only=True):
+    """Whether a node's tailscaled is stuck, and whether vagus may restart it.
+
+    `symptom` is "hung" if tailscaled runs but does not answer, and "no-peers" if it is connected but lists none of the
+    peers that it listed before. `refusal` is what the agent expects the answer to an order to be, or None if the node
+    would restart. `attempts_left` counts the restarts that the node's limit allows now.
+    """
+
+    allowed: bool = False
+    symptom: Literal["", "hung", "no-peers"] = ""
+    refusal: RestartOutcome | None = None
+    attempts_left: Count = 0
+    last: RestartResult | None = None
+
+
 class Service(Message, frozen=True, kw_only=True):
     name: Text
     ok: bool
@@ -896,6 +942,8 @@ class Report(Payload, frozen=True, kw_only=True):
     clock: Count | None = None
     # Whether the node can look up public names. None if that is unknown, or if it never could.
     dns: bool | None = None
+    # None on a node without Tailscale, and if the agent's release is older than 0.7.
+    repair: Repair | None = None
 
 
 class Compressed(Payload, frozen=True, kw_only=True):
@@ -981,6 +1029,12 @@ class ReportSettings(Message, frozen=True, kw_only=True):
     mounts: Annotated[tuple[Text, ...], Meta(max_length=32)] | None = None
 
 
+class RestartOrder(Message, frozen=True, kw_only=True):
+    """An order to restart the node's tailscaled. A node carries out each `id` at most once, and may refuse it."""
+
+    id: Text
+
+
 class Desired(Payload, frozen=True, kw_only=True):
     """The controller's path assignments for one node. The controller signs this message.
 
@@ -1001,6 +1055,7 @@ class Desired(Payload, frozen=True, kw_only=True):
     orders: Count = 0
     confirm_within_s: Seconds = 10.0
     report: ReportSettings | None = None
+    restart_tailscaled: RestartOrder | None = None
 
 
 class ObservedState(StrEnum):
