@@ -208,6 +208,9 @@ class TailscaleConfig(Section, frozen=True, kw_only=True):
     # Apply the tailnet's access rules to packets that arrive through the tunnels that vagus manages. The installers set
     # this on new nodes. It is off by default, so that an upgrade does not close a port that is in use.
     enforce_access: bool = False
+    # Allow vagus to restart a tailscaled that hangs or has lost its peers. Only this file can allow that, and the root
+    # unit vagus-repair@.service reads the file itself.
+    repair: bool = False
 
 
 class KubernetesConfig(Section, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ _LIVE_PROBE_KEYS: Final = frozenset(
     }
 )
 _LIVE_STEERING_KEYS: Final = frozenset({"recheck_s"})
-_LIVE_TAILSCALE_KEYS: Final = frozenset({"enforce_access"})
+_LIVE_TAILSCALE_KEYS: Final = frozenset({"enforce_access", "repair"})
 _LIVE_PATH_KEYS: Final = frozenset({"idle_interval_s", "metered"})
 
 
