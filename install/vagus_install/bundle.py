@@ -20,6 +20,7 @@ MODULES: Final = (
                 "outside",
                 "advertised",
                 "consent",
+                "repair",
                 "node",
                 "remove",
                 "leftovers",

@@ -49,7 +49,8 @@ class NodeSpec(NamedTuple):
     `reloads` is true if the agent can apply the new settings with a reload instead of a restart. `discovers` enables
     automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`
     lists the routes that Ansible may advertise in Tailscale. `failover_settings` is the agent.toml that a node which
-    only monitors would have with failover.
+    only monitors would have with failover. `repairs_tailscale` is whether vagus may restart a stuck tailscaled, or None
+    to keep the node's current choice.
     """
 
     settings: str
@@ -63,6 +64,7 @@ class NodeSpec(NamedTuple):
     reloads: bool = False
     advertised: Sequence[str] = ()
     failover_settings: str = ""
+    repairs_tailscale: bool | None = None
 
 
 class ControllerSpec(NamedTuple):
