@@ -10,7 +10,8 @@ from typing import Final
 _MIN_READINGS: Final = 3
 WINDOW_S: Final = 3600.0
 _MIN_SPAN_S: Final = 110.0
-# The loop is over when the service has run for this many times its longest recent time between restarts.
+# The loop is over when the service has run for this many times its longest recent time between restarts, or for
+# `WINDOW_S`.
 _STABLE_FACTOR: Final = 3
 
 
@@ -19,6 +20,7 @@ class RestartHistory:
 
     def __init__(self, count: int) -> None:
         self.count = count
+        self.is_looping = False
         self._times: list[float] = []
 
     @property
@@ -30,16 +32,14 @@ class RestartHistory:
         if count not in (0, self.count):
             self._times.append(now)
         self.count = count
-        self._times = [at for at in self._times if now - at <= WINDOW_S]
-        if len(self._times) >= _MIN_READINGS:
-            longest_s = max(later - earlier for earlier, later in pairwise(self._times[-5:]))
-            if now - self._times[-1] > _STABLE_FACTOR * longest_s:
-                self._times = []
-
-    @property
-    def is_looping(self) -> bool:
+        # A slow loop keeps its last readings, or it would end each time that one of them leaves the window.
+        kept = self._times[-_MIN_READINGS:] if self.is_looping else []
+        self._times = [at for at in self._times if now - at <= WINDOW_S or at in kept]
         if len(self._times) < _MIN_READINGS:
-            return False
-        # Leave out the longest pause, so that two short bursts of restarts do not count as one long loop.
+            return
         pauses = [later - earlier for earlier, later in pairwise(self._times)]
-        return sum(pauses) - max(pauses) >= _MIN_SPAN_S
+        if now - self._times[-1] > min(_STABLE_FACTOR * max(pauses[-4:]), WINDOW_S):
+            self._times, self.is_looping = [], False
+        # Leave out the longest pause, so that two short bursts of restarts do not count as one long loop.
+        elif sum(pauses) - max(pauses) >= _MIN_SPAN_S:
+            self.is_looping = True

@@ -31,6 +31,8 @@ from vagus_runtime import threads
 _SLICES: Final = 8
 # A longer list of active services is not sent, because it could push the report over its size limit.
 _MAX_LIST_BYTES: Final = 12_000
+# Seconds that a new agent needs to find the slowest loop: three restarts that are 30 minutes apart.
+_SLOWEST_LOOP_S: Final = 5700.0
 # smartd exits with this status if the machine has no disk that supports SMART, like a Pi with an SD card.
 _SMARTD_NO_DISKS: Final = 17
 _SMARTD: Final = ("smartmontools.service", "smartd.service")
@@ -124,7 +126,8 @@ class UnitProbe:
             self._began_at, self._starting, self._restarted = now, starting, restarted
         self._starting &= starting
         self._restarted = self._restarted & restarted if now - self._began_at < WINDOW_S else set()
-        return self._starting | self._restarted
+        suspects = {name for name, history in self._restarts.items() if history.has_recent_restart} - looping
+        return self._starting | self._restarted | (suspects if now - self._began_at < _SLOWEST_LOOP_S else set())
 
     def _find_loops(self, services: list[ListedUnit], now: float) -> Iterator[str]:
         self._polls += 1

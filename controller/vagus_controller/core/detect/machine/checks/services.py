@@ -8,7 +8,7 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, NOT_READY, WARM_UP_S, Check, Timing, never
-from vagus_controller.core.detect.machine.checks.blind_spots import may_be_omitted
+from vagus_controller.core.detect.machine.checks.blind_spots import is_before_0_7, may_be_omitted
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
@@ -18,9 +18,11 @@ _KUBERNETES_UNITS: Final = re.compile(
     r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
     r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
 )
-# A reboot resets systemd's restart counters, so the agent cannot tell which services had a loop before. Within this
-# many seconds, it finds the loop again if the service crashes at least every three minutes.
-_LOOP_AFTER_BOOT_S: Final = 900.0
+# A reboot resets systemd's restart counters. The slowest loop has a restart every 30 minutes, so within this many
+# seconds the agent sees the next one, and lists the service as undecided.
+_LOOP_AFTER_BOOT_S: Final = 2100.0
+# An agent before 0.7 lists no undecided services, and needs this many seconds to find the slowest loop again.
+_LOOP_WITH_OLD_AGENT_S: Final = 5700.0
 _NO_UNITS: Final = Units()
 
 
@@ -74,7 +76,8 @@ def _restarting(seen: Observation) -> list[str]:
 
 def _may_still_loop(seen: Observation, name: str) -> bool:
     has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < _LOOP_AFTER_BOOT_S
-    return may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S or has_just_booted
+    warm_up_s = _LOOP_WITH_OLD_AGENT_S if is_before_0_7(seen) else WARM_UP_S
+    return may_be_omitted(seen, name) or seen.trends.watched_s < warm_up_s or has_just_booted
 
 
 def _is_not_required(seen: Observation, name: str) -> bool:
