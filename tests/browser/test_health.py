@@ -65,3 +65,15 @@ def test_running_service_can_be_required(page: Page, site: SiteHarness, monkeypa
     page.get_by_role("button", name="Require: k3s.service").click()
     expect(page.locator("#toasts")).to_contain_text("must now be running")
     assert [(rule.name, rule.action) for rule in site.settings.config.health] == [("k3s.service", "require")]
+
+
+def test_service_that_is_required_by_an_alias_is_shown_as_running(
+    page: Page, site: SiteHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent = samples.agent
+    services = ActiveServices(running=("k3s.service", "ssh.service"), aliases={"sshd.service": "ssh.service"})
+    monkeypatch.setattr(samples, "agent", lambda *arguments: replace(agent(*arguments), services=services))
+    publish(site, required=("sshd.service",))
+    site.open(page, f"/nodes/{OSAKA}")
+    expect(page.get_by_text("1 other running service")).to_be_visible()
+    expect(page.locator('#health li[data-key="sshd.service"] svg.ok')).to_be_visible()

@@ -32,17 +32,21 @@ const group = (title, rows) => rows.length > 0 && h('div', { 'data-key': title }
 /** @param {Api.NodeView} node @param {string} mount */
 const diskSeverity = (node, mount) => worst(['ok', ...node.health.filter(({ subject }) => subject === mount).map(({ severity }) => known(severity))]);
 
+/** Resolve a service's alias, such as sshd.service. @param {Api.AgentView | null} agent @param {string} name */
+const realName = (agent, name) => Object.entries(agent?.services?.aliases ?? {}).find(([alias]) => alias === name)?.[1] ?? name;
+
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function healthBody(node, agent) {
   if (node.stale || !node.report) return [h('p.empty', {}, 'The node is not reporting, so the state of its disks and services is unknown.')];
   const active = [...(agent?.services?.running ?? []), ...(agent?.services?.exited ?? [])];
+  const isActive = (/** @type {string} */ name) => active.includes(realName(agent, name));
   const disks = node.report.system?.disks ?? [];
   const units = describeUnits(node, node.report.units);
   return [
     disks.length > 0 && h('dl.of', {}, disks.map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, diskSeverity(node, disk.mount)))),
     units && h('p.muted', {}, withCode(units)),
     group('Ignored', node.ignored.map((name) => row('info', name, ruleButton('unignore', node.name, name)))),
-    group('Required services', node.required.map((name) => row(active.includes(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, ruleButton('unrequire', node.name, name)))),
+    group('Required services', node.required.map((name) => row(isActive(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, ruleButton('unrequire', node.name, name)))),
   ];
 }
 
@@ -53,7 +57,7 @@ export function healthBody(node, agent) {
 function describeUnits({ health }, units) {
   if (!units) return 'The state of systemd units is unknown: the machine has no systemd, or its agent is older than 0.6.';
   if (units.error) return `The state of systemd units is unknown: ${units.error}.`;
-  const broken = [...(units.failed ?? []), ...(units.restarting ?? [])];
+  const broken = [units.failed, units.more_failed, units.restarting, units.more_restarting].flatMap((names) => names ?? []);
   if (!broken.length) return 'No systemd unit has failed.';
   const unlisted = broken.filter((name) => !health.some(({ subject }) => subject === name));
   return unlisted.length ? `Failed or restarting, but not counted as a fault: ${unlisted.join(', ')}.` : '';
@@ -62,7 +66,8 @@ function describeUnits({ health }, units) {
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function runningServices(node, agent) {
   const running = node.stale ? [] : (agent?.services?.running ?? []);
-  const names = running.filter((name) => !node.required.includes(name));
+  const required = node.required.map((name) => realName(agent, name));
+  const names = running.filter((name) => !required.includes(name));
   const title = plural(names.length, names.length < running.length ? 'other running service' : 'running service');
   return { title, rows: names.map((name) => row('ok', name, ruleButton('require', node.name, name))) };
 }
