@@ -78,5 +78,6 @@ def start_etcd(nodes: str) -> str:
     return f"start etcd on {nodes} (with k3s, start the k3s service)"
 
 
-def load(node: str) -> str:
-    return f"Reduce the load on {node}."
+def load(node: str, *, may_be_intended: bool = False) -> str:
+    alternative = " If the load is intended, raise the load threshold on the node's page." * may_be_intended
+    return f"Reduce the load on {node}.{alternative}"

@@ -119,13 +119,15 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about a load spike.
 
     `kinds` lists the causes of the spike (see `load/causes.py`). `takers` names the processes that use the most CPU.
-    `subsiding` is true if the load is back to normal, but not yet for long enough to end the spike.
+    `subsiding` is true if the load is back to normal, but not yet for long enough to end the spike. `is_lasting` is
+    true once the spike has lasted so long that the load may be a new, intended workload.
     """
 
     load: float
     kinds: tuple[str, ...]
     takers: tuple[str, ...] = ()
     subsiding: bool = False
+    is_lasting: bool = False
 
 
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):

@@ -13,7 +13,7 @@ from vagus_controller.core.detect.link.status import condition_rank
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
 from vagus_controller.core.incidents import blips, spikes
@@ -649,6 +649,8 @@ class Incident:
 
 
 def _blocks_upgrade(trouble: Trouble) -> bool:
+    if isinstance(trouble.facts, LoadFacts):
+        return not trouble.facts.is_lasting
     if trouble.key[0] != "machine" or trouble.state not in BY_CODE:
         return True
     return (trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]).blocks_upgrade

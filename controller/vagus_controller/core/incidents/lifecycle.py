@@ -48,7 +48,7 @@ from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import blips, spikes, timeline_text
@@ -854,6 +854,8 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
     `old` and `new` are the details from the detector's previous and latest result. A change in a measured value alone
     is not enough.
     """
+    if isinstance(old, LoadFacts) and isinstance(new, LoadFacts) and old.is_lasting != new.is_lasting:
+        return True
     if causes := spikes.causes(new, include_all=True):
         return set(causes) != set(spikes.causes(old, include_all=True))
     if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _title_facts(old) != _title_facts(new):

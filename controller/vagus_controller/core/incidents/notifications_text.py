@@ -388,6 +388,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
         case "load" if isinstance(first.facts, LoadFacts) and first.facts.subsiding:
             return advice.NO_ACTION
         case "load":
-            return advice.load(join_limited(same))
+            facts = first.facts
+            is_workload = isinstance(facts, LoadFacts) and facts.is_lasting and facts.kinds[0] in ("process", "cpu")
+            return advice.load(join_limited(same), may_be_intended=is_workload)
     # For all other causes, the detector's reason ends with advice on how to fix the problem.
     return f"on {first.subject}, {reason}"

@@ -103,3 +103,14 @@ def test_harmless_cpu_steal_is_silent(share: float, hours: float) -> None:
 
 def test_load_that_stays_high_is_never_announced_as_over() -> None:
     assert kinds(fleet().live(2 * HOUR, on_a(runnable=10))) == ["began"]
+
+
+def test_new_workload_stays_reported_but_stops_blocking_upgrades() -> None:
+    harness, workload = fleet(), on_a(runnable=12, cpu_user=0.95)
+    [first] = harness.live(600, workload)
+    assert "threshold" not in first.text
+    assert [each.blocks_upgrade for each in harness.view.incidents] == [True]
+    sent = harness.live(5 * HOUR, workload)
+    assert "over" not in kinds(sent)
+    assert any("raise the load threshold" in each.text for each in sent)
+    assert not any(each.blocks_upgrade for each in harness.view.incidents)

@@ -79,6 +79,8 @@ _FIRST_CAUSE_S: Final = 30.0
 # After a spike of this many seconds, the next one with the same cause may not be notified for more than half an hour
 # (see `incidents/spikes.py`). It therefore cannot report a stall.
 _LONG_SPIKE_S: Final = 600.0
+# A spike of this many seconds may be a new workload, which would never end by itself.
+_LASTING_S: Final = 1800.0
 
 
 class _SavedBaseline(msgspec.Struct, array_like=True):
@@ -466,9 +468,8 @@ class LoadDetector:
             found[-1] = SpikeCause("process", processes=series.culprits)
         self.causes[node] = tuple(found)
         previous = series.verdict
-        series.on_spike(
-            found[0].kind, now - previous.since if previous is not None and previous.state == "spike" else 0.0
-        )
+        lasted_s = now - previous.since if previous is not None and previous.state == "spike" else 0.0
+        series.on_spike(found[0].kind, lasted_s)
         # The busiest process of a thrashing machine is the kernel's kswapd, or a victim.
         is_thrashing = found[0].kind == "memory" and "memory" in series.stalls
         evidence = text.evidence(system, causes.impaired_links(report))
@@ -479,6 +480,7 @@ class LoadDetector:
             kinds=tuple(cause.kind for cause in found),
             takers=() if is_thrashing else culprits or series.culprits,
             subsiding=ending,
+            is_lasting=lasted_s >= _LASTING_S,
         )
         return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
 
