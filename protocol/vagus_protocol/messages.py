@@ -364,6 +364,8 @@ class UnreadCause(StrEnum):
     UNREADABLE = "unreadable"
     # The file should hold the CPU's times, the free memory or the temperature, but has no usable value.
     NO_VALUE = "no-value"
+    # A btrfs mount matches none of the file systems in /sys/fs/btrfs, which has their errors and missing disks.
+    UNMATCHED = "unmatched"
 
 
 class Unread(Message, frozen=True, kw_only=True):

@@ -84,6 +84,7 @@ class DiskProbe:
             unread=(
                 *(entry for entry in listed if isinstance(entry, Unread)),
                 *(Unread(what=file, cause=UnreadCause.UNREADABLE.value) for file in files),
+                *self._unmatched_btrfs(),
             ),
             damaged=tuple(entry for entry in listed if isinstance(entry, DamagedMount)),
             omitted=len(entries) - len(listed),
@@ -119,6 +120,10 @@ class DiskProbe:
             point = min(points, key=lambda point: (point not in self._table.fstab, len(point), point))
             if pool := redundancy.degraded_btrfs(point[:_MAX_PATH], directory, self._read):
                 yield pool
+
+    def _unmatched_btrfs(self) -> Iterator[Unread]:
+        if any(mount.type == "btrfs" and mount.device not in self._btrfs for mount in self._table.local):
+            yield Unread(what=f"{self._sys}/fs/btrfs", cause=UnreadCause.UNMATCHED.value)
 
     def _missing_mounts(self) -> Iterator[Unread]:
         for point in self._table.missing:

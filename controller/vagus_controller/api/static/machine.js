@@ -65,7 +65,7 @@ export function machineBody(node) {
   ];
 }
 
-const CAUSES = { __proto__: null, 'not-mounted': 'nothing is mounted there', ENOENT: 'does not exist', EACCES: 'permission denied', EIO: 'input/output error' };
+const CAUSES = { __proto__: null, 'not-mounted': 'nothing is mounted there', ENOENT: 'does not exist', EACCES: 'permission denied', EIO: 'input/output error', unmatched: 'does not list every btrfs mount' };
 
 function missing({ cause, since_s: since }) {
   return cause === 'hangs' ? `has not answered for ${duration(since ?? 0)}` : CAUSES[cause] ?? `cannot be read: ${cause}`;

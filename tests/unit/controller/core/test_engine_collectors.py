@@ -32,6 +32,7 @@ class Machine:
     def __init__(self, root: Path) -> None:
         self.root, self.fleet, self.bus = root, HealthHarness(), ScriptedBus()
         self.usage: dict[str, float | OSError] = {}
+        self.booted_at = self.fleet.now - 86_400
         self._mounts: dict[str, str] = {}
         self.mount("/", "ext4 /dev/root rw")
         self.start_agent()
@@ -81,6 +82,7 @@ class Machine:
             "degraded_pools": found.pools,
             "worn_disks": tuple(worn_disks(f"{self.root}/sys", self._read)),
             "units": self._units.latest,
+            "uptime_s": self.fleet.now - self.booted_at,
         }
 
 
@@ -229,6 +231,15 @@ def test_advice_for_btrfs_errors_behind_luks_resets_the_counter(machine: Machine
     assert "over: " in machine.live()
 
 
+def test_btrfs_mount_that_matches_no_disk_is_a_blind_spot_and_ends_no_fault(machine: Machine) -> None:
+    add_btrfs(machine, missing="1\n", error_stats="corruption_errs 3\n")
+    assert "RAID /pool is degraded" in machine.live()
+    machine.mount("/pool", "btrfs /dev/disk/by-id/usb-1 rw")
+    sent = machine.live()
+    assert "findmnt -t btrfs" in sent
+    assert "over: " not in sent
+
+
 def test_btrfs_mirror_that_lacks_a_disk_is_notified(machine: Machine) -> None:
     add_btrfs(machine, missing="1\n")
     assert "RAID /pool is degraded" in machine.live()
@@ -318,6 +329,23 @@ def test_job_that_runs_again_has_not_recovered_when_the_agent_restarts(machine: 
     assert machine.live() == ""
 
 
+@pytest.mark.parametrize("period_s", [300, 1500])
+def test_slow_restart_loop_has_not_recovered_after_a_reboot(machine: Machine, period_s: int) -> None:
+    def crash(times: int) -> str:
+        sent = ""
+        for _ in range(times):
+            sent += machine.live(period_s)
+            machine.bus.properties["NRestarts"] += 1
+        return sent
+
+    machine.fleet.step_s = 30
+    assert "k3s.service keeps restarting" in crash(5)
+    machine.booted_at, machine.bus.properties["NRestarts"] = machine.fleet.now, 0
+    machine.start_agent()
+    assert "over: " not in crash(5)
+    assert "over: " in machine.live(5400)
+
+
 # --- older agents ----------------------------------------------------------------------------------------------------
 
 
@@ -332,3 +360,11 @@ def test_older_agent_ends_no_fault_that_it_cannot_see(machine: Machine) -> None:
     cut_list = Units(failed=tuple(f"check@{number}.service" for number in range(32)))
     sent = machine.fleet.live(400, on_a(omitted_mounts=None, units=cut_list))
     assert "over" not in [each.what for each in sent]
+
+
+def test_restart_of_an_older_agent_ends_no_restart_loop() -> None:
+    fleet = HealthHarness(step_s=60)
+    fleet.live(600, on_a(omitted_mounts=None, units=Units(restarting=("zigbee.service",))))
+    new_run = on_a(omitted_mounts=None, units=Units(), session="second")
+    assert "over" not in [each.what for each in fleet.live(5400, new_run)]
+    assert "over" in [each.what for each in fleet.live(900, new_run)]

@@ -123,6 +123,11 @@ def _explain(entry: Unread) -> tuple[str, str]:
             return "its name is too long, or is not UTF-8", "rename the mount point"
         case UnreadCause.NO_VALUE:
             return "the agent gets no value from it", f"run `sudo -u vagus-agent cat {quote(entry.what)}` to see why"
+        case UnreadCause.UNMATCHED:
+            return (
+                "a btrfs mount matches no disk there, so its errors and missing disks are unknown",
+                "run `findmnt -t btrfs`, and mount each file system by its UUID or its device's real name",
+            )
         case UnreadCause.UNREADABLE:
             return "the agent cannot read this file", f"run `sudo chmod a+r {quote(entry.what)}`"
     return f"reading it fails with {entry.cause}", f"run `sudo -u vagus-agent df {quote(entry.what)}` to see why"

@@ -77,7 +77,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_pools,
         facts=DegradedPool,
         is_hidden=lambda seen, _: (
-            is_before_0_7(seen) or any(cannot_read(seen, file) for file in ("mountinfo", "state", "missing"))
+            is_before_0_7(seen) or any(cannot_read(seen, file) for file in ("mountinfo", "btrfs", "state", "missing"))
         ),
         title="RAID {subject} is degraded on {node}",
         recovery=_RECOVERY,
