@@ -17,6 +17,7 @@ Network = IPv4Network | IPv6Network
 KEEPALIVE_S = 25
 # The default seconds between probes at full rate.
 IDLE_INTERVAL_S = 0.25
+DEFAULT_STATE_DIR = "/var/lib/vagus-agent"
 
 
 class TunnelConfig(Section, frozen=True, kw_only=True):
@@ -259,7 +260,7 @@ class Config(Section, frozen=True, kw_only=True):
     keys_file: str
     site: str = ""
     peers: tuple[Peer, ...] = ()
-    state_dir: str = "/var/lib/vagus-agent"
+    state_dir: str = DEFAULT_STATE_DIR
     # When the agent may move a peer's traffic on its own: only while no controller is reachable ("orphaned"), always,
     # or never.
     reflex: Literal["orphaned", "always", "off"] = "orphaned"

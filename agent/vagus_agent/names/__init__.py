@@ -1,5 +1,8 @@
 """Keeps the fleet's MagicDNS names in /etc/hosts, so that they resolve while tailscaled does not answer.
 
-- `hosts` decides what the file contains. It does no I/O.
-- `updater` is the program of vagus-names.service. It runs apart from the agent, which must not write to /etc.
+- `hosts` decides which lines vagus wants in the file. It does no I/O.
+- `magicdns`, `resolver` and `dns_servers` gather the facts for that decision.
+- `hosts_file` reads the file, and changes vagus' lines in it.
+- `updater`, `wait.sh` and `remove` are the programs of vagus-names.service. They run apart from the agent, which must
+  not write to /etc.
 """

@@ -1,126 +1,118 @@
-"""The program of vagus-names.service: `python -m vagus_agent.names.updater AGENT_TOML STATE_DIR`.
+"""The program of vagus-names.service: `python -m vagus_agent.names.updater AGENT_TOML STATE_DIR [--once]`.
 
-Names and addresses come only from this node's tailscaled. vagus' routes select the devices that belong to the fleet.
-The process runs all the time, so it avoids asyncio and the agent's settings loader to save memory.
+It updates the hosts file, and then replaces itself with wait.sh, which runs it with `--once` whenever that is needed.
+The program avoids asyncio and the agent's settings loader, so that it starts quickly.
 """
 
 from __future__ import annotations
 
 import os
+import signal
 import socket
-import stat
 import sys
 import time
 import tomllib
+import zlib
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec import Struct
 
-from vagus_agent.config import SteeringConfig, TailscaleConfig
+from vagus_agent.config import DEFAULT_STATE_DIR, SteeringConfig, TailscaleConfig
 from vagus_agent.kernel import route_socket
-from vagus_agent.names import hosts
+from vagus_agent.names import dns_servers, hosts, hosts_file, magicdns, resolver
 from vagus_protocol.json_text import from_json
 from vagus_runtime import durable
 from vagus_runtime.sdnotify import Notifier
 
-_POLL_S: Final = 5.0
-_MAX_RESPONSE_BYTES: Final = 8 << 20
+_ONCE: Final = "--once"
+# These folders change when a container gets its own network, in which a DNS server may start.
+_NETWORK_NAMESPACES: Final = ("/run/netns", "/run/docker/netns")
 
-
-class _NamedDevice(Struct, rename="pascal"):
-    dns_name: str = msgspec.field(name="DNSName", default="")
-    addresses: list[str] | None = msgspec.field(name="TailscaleIPs", default=None)
-    online: bool = False
-
-
-class _TailnetDns(Struct):
-    suffix: str = msgspec.field(name="MagicDNSSuffix", default="")
-    enabled: bool = msgspec.field(name="MagicDNSEnabled", default=False)
-
-
-class _NamesStatus(Struct, rename="pascal"):
-    backend_state: str
-    current_tailnet: _TailnetDns | None = None
-    self: _NamedDevice | None = None
-    peer: dict[str, _NamedDevice] | None = None
-
-
-class _DnsPrefs(Struct):
-    accepts_dns: bool = msgspec.field(name="CorpDNS", default=False)
+_Saved = TypeVar("_Saved")
 
 
 class _UpdaterSettings(Struct):
-    """The tables of agent.toml that this program needs."""
+    """The parts of agent.toml that this program needs."""
 
     tailscale: TailscaleConfig = TailscaleConfig()
     steering: SteeringConfig = SteeringConfig()
+    state_dir: str = DEFAULT_STATE_DIR
+
+
+class _MachineMemory(Struct, frozen=True, kw_only=True):
+    """What earlier runs have learned about this machine."""
+
+    short_names: resolver.ShortNames = resolver.ShortNames()
+    dns_server: dns_servers.SeenServer | None = None
+    # The version of the hosts file after the last update, and a checksum of that update's inputs.
+    updated: tuple[hosts_file.Version, int] | None = None
 
 
 class HostsUpdater:
-    def __init__(self, tailscale: TailscaleConfig, state_dir: Path, hosts_file: Path) -> None:
+    def __init__(self, tailscale: TailscaleConfig, state_dir: Path, root: Path = Path("/")) -> None:
         self._tailscale = tailscale
-        self._hosts_file = hosts_file
+        self._root = root
+        self._hosts_file = root / hosts.HOSTS_FILE.lstrip("/")
         # The names are saved because tailscaled knows none after a reboot during an outage.
-        self._file = state_dir / "names.json"
-        self._saved: dict[str, str] = {}
-        with suppress(OSError, msgspec.MsgspecError):
-            self._saved = from_json(self._file.read_bytes(), dict[str, str])
-        self._names = self._saved
+        self._names_file = state_dir / "names.json"
+        self._memory_file = state_dir / "resolver.json"
 
-    def update(self, routed: Collection[str], resolver: hosts.LocalResolver) -> None:
+    def update(self, routed: Collection[str], now: float, *, at_start: bool = False) -> None:
         """Bring the hosts file up to date. `routed` holds the addresses that vagus routes. Raises OSError."""
-        is_running = False
-        with suppress(OSError, msgspec.MsgspecError):
-            status = from_json(self._get("status"), _NamesStatus)
-            is_running = status.backend_state == "Running"
-            if is_running and not from_json(self._get("prefs"), _DnsPrefs).accepts_dns:
-                self._names = {}
-            elif is_running and status.self is not None and status.self.online:
-                # There are no routes until the agent has started, so keep to the same nodes until then.
-                self._names = _fleet_names(status, routed or set(self._names.values()))
-        self._write_hosts(resolver, outage=not is_running)
-        if self._names != self._saved:
-            durable.write(self._file, msgspec.json.encode(self._names))
-            self._saved = self._names
+        saved = _load(self._names_file, dict[str, str], {})
+        before = _load(self._memory_file, _MachineMemory, _MachineMemory())
+        known = {name: address for name, address in saved.items() if hosts.is_valid(name, address)}
+        names, state = magicdns.read_names(self._tailscale, known, routed)
+        search = hosts.search_domains(self._read("etc/resolv.conf"))
+        short_names = resolver.learn(before.short_names, names, search, state, at_start=at_start)
+        servers = dns_servers.serving_processes(self._root / "proc", self._hosts_file)
+        boot = self._read("proc/sys/kernel/random/boot_id").strip()
+        seen = dns_servers.remember(before.dns_server, boot, now, is_running=bool(servers))
+        local = hosts.LocalResolver(
+            host_name=hosts.short_name(socket.gethostname()).lower(),
+            serves_dns=seen is not None or dns_servers.is_installed(self._root),
+            tailnet_is_first=resolver.tailnet_is_first(short_names, search),
+            asks_tailscale=resolver.asks_tailscale(names, search, state),
+            lan_names=frozenset(map(hosts.short_name, short_names.answered)),
+        )
+        updated = None
+        try:
+            updated = self._write_hosts(names, local, before.updated)
+            # A new server has already read the names, if it started while they were listed.
+            if names and servers and (before.dns_server is None or before.updated is None):
+                dns_servers.reload(servers)
+                sys.stderr.write(
+                    "no names are listed, because a DNS server runs on this machine. If it runs in a container that "
+                    f"copied {hosts.HOSTS_FILE} with the names, restart that container\n"
+                )
+        finally:
+            if names != saved:
+                durable.write(self._names_file, msgspec.json.encode(names))
+            if (memory := _MachineMemory(short_names=short_names, dns_server=seen, updated=updated)) != before:
+                durable.write(self._memory_file, msgspec.json.encode(memory))
 
-    def _write_hosts(self, resolver: hosts.LocalResolver, *, outage: bool) -> None:
-        file = self._hosts_file.resolve()
-        old = file.read_bytes()
-        # Latin-1 passes every byte of the user's lines through unchanged.
-        new = hosts.with_names(old.decode("latin-1"), self._names, resolver, outage=outage).encode("latin-1")
-        if new != old:
-            with durable.replacing(file, stat.S_IMODE(file.stat().st_mode)) as stream:
-                stream.write(new)
-                if file.read_bytes() != old:
-                    raise OSError(0, "another program is changing it")
+    def _write_hosts(
+        self, names: dict[str, str], local: hosts.LocalResolver, last: tuple[hosts_file.Version, int] | None
+    ) -> tuple[hosts_file.Version, int]:
+        inputs = zlib.crc32("\n".join(hosts.own_lines(names, (), local)).encode())
+        if last == (current := (hosts_file.version(self._hosts_file), inputs)):
+            return current
+        return hosts_file.update(self._hosts_file, names, lambda taken: hosts.own_lines(names, taken, local)), inputs
 
-    def _get(self, resource: str) -> bytes:
-        with socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(self._tailscale.timeout_s)
-            connection.connect(self._tailscale.socket)
-            # An HTTP/1.0 response is not chunked, and ends when the server closes the connection.
-            connection.sendall(f"GET /localapi/v0/{resource} HTTP/1.0\r\nHost: local-tailscaled.sock\r\n\r\n".encode())
-            with connection.makefile("rb") as response:
-                head, _, body = response.read(_MAX_RESPONSE_BYTES).partition(b"\r\n\r\n")
-        if head.split()[1:2] != [b"200"]:
-            raise OSError(0, "tailscaled refused the request")
-        return body
+    def _read(self, path: str) -> str:
+        with suppress(OSError):
+            return (self._root / path).read_text(errors="replace")
+        return ""
 
 
-def _fleet_names(status: _NamesStatus, routed: Collection[str]) -> dict[str, str]:
-    tailnet, names = status.current_tailnet or _TailnetDns(), {}
-    for device in filter(None, (status.self, *(status.peer or {}).values())):
-        name = device.dns_name.rstrip(".").lower()
-        # MagicDNS answers with the IPv4 address alone, if the device has one.
-        address = min(device.addresses or [""], key=lambda each: ":" in each)
-        is_fleet = device is status.self or address in routed
-        if tailnet.enabled and is_fleet and name.partition(".")[2] == tailnet.suffix.lower():
-            names[name] = address
-    return names
+def _load(file: Path, kind: type[_Saved], default: _Saved) -> _Saved:
+    with suppress(OSError, msgspec.MsgspecError):
+        return from_json(file.read_bytes(), kind)
+    return default
 
 
 def _routed_addresses(steering: SteeringConfig) -> set[str]:
@@ -133,37 +125,32 @@ def _routed_addresses(steering: SteeringConfig) -> set[str]:
     return {entry.route.destination.partition("/")[0] for entry in entries if entry.table == steering.table}
 
 
-def _read_resolver() -> hosts.LocalResolver:
-    def read(path: str) -> str:
-        with suppress(OSError):
-            return Path(path).read_text(errors="replace")
-        return ""
-
-    # The kernel writes port 53 as "0035", and loopback addresses with a final "7F".
-    local = [line.split()[1] for line in read("/proc/self/net/udp").splitlines()]
-    serves_dns = any(address.endswith(":0035") and not address.endswith("7F:0035") for address in local)
-    host_name = socket.gethostname().partition(".")[0].lower()
-    return hosts.LocalResolver(hosts.search_domains(read("/etc/resolv.conf")), host_name, serves_dns)
+def _wait(settings_file: str, settings: _UpdaterSettings) -> None:
+    """Replace this process with wait.sh, which needs a tenth of the memory."""
+    watched = [hosts.HOSTS_FILE, "/etc/resolv.conf", settings_file, settings.tailscale.socket]
+    # The agent writes to its folder when the fleet, the tailnet's devices or a peer's path change.
+    watched += [settings.state_dir, *_NETWORK_NAMESPACES]
+    script = str(Path(__file__).resolve().with_name("wait.sh"))
+    # Python ignores SIGPIPE, and the shell would inherit that.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    os.execv("/bin/sh", ["/bin/sh", script, "\n".join(watched), sys.executable, *sys.orig_argv[1:], _ONCE])
 
 
-def main(settings_file: str, state_dir: str) -> None:
+def main(settings_file: str, state_dir: str, *options: str) -> None:
+    at_start = _ONCE not in options
     try:
         settings = msgspec.convert(tomllib.loads(Path(settings_file).read_text("utf-8-sig")), _UpdaterSettings)
     except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
         sys.stderr.write(f"{settings_file} is invalid; assuming the default routing table and Tailscale socket\n")
         settings = _UpdaterSettings()
-    updater, last_error = HostsUpdater(settings.tailscale, Path(state_dir), Path(hosts.HOSTS_FILE)), None
-    while True:
-        message = ""
-        try:
-            updater.update(_routed_addresses(settings.steering), _read_resolver())
-        except OSError as error:
-            message = f"cannot update {error.filename or hosts.HOSTS_FILE}: {error.strerror}; will keep trying\n"
-        if last_error is None:
-            Notifier(os.environ).ready()
-        if message != last_error:
-            sys.stderr.write(last_error := message)
-        time.sleep(_POLL_S)
+    try:
+        updater = HostsUpdater(settings.tailscale, Path(state_dir))
+        updater.update(_routed_addresses(settings.steering), time.monotonic(), at_start=at_start)
+    except OSError as error:
+        sys.stderr.write(f"cannot update {error.filename or hosts.HOSTS_FILE}: {error.strerror}; will keep trying\n")
+    if at_start:
+        Notifier(os.environ).ready()
+        _wait(settings_file, settings)
 
 
 if __name__ == "__main__":

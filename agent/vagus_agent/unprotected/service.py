@@ -17,6 +17,7 @@ import msgspec
 
 from vagus_agent.config import Config, Network, Peer
 from vagus_agent.names.hosts import HOSTS_FILE
+from vagus_agent.names.hosts_file import CachedReader
 from vagus_agent.netfilter import watcher
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleServices
@@ -65,6 +66,7 @@ class UnprotectedTraffic:
         self._send = send
         self._on_error = on_error
         self._firewall = FirewallCheck()
+        self._hosts_file = CachedReader(Path(HOSTS_FILE))
         self._exchanges: defaultdict[str, PeerExchange] = defaultdict(PeerExchange)
         # The services that tailscaled provided at the last successful query, such as SSH. The value is kept while
         # tailscaled is down, because connections to these services break at exactly that time.
@@ -154,11 +156,8 @@ class UnprotectedTraffic:
     def _slow_check(self, context: FirewallInputs) -> list[Unprotected]:
         findings = [*tailscale_ports.findings(self._services), *bound_services.findings(context.config)]
         if context.config.steering.enabled:
-            hosts_text = ""
-            with suppress(OSError):
-                hosts_text = Path(HOSTS_FILE).read_text("latin-1")
             findings += tailnet.findings(
-                context.config, self._services, self._devices(), context.pod_networks, hosts_text
+                context.config, self._services, self._devices(), context.pod_networks, self._hosts_file.read
             )
         try:
             findings += self._firewall.unexplained_nat(context) + self._firewall.hidden_clients(context)

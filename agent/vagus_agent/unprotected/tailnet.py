@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from vagus_agent.config import Config, Network
 from vagus_agent.names import hosts
@@ -12,20 +12,23 @@ from vagus_agent.overlay.ranges import is_covered
 from vagus_agent.routing import layout
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, Unprotected, UnprotectedCode
 
+# Returns what the hosts file says about the given full names.
+ReadHosts = Callable[[Collection[str]], hosts.HostsContent]
+
 
 def findings(
     config: Config,
     services: TailscaleServices,
     devices: tuple[ListedDevice, ...],
     pod_networks: Sequence[Network],
-    hosts_text: str,
+    read_hosts: ReadHosts,
 ) -> Iterator[Unprotected]:
     if services.uses_exit_node:
         yield Unprotected(code=UnprotectedCode.EXIT_NODE)
     if services.accepts_routes:
         yield from _subnet_routes(config, devices, pod_networks)
     if services.accepts_dns:
-        yield from _names(config, DeviceIndex(devices), hosts_text)
+        yield from _names(config, DeviceIndex(devices), read_hosts)
 
 
 def _subnet_routes(
@@ -38,11 +41,16 @@ def _subnet_routes(
         yield Unprotected(code=UnprotectedCode.SUBNET_ROUTE, networks=tuple(listed))
 
 
-def _names(config: Config, index: DeviceIndex, hosts_text: str) -> Iterator[Unprotected]:
+def _names(config: Config, index: DeviceIndex, read_hosts: ReadHosts) -> Iterator[Unprotected]:
     named = [(peer, device) for peer in config.peers if (device := index.holder(peer.addresses)) and device.dns_name]
     movable = [device.dns_name for peer, device in named if any(map(index.owner, peer.addresses))]
-    if not hosts.protects(hosts_text, movable):
-        yield Unprotected(code=UnprotectedCode.NAMES_UNPROTECTED)
+    content = read_hosts(movable)
+    if not content.lists(movable):
+        ports = (hosts.DNS_PORT,) if content.has_note(hosts.DNS_SERVER) else ()
+        yield Unprotected(code=UnprotectedCode.NAMES_UNPROTECTED, ports=ports)
+    elif left_out := content.noted_names(hosts.SEARCH_DOMAIN):
+        yield Unprotected(code=UnprotectedCode.NAMES_UNPROTECTED, networks=left_out[:MAX_UNPROTECTED_ITEMS])
     if len(movable) < len(named):
         yield Unprotected(code=UnprotectedCode.NAMES_ELSEWHERE)
-    yield Unprotected(code=UnprotectedCode.TAILSCALE_DNS)
+    on_lan = content.noted_names(hosts.ON_LAN)
+    yield Unprotected(code=UnprotectedCode.TAILSCALE_DNS, networks=on_lan[:MAX_UNPROTECTED_ITEMS])

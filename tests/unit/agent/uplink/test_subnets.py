@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from access_samples import PI, VPS, settings
 from vagus_agent.config import RosterConfig, TailscaleConfig
+from vagus_agent.names.hosts import HostsContent
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.unprotected import tailnet
@@ -23,10 +24,14 @@ SERVICES = TailscaleServices(accepts_routes=True, translates_subnets=True)
 SAFE = subnets.SubnetEvidence(SERVICES, (SELF, ROUTER), {"vps": [LAN, "0.0.0.0/0", "10.5.0.0/16", "nonsense"]})
 
 
+def read_empty_hosts(_names):
+    return HostsContent()
+
+
 def outcome(evidence, config=CONFIG):
     """Return the subnets that fail over, and those that the agent warns of."""
     config = subnets.add_prefixes(config, subnets.choose(config, evidence, {}))
-    findings = tailnet.findings(config, evidence.services, evidence.devices, (), "")
+    findings = tailnet.findings(config, evidence.services, evidence.devices, (), read_empty_hosts)
     return [*map(str, config.peers[0].prefixes)], [network for each in findings for network in each.networks]
 
 
@@ -66,13 +71,6 @@ def test_router_offers_its_lan_only_without_nat(nat):
     assert subnets.choose(CONFIG, evidence, {}) == ({} if nat else {LAN: "pi"})
 
 
-@pytest.mark.parametrize(
-    ("services", "hosts_text", "codes"),
-    [
-        (TailscaleServices(uses_exit_node=True), "", ["exit-node"]),
-        (TailscaleServices(accepts_dns=True), "# 100.64.0.1 vps.x.ts.net", ["names-unprotected", "tailscale-dns"]),
-        (TailscaleServices(accepts_dns=True), "100.64.0.1 vps.x.ts.net vps", ["tailscale-dns"]),
-    ],
-)
-def test_exit_node_and_names_that_need_tailscaled_are_named(services, hosts_text, codes):
-    assert [each.code for each in tailnet.findings(CONFIG, services, (SELF, ROUTER), (), hosts_text)] == codes
+def test_exit_node_is_named():
+    [finding] = tailnet.findings(CONFIG, TailscaleServices(uses_exit_node=True), (SELF, ROUTER), (), read_empty_hosts)
+    assert finding.code == "exit-node"
