@@ -17,6 +17,8 @@ import http.server, pathlib, socketserver
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n" + pathlib.Path("/root", self.path.split("/")[-1]).read_bytes())
+        with open("/run/requests", "a") as log:
+            print(self.path, file=log)
 socketserver.UnixStreamServer("/run/localapi.sock", Handler).serve_forever()
 """
 # Like dnsmasq, this program listens on a dual-stack socket, and reads the hosts file at its start and on SIGHUP.
@@ -64,6 +66,10 @@ def resolves(host, name):
 def installed(booted):
     host = booted("pi")["pi"]
     manual_install.install(host, "agent")
+    host.ssh(
+        "cd /opt/vagus/current; python3 -m venv --without-pip .; "
+        "echo /opt/vagus/current/lib > $(echo lib/python3*/site-packages)/vagus.pth"
+    )
     unit = (REPOSITORY / "agent/vagus_agent/examples/vagus-names.service").read_text()
     host.write("/etc/systemd/system/vagus-names.service", unit)
     host.write("/etc/vagus/agent.toml", '[tailscale]\nsocket = "/run/localapi.sock"\n')
@@ -80,7 +86,7 @@ def host(installed):
     name_the_nas(installed, "nas")
     installed.write("/etc/hosts", USER_LINES)
     installed.write("/etc/resolv.conf", f"nameserver 127.0.0.9\nsearch {DOMAIN}\n")
-    installed.ssh("rm -rf /var/lib/vagus-names; systemctl start vagus-names")
+    installed.ssh("rm -rf /var/lib/vagus-names /run/requests; systemctl start vagus-names")
     assert resolves(installed, "nas")
     yield installed
     installed.ssh("systemctl stop vagus-names")
@@ -89,10 +95,10 @@ def host(installed):
 def test_only_a_shell_stays_in_memory_and_a_rename_is_followed_without_an_agent(host):
     program = "readlink /proc/$(systemctl show -P MainPID vagus-names)/exe"
     until(lambda: host.ssh(program).stdout.strip().endswith("/dash"), host.logs)
-    for name in ("storage", "archive", "vault"):
-        # The runs that follow the start and each change may catch the first renames, but not the last.
-        name_the_nas(host, name)
-        until(lambda name=name: resolves(host, name), host.logs, 300, every_s=2.0)
+    # Wait for the first run and the two that follow it, so that the periodic run has to find the new name.
+    until(lambda: read(host, "/run/requests").count("prefs") >= 3, host.logs, every_s=1.0)
+    name_the_nas(host, "storage")
+    until(lambda: resolves(host, "storage"), host.logs, 300, every_s=2.0)
     assert not resolves(host, "nas")
     assert host.ssh("systemctl show -P NRestarts vagus-names").stdout.strip() == "0"
 
