@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.phrases import join_limited, path_label, path_name
+from vagus_protocol.messages import Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
 
 _SSH_PORT = 22
@@ -38,11 +39,39 @@ _TAILNET: dict[str, tuple[str, str]] = {
     ),
 }
 
+# The text and the remedy of the findings about names that vagus-names leaves out on purpose, by `names_cause`.
+_NAMES_LEFT_OUT: dict[str, tuple[str, str]] = {
+    "dns-server": (
+        "On {node}, the other nodes' MagicDNS names stop resolving when tailscaled hangs, stops or is logged out. "
+        "vagus lists no names there, because its DNS server would pass them on to the LAN.",
+        "On {node}, connect to the nodes' addresses, or add their full names to /etc/hosts yourself.",
+    ),
+    "search-domain": (
+        "On {node}, short names such as {name} stop resolving when tailscaled hangs, stops or is logged out. "
+        "vagus lists only the full names there, because the LAN's search domain comes first.",
+        "On {node}, use the full MagicDNS names, or add the short ones to /etc/hosts yourself.",
+    ),
+    "on-lan": (
+        "Tailscale manages the DNS of {node}, so public names and all lookups in containers can fail with it. "
+        "While Tailscale is stopped, short names such as {name} lead to LAN addresses, as they do without vagus.",
+        "Use the full MagicDNS names. In containers, connect to the nodes' addresses.",
+    ),
+}
+
+
+def names_cause(finding: Unprotected) -> str:
+    """Return why vagus-names leaves the finding's names out, or "" for any other finding."""
+    if finding.code == Code.NAMES_UNPROTECTED:
+        return "dns-server" if finding.ports else "search-domain" if finding.networks else ""
+    return "on-lan" if finding.code == Code.TAILSCALE_DNS and finding.networks else ""
+
 
 def describe(located: UnprotectedAt) -> str:
     """Describe what a move would do to the traffic in this finding."""
     node, finding = located
     networks, ports = join_limited(finding.networks), join_limited([str(port) for port in finding.ports])
+    if cause := names_cause(finding):
+        return _NAMES_LEFT_OUT[cause][0].format(node=node, name="".join(finding.networks[:1]))
     match finding.code:
         case Code.MASQUERADED | Code.TRANSLATED:
             return (
@@ -110,6 +139,8 @@ def lost(located: UnprotectedAt) -> str:
 
 def remedy(located: UnprotectedAt) -> str:
     node, finding = located
+    if cause := names_cause(finding):
+        return _NAMES_LEFT_OUT[cause][1].format(node=node)
     match finding.code:
         case Code.MASQUERADED:
             return f"Set `snat_containers = true` under `[cluster]` in agent.toml on {node}, and reload its agent."

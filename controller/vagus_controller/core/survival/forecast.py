@@ -162,10 +162,10 @@ def _unprotected_risks(outcome: Prediction) -> Iterator[RiskView]:
 
     A problem that many nodes share is therefore listed only once.
     """
-    by_code: dict[str, list[UnprotectedAt]] = {}
+    by_kind: dict[tuple[str, str], list[UnprotectedAt]] = {}
     for located in sorted(outcome.unprotected, key=lambda located: (located.finding.code in HARMLESS, located.node)):
-        by_code.setdefault(located.finding.code, []).append(located)
-    for code, findings in by_code.items():
+        by_kind.setdefault((located.finding.code, unprotected_text.names_cause(located.finding)), []).append(located)
+    for (code, _), findings in by_kind.items():
         severity = Severity.INFO if code in HARMLESS else Severity.UNKNOWN if code in UNPROVEN else Severity.WARNING
         pairs = sorted({pair for located in findings for pair in outcome.unprotected[located]})
         yield _risk(
