@@ -36,7 +36,7 @@ class SeenServer(Struct, frozen=True):
     gone_since: float = 0.0
 
 
-class _Mount(NamedTuple):
+class _MountedPath(NamedTuple):
     device: str
     source: PurePosixPath
     target: PurePosixPath
@@ -104,22 +104,22 @@ def _is_loopback(text: str) -> bool:
     return (address.ipv4_mapped or address if isinstance(address, IPv6Address) else address).is_loopback
 
 
-def _mounts(process: Path) -> Iterator[_Mount]:
+def _mounts(process: Path) -> Iterator[_MountedPath]:
     for line in (process / "mountinfo").read_text(errors="replace").splitlines():
         device, source, target = line.split(" ")[2:5]
         # A container keeps the old file if an editor replaces it, and gets the new one at its next start.
-        yield _Mount(device, PurePosixPath(source.removesuffix("//deleted")), PurePosixPath(target))
+        yield _MountedPath(device, PurePosixPath(source.removesuffix("//deleted")), PurePosixPath(target))
 
 
-def _locate(file: Path, process: Path) -> _Mount | None:
+def _locate(file: Path, process: Path) -> _MountedPath | None:
     """Return the file's device, and its path within that file system."""
     path = PurePosixPath(file.resolve())
     above = [mount for mount in _mounts(process) if path.is_relative_to(mount.target)]
     mount = max(reversed(above), key=lambda each: len(each.target.parts), default=None)
-    return mount and _Mount(mount.device, mount.source / path.relative_to(mount.target), path)
+    return mount and _MountedPath(mount.device, mount.source / path.relative_to(mount.target), path)
 
 
-def _shares(process: Path, file: _Mount | None) -> bool:
+def _shares(process: Path, file: _MountedPath | None) -> bool:
     # The last mount at each target hides the earlier ones. A mount elsewhere, such as a monitor's /host, is not read.
     mounts = {str(mount.target): mount for mount in _mounts(process)}
     mount = mounts.get("/etc/hosts") or mounts.get("/etc") or mounts.get("/")
