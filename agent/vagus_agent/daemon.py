@@ -64,6 +64,7 @@ from vagus_agent.shell.inbox import UplinkInbox
 from vagus_agent.shell.link_reporter import LinkReporter
 from vagus_agent.shell.reporter import Reporter, ReportSources
 from vagus_agent.shell.traffic_poller import TrafficPoller
+from vagus_agent.unprotected import dropping
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_agent.uplink import report
 from vagus_agent.uplink.claim_guard import ClaimGuard
@@ -74,7 +75,8 @@ from vagus_agent.uplink.membership import Membership
 from vagus_agent.uplink.subnet_service import SubnetService
 from vagus_agent.wireguard.service import WireGuardService
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import Etcd, EventKind
+from vagus_protocol.drops import NodeFindings
+from vagus_protocol.messages import Etcd, EventKind, Unprotected
 from vagus_runtime import logs, memory, threads
 from vagus_runtime.certificates import CertificateMonitor
 from vagus_runtime.sdnotify import Notifier
@@ -396,6 +398,10 @@ class Agent:
             devices=lambda: self._claims.devices,
             refused_peers=lambda: self._access.refused_peers,
             on_services=self._on_tailscale_services,
+            wanted_subnets=self._subnets.wanted_from,
+            find_dropping=self._find_dropping,
+            on_dropping=lambda peers: self._core.on_dropping(peers, monotonic()),
+            moved=lambda: self._core.selector.moved,
         )
         self._ports.on_traffic_message = self._unprotected.on_message
 
@@ -556,8 +562,16 @@ class Agent:
         # A logout resets Tailscale's preferences, which must not end the failover of a subnet.
         if (state := self._tailscale.status) is not None and state.backend_state == "Running":
             await self._subnets.update(
-                self._settings.config, services, self._claims.devices, self._cluster.pod_networks()
+                self._settings.config,
+                services,
+                self._claims.devices,
+                self._cluster.pod_networks(),
+                self._unprotected.forwards,
             )
+
+    def _find_dropping(self, unprotected: Sequence[Unprotected]) -> set[str]:
+        findings = NodeFindings(unprotected, self._cluster.report(monotonic()), self._access.report)
+        return set(dropping.find_peers(findings, self._links.by_peer, self._obstacles.for_link))
 
     def _on_restored(self, restored: list[str]) -> None:
         self._health.on_restored(restored)

@@ -754,9 +754,9 @@ class UnprotectedCode(StrEnum):
     CLIENT_ADDRESS = "client-address"
     # The backup refuses new connections from `peer`, which has left the tailnet and with it the access rules.
     PEER_REFUSED = "peer-refused"
-    # This node reaches `networks` through subnet routers, and only over Tailscale.
+    # This node reaches `networks` through subnet routers, and only over Tailscale. `peer` is set if it is the router.
     SUBNET_ROUTE = "subnet-route"
-    # This node reaches the internet through an exit node.
+    # This node reaches the internet through an exit node. `peer` is set if it is that exit node.
     EXIT_NODE = "exit-node"
     # Only tailscaled resolves the peers' MagicDNS names.
     NAMES_UNPROTECTED = "names-unprotected"

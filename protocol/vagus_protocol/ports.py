@@ -14,6 +14,7 @@ from msgspec import Meta, Struct
 MAX_PREFIXES: Final = 24
 FORWARD: Final = "forward"
 MAX_PORTS: Final = 64
+MAX_UNFORWARDED: Final = 12
 
 # The `Firewall.kind` of a node that admits only vagus' own ports, because it has never had Tailscale's access rules.
 NO_ACCESS_RULES: Final = "no-access-rules"
@@ -71,16 +72,21 @@ class Answer(Struct, frozen=True, kw_only=True, tag="answer"):
 class TrafficQuery(Struct, frozen=True, kw_only=True, tag="traffic-query"):
     """Asks the receiver to check whether it forwards traffic for `prefixes`.
 
-    The sender routes these networks through the receiver.
+    The sender routes these networks through the receiver, or would like to. `drops` is True if the sender has found
+    that a backup drops part of the pair's traffic (`drops.py`). Releases before 0.7 never set it.
     """
 
     prefixes: Annotated[tuple[str, ...], Meta(max_length=MAX_PREFIXES)] = ()
+    drops: bool = False
 
 
 class TrafficAnswer(Struct, frozen=True, kw_only=True, tag="traffic-answer"):
     """Acknowledges a `TrafficQuery`.
 
     `tailscale_ports` are the answering node's TCP ports on which tailscaled itself handles the connections.
+    `unforwarded` are the query's prefixes that the node would forward on no backup. The node repeats its answer when
+    these change. Releases before 0.7 list none.
     """
 
     tailscale_ports: Annotated[tuple[Port, ...], Meta(max_length=MAX_PORTS)] = ()
+    unforwarded: Annotated[tuple[str, ...], Meta(max_length=MAX_UNFORWARDED)] = ()

@@ -223,6 +223,12 @@ class AgentCore:
         self.selector.on_checks(peer, path, failed)
         self._apply_decisions(now)
 
+    def on_dropping(self, peers: frozenset[str], now: float) -> None:
+        """Record the peers for which a backup drops part of the traffic."""
+        if peers != self.selector.dropping:
+            self.selector.dropping = peers
+            self.review_paths(now)
+
     def check_routes_soon(self, now: float) -> None:
         self._route_checks.due = now
         self.outbox.tick_at(now)
@@ -274,7 +280,7 @@ class AgentCore:
         """Keep a load sample for a later report. Return False if all metrics must be read for `next_report` instead."""
         if is_cpu_starved(load) != is_cpu_starved(last) or not self.batcher.hold(load, now):
             return False
-        if any(link.state is not UP for link in self.links.all):
+        if any(link.state is not UP for link in self.links.all) or (self.selector.dropping and self.selector.moved):
             self.review_paths(now)
         return True
 

@@ -23,6 +23,9 @@ moving the idle pairs too would delay the active pairs.
 
 A controller can lead and yet fail to act, for example while a cloned node disturbs its reports. A pair must not stay on
 a dead backup then, so the agent returns to a working primary path by itself after a short wait.
+
+The agent also returns from a backup that drops part of the traffic (`vagus_protocol/drops.py`), as soon as the primary
+path works. While a controller leads, it does so only if the controller has not accepted the agent's move.
 """
 
 from __future__ import annotations
@@ -64,6 +67,8 @@ def decide(
     assigned: str,
     held: str | None,
     permitted: bool = False,
+    *,
+    drops: bool = False,
 ) -> ReflexMove | None:
     """Return the move that the agent should make on its own for `peer`, or None.
 
@@ -72,13 +77,14 @@ def decide(
     - `assigned` is the path that the controller or the configuration has chosen for the peer.
     - `held` is the path that the agent has already chosen on its own, or None.
     - `permitted` is True if the controller allows the agent to leave a dead path without asking.
+    - `drops` is True if the backup drops part of the pair's traffic.
     """
     by_path = {link.path: link for link in links}
     current = by_path.get(held or assigned)
     if current is None:
         return None
     if mode != "off" and all(link.state in (LinkState.DOWN, LinkState.UNKNOWN) for link in links):
-        return _without_peer_agent(peer, links[0], current, by_path.get(assigned, current))
+        return _without_peer_agent(peer, links[0], current, by_path.get(assigned, current), drops)
     if not current.usability.unusable:
         return None
     if held is not None and assigned in by_path and by_path[assigned].can_replace(current):
@@ -116,17 +122,30 @@ def overdue_return(peer: str, links: Sequence[LinkMonitor], path: str, now: floa
     return ReflexMove(peer, primary.path, reason)
 
 
+def early_return(peer: str, links: Sequence[LinkMonitor], path: str, orphaned: bool, now: float) -> ReflexMove | None:
+    """Return a move to the primary path from `path`, which drops part of the traffic, if the primary path works."""
+    primary = links[0]
+    if path == primary.path or primary.usability is not Usability.PROVEN or primary.peer_state not in ALIVE:
+        return None
+    if not orphaned and now - primary.since < _OVERDUE_S:
+        return None
+    authority = "no controller is reachable" if orphaned else "the controller has not acted"
+    reason = f"{path_name(path)} may drop part of the traffic, {path_name(primary.path)} answers, and {authority}"
+    return ReflexMove(peer, primary.path, reason)
+
+
 def _without_peer_agent(
-    peer: str, primary: LinkMonitor, current: LinkMonitor, assigned: LinkMonitor
+    peer: str, primary: LinkMonitor, current: LinkMonitor, assigned: LinkMonitor, drops: bool
 ) -> ReflexMove | None:
     """Return a move to the primary path if it answers pings, or back to the assigned path if only that one does."""
+    wait_s = 0.0 if drops or current.wide.black_hole or current.blocked_ports else _RETURN_AFTER_S
     for link in (primary, assigned):
         if link is current or not (answered_s := link.pings.answered_s):
             continue
         reason = f"the agent of {peer} does not answer, and {path_name(link.path)} answers pings"
         if current.pings.has_failed:
             return ReflexMove(peer, link.path, f"{reason} while {path_name(current.path)} does not")
-        if link is primary and answered_s >= _RETURN_AFTER_S and not (link.wide.black_hole or link.blocked_ports):
+        if link is primary and answered_s >= wait_s and not (link.wide.black_hole or link.blocked_ports):
             return ReflexMove(peer, link.path, reason)
     if primary is not current and primary.pings.tunnel_answers and current.pings.has_failed:
         return ReflexMove(peer, primary.path, f"{peer} answers only Tailscale's own pings")

@@ -41,7 +41,8 @@ class SelectorState(Struct, frozen=True):
     """The state that survives a restart: the controller's last accepted decisions and the agent's own moves.
 
     `assignments` maps each peer to its last confirmed path. `trials` holds the moves that are not confirmed yet.
-    `reflex` holds the moves that the agent made on its own, as {peer: path}.
+    `reflex` holds the moves that the agent made on its own, as {peer: path}. `pinned` lists the peers whose assigned
+    path an operator has chosen, or has forbidden vagus to change.
     """
 
     epoch: int = 0
@@ -50,6 +51,7 @@ class SelectorState(Struct, frozen=True):
     assignments: dict[str, str] = {}
     reflex: dict[str, str] = {}
     trials: dict[str, SavedTrial] = {}
+    pinned: tuple[str, ...] = ()
 
 
 class SelectorEvent(NamedTuple):
@@ -92,6 +94,9 @@ class PathSelector:
         self._reflex_paths: dict[str, str] = {}
         self._permits: set[str] = set()
         self._copy_permits: frozenset[str] = frozenset()
+        self._pinned: tuple[str, ...] = ()
+        # The peers for which a backup drops part of the traffic, at either end.
+        self.dropping: frozenset[str] = frozenset()
         self._reasons: dict[str, str] = {}
         self._refusal: tuple[int, int, str] | None = None
         self._connected = False
@@ -158,6 +163,7 @@ class PathSelector:
             assignments=dict(self._accepted.assignments),
             reflex=dict(self._reflex_paths),
             trials={peer: trial.to_saved() for peer, trial in self._trials.items()},
+            pinned=self._pinned,
         )
 
     @property
@@ -238,6 +244,7 @@ class PathSelector:
         or was returned to it while no agent ran. `installed` is None if the kernel has no vagus routes, as after a
         reboot. The paths are then taken from the saved `state`.
         """
+        self._pinned = state.pinned
         on_trial = {peer: saved.path for peer, saved in state.trials.items()}
         self._accepted = fencing.AcceptedDesired(
             state.epoch, state.generation, state.assignments, on_trial, state.author
@@ -314,6 +321,9 @@ class PathSelector:
         # disk, because the broker delivers the same message again after the agent restarts.
         self._permits = {peer for peer, assignment in message.assignments.items() if assignment.permit}
         self._copy_permits = frozenset(peer for peer, assignment in message.assignments.items() if assignment.copy)
+        self._pinned = tuple(
+            peer for peer, each in message.assignments.items() if each.origin == "operator" or not each.copy
+        )
         if verdict is self._accepted:
             return
         self._accepted = verdict
@@ -502,10 +512,15 @@ class PathSelector:
         for peer, links in self._links.items():
             assigned = self._assigned_path(peer)
             held, permitted = self._reflex_paths.get(peer), peer in self._permits and self._config.automatic
-            move = reflex.decide(self._config.reflex, self._was_orphaned, peer, links, assigned, held, permitted)
+            drops = peer in self.dropping and (held is not None or peer not in self._pinned)
+            move = reflex.decide(
+                self._config.reflex, self._was_orphaned, peer, links, assigned, held, permitted, drops=drops
+            )
             # The controller allows copies unless the owner has forbidden automatic moves.
             if move is None and peer in self.may_copy and self._config.reflex != "off":
                 move = reflex.overdue_return(peer, links, held or assigned, now)
+            if move is None and drops and self._may_return_early(peer):
+                move = reflex.early_return(peer, links, held or assigned, self._was_orphaned, now)
             if move is None:
                 continue
             trial = self._trials.get(peer)
@@ -521,6 +536,11 @@ class PathSelector:
             text = f"traffic to {peer} moves to {path_name(move.path or assigned)}, because {move.reason}"
             self._events.append(SelectorEvent(EventKind.REFLEX, text, "warning", peer))
             self._dirty = True
+
+    def _may_return_early(self, peer: str) -> bool:
+        if self._config.reflex == "off" or peer in self.on_trial:
+            return False
+        return self._was_orphaned or (peer in self._reflex_paths and peer in self.may_copy)
 
     def _refuse(self, epoch: int, generation: int, reason: str, now: float) -> None:
         text = f"desired refused: {reason}"

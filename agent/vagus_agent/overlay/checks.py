@@ -41,7 +41,8 @@ class TailscaleServices:
     hosted: frozenset[str] = frozenset()
     accepts_dns: bool = False
     accepts_routes: bool = False
-    uses_exit_node: bool = False
+    # The device ID or the address of the exit node that this node uses, or "".
+    exit_node: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -214,7 +214,7 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
         hosted=hosted,
         accepts_dns=prefs.accepts_dns,
         accepts_routes=prefs.route_all,
-        uses_exit_node=bool(prefs.exit_node_id or prefs.exit_node_ip),
+        exit_node=prefs.exit_node_id or prefs.exit_node_ip,
     )
 
 

@@ -27,7 +27,7 @@ from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.unprotected import bound_services, tailnet, tailscale_ports
 from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
-from vagus_agent.unprotected.peers import PeerExchange
+from vagus_agent.unprotected.peers import PeerExchange, unforwarded
 from vagus_protocol.messages import MAX_UNPROTECTED, Unprotected, UnprotectedCode
 from vagus_protocol.ports import MAX_PORTS, TrafficAnswer, TrafficQuery
 from vagus_runtime import threads
@@ -51,11 +51,22 @@ class UnprotectedTraffic:
         devices: Callable[[], tuple[ListedDevice, ...]] = tuple,
         refused_peers: Callable[[], Collection[str]] = tuple,
         on_services: Callable[[TailscaleServices], Awaitable[None]] | None = None,
+        wanted_subnets: Callable[[str], Sequence[Network]] = lambda _: (),
+        find_dropping: Callable[[Sequence[Unprotected]], Collection[str]] = lambda _: (),
+        on_dropping: Callable[[frozenset[str]], None] = lambda _: None,
+        moved: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """`reachable()` returns the peers whose current path works. `send(peer, message)` sends over that path.
 
         `devices()` returns Tailscale's last list of devices. `on_services` is awaited when tailscaled has answered.
+        `wanted_subnets(peer)` returns the subnets that this node would adopt if the peer forwarded them.
+
+        `find_dropping(findings)` returns the peers for which this node's backup drops traffic. `on_dropping` receives
+        these, and the peers that have found the same at their end. `moved()` returns the peers that are on a backup.
         """
+        self._wanted_subnets = wanted_subnets
+        self._find_dropping, self._on_dropping, self._moved = find_dropping, on_dropping, moved
+        self._own_dropping: Collection[str] = ()
         self._devices = devices
         self._refused_peers = refused_peers
         self._on_services = on_services
@@ -72,6 +83,8 @@ class UnprotectedTraffic:
         # tailscaled is down, because connections to these services break at exactly that time.
         self._services = TailscaleServices()
         self._from_firewall: list[Unprotected] | None = None
+        # The prefixes of each peer to which `_from_firewall` applies.
+        self._checked_prefixes: Mapping[str, Sequence[Network]] = {}
         self._from_slow_check: list[Unprotected] = []
         self._slow_check_at = -inf
         self.timer = JobTimer()
@@ -106,17 +119,40 @@ class UnprotectedTraffic:
         findings += (Unprotected(code=UnprotectedCode.PEER_REFUSED, peer=name) for name in self._refused_peers())
         return tuple(findings[:MAX_UNPROTECTED])
 
+    def forwards(self, peer: str, subnet: str) -> bool | None:
+        return self._exchanges[peer].forwards(subnet)
+
     def on_message(self, peer: str, message: TrafficQuery | TrafficAnswer) -> None:
         if isinstance(message, TrafficAnswer):
-            self._exchanges[peer].on_answer(message)
-        elif self._from_firewall is not None:
-            exchange, now = self._exchanges[peer], monotonic()
-            before = exchange.own_prefixes(now)
-            exchange.on_query(message, now)
-            if exchange.own_prefixes(now) != before:
-                self.timer.wake()
-            ports = sorted(tailscale_ports.intercepted(self._services))[:MAX_PORTS]
-            self._send(peer, msgspec.json.encode(TrafficAnswer(tailscale_ports=tuple(ports))))
+            if self._exchanges[peer].on_answer(message):
+                self.check_soon()
+            return
+        exchange, now = self._exchanges[peer], monotonic()
+        before = exchange.own_prefixes(now)
+        exchange.on_query(message, now)
+        if exchange.own_prefixes(now) != before:
+            self.timer.wake()
+        self._answer(peer, now, repeat=True)
+        self._publish_dropping(now)
+
+    def _answer(self, name: str, now: float, *, repeat: bool = False) -> None:
+        """Answer the peer's last query once its prefixes are checked. Without `repeat`, send only a changed answer."""
+        exchange, peer = self._exchanges[name], next((each for each in self._config.peers if each.name == name), None)
+        prefixes = exchange.own_prefixes(now)
+        if peer is None or self._from_firewall is None or prefixes != self._checked_prefixes.get(name, ()):
+            return
+        backups = [path.name for path in self._config.paths_to(peer)[1:]]
+        answer = TrafficAnswer(
+            tailscale_ports=tuple(sorted(tailscale_ports.intercepted(self._services))[:MAX_PORTS]),
+            unforwarded=unforwarded(prefixes, backups, self._from_firewall),
+        )
+        if repeat or answer != exchange.sent_answer:
+            exchange.sent_answer = answer
+            self._send(name, msgspec.json.encode(answer))
+
+    def _publish_dropping(self, now: float) -> None:
+        from_peers = (name for name, exchange in self._exchanges.items() if exchange.peer_drops(now))
+        self._on_dropping(frozenset((*self._own_dropping, *from_peers)))
 
     async def run(self) -> None:
         while True:
@@ -129,7 +165,7 @@ class UnprotectedTraffic:
                 if self._config.steering.enabled:
                     self._on_error(f"cannot check the firewall for traffic that a move would cut: {error}")
             done.set()
-            self._query_peers(monotonic())
+            self._update_peers(monotonic())
             # The firewall's events do not cover a subnet router's routes and its setting for IP forwarding.
             is_router = any(exchange.own_prefixes(monotonic()) for exchange in self._exchanges.values())
             failed = self._from_firewall is None or bool(self._firewall.error)
@@ -151,7 +187,7 @@ class UnprotectedTraffic:
             self._on_error(f"cannot apply cluster.snat_containers: {self._firewall.error}")
         if slow:
             self._from_slow_check = await threads.run("unprotected", partial(self._slow_check, context))
-        self._from_firewall = findings
+        self._from_firewall, self._checked_prefixes = findings, prefixes
 
     def _slow_check(self, context: FirewallInputs) -> list[Unprotected]:
         findings = [*tailscale_ports.findings(self._services), *bound_services.findings(context.config)]
@@ -165,11 +201,18 @@ class UnprotectedTraffic:
             log.debug("cannot list tracked connections: %s", error)
         return findings
 
-    def _query_peers(self, now: float) -> None:
-        ports, reachable = self._open_ports(), self._reachable()
+    def _update_peers(self, now: float) -> None:
+        self._own_dropping = self._find_dropping(self.report() or ())
+        self._publish_dropping(now)
+        for name in self._checked_prefixes:
+            self._answer(name, now)
+        ports, reachable, moved = self._open_ports(), self._reachable(), self._moved()
         for peer in (candidate for candidate in self._config.peers if candidate.name in reachable):
             in_use = ports.get(peer.name, frozenset())
-            if query := self._exchanges[peer.name].next_query(self._prefixes(peer), in_use, now):
+            # Sort the prefixes, so that adopting one does not change the query.
+            prefixes = sorted({*self._prefixes(peer), *self._wanted_subnets(peer.name)}, key=str)
+            drops, is_moved = peer.name in self._own_dropping, peer.name in moved
+            if query := self._exchanges[peer.name].next_query(prefixes, in_use, now, drops=drops, moved=is_moved):
                 self._send(peer.name, msgspec.json.encode(query))
                 self.timer.hurry(0.0)
 

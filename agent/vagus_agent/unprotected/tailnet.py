@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from vagus_agent.config import Config, Network
 from vagus_agent.names import hosts
@@ -23,22 +23,31 @@ def findings(
     pod_networks: Sequence[Network],
     read_hosts: ReadHosts,
 ) -> Iterator[Unprotected]:
-    if services.uses_exit_node:
-        yield Unprotected(code=UnprotectedCode.EXIT_NODE)
+    index = DeviceIndex(devices)
+    peers = {device.id: peer.name for peer in config.peers if (device := index.holder(peer.addresses))}
+    if services.exit_node:
+        device_id = next((each.id for each in devices if services.exit_node in each.addresses), services.exit_node)
+        yield Unprotected(code=UnprotectedCode.EXIT_NODE, peer=peers.get(device_id, ""))
     if services.accepts_routes:
-        yield from _subnet_routes(config, devices, pod_networks)
+        yield from _subnet_routes(config, devices, peers, pod_networks)
     if services.accepts_dns:
-        yield from _names(config, DeviceIndex(devices), read_hosts)
+        yield from _names(config, index, read_hosts)
 
 
 def _subnet_routes(
-    config: Config, devices: tuple[ListedDevice, ...], pod_networks: Sequence[Network]
+    config: Config, devices: tuple[ListedDevice, ...], peers: Mapping[str, str], pod_networks: Sequence[Network]
 ) -> Iterator[Unprotected]:
+    """Yield a finding for each peer with such routes, and one for all other routers. `peers` is keyed by device ID."""
     # Skip pod subnets here, because the pod network's own checks report them.
     covered = [*pod_networks, *(network for peer in config.peers for network in layout.destinations(peer))]
-    routes = {route for device in devices for route in subnets(device.routes) if not is_covered(route, covered)}
-    if listed := sorted(map(str, routes))[:MAX_UNPROTECTED_ITEMS]:
-        yield Unprotected(code=UnprotectedCode.SUBNET_ROUTE, networks=tuple(listed))
+    by_router: dict[str, set[str]] = {}
+    for device in devices:
+        for route in subnets(device.routes):
+            if not is_covered(route, covered):
+                by_router.setdefault(peers.get(device.id, ""), set()).add(str(route))
+    for peer, routes in sorted(by_router.items()):
+        listed = tuple(sorted(routes)[:MAX_UNPROTECTED_ITEMS])
+        yield Unprotected(code=UnprotectedCode.SUBNET_ROUTE, peer=peer, networks=listed)
 
 
 def _names(config: Config, index: DeviceIndex, read_hosts: ReadHosts) -> Iterator[Unprotected]:

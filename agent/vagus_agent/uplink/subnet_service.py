@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from ipaddress import ip_network
 from typing import Final
 
 from vagus_agent.config import Config, Network
@@ -36,6 +37,7 @@ class SubnetService:
         self._node, self._membership, self._on_routes = config.node, membership, on_routes
         self._file = _file(config) if config.roster is not None else None
         self._routers: dict[str, str] = {}
+        self._wanted: dict[str, str] = {}
 
     async def start(self) -> None:
         if self._file is not None:
@@ -45,8 +47,17 @@ class SubnetService:
     def add_prefixes(self, config: Config) -> Config:
         return subnets.add_prefixes(config, self._routers)
 
+    def wanted_from(self, peer: str) -> list[Network]:
+        """Return the subnets that this node has adopted from `peer`, or would adopt if the peer forwarded them."""
+        return [ip_network(subnet) for subnet, name in self._wanted.items() if name == peer]
+
     async def update(
-        self, config: Config, services: TailscaleServices, devices: tuple[ListedDevice, ...], pods: Sequence[Network]
+        self,
+        config: Config,
+        services: TailscaleServices,
+        devices: tuple[ListedDevice, ...],
+        pods: Sequence[Network],
+        forwards: Callable[[str, str], bool | None],
     ) -> None:
         """Choose the subnets again. Call this only while Tailscale is running. Raises OSError."""
         if self._file is None or (roster := self._membership.roster) is None:
@@ -54,7 +65,8 @@ class SubnetService:
         offers = {member.name: member.subnets for member in roster.members if member.subnets}
         local = await threads.run("interfaces", partial(interface_addresses, ())) if offers else []
         evidence = subnets.SubnetEvidence(services, devices, offers, [own.network for _, own in local], pods)
-        routers = subnets.choose(config, evidence, self._routers) if subnets.is_enabled(config) else {}
+        self._wanted = subnets.choose(config, evidence, self._routers) if subnets.is_enabled(config) else {}
+        routers = subnets.forwarded(self._node, self._wanted, self._routers, forwards)
         if routers != self._routers:
             self._set(routers)
             self._on_routes()

@@ -2,12 +2,13 @@
 
 A node *offers* its approved routes in its card if it forwards them without NAT. The LAN then sees the same addresses on
 both paths, and already has a route back. Another node *adopts* an offered route if its own Tailscale sends that network
-to the same peer. Both nodes must apply the tailnet's access rules to the backup.
+to the same peer, and if that peer has confirmed that it would forward the network on the backup. It gives the route
+back when the peer reports an obstacle. Both nodes must apply the tailnet's access rules to the backup.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from typing import NamedTuple
 
@@ -39,7 +40,7 @@ def is_enabled(config: Config) -> bool:
 
 
 def choose(config: Config, evidence: SubnetEvidence, previous: SubnetRouters) -> dict[str, str]:
-    """Return the subnets to offer and to adopt."""
+    """Return the subnets to offer, and those to adopt if their routers forward them."""
     not_lans = [*map(ip_network, config.addresses), *evidence.pod_networks]
     approved = (route for device in evidence.devices for route in subnets(device.own_routes))
     own = [str(route) for route in approved if not any(map(route.overlaps, not_lans))]
@@ -61,6 +62,21 @@ def _adopted(peer: Peer, evidence: SubnetEvidence, previous: SubnetRouters) -> I
         is_routed = is_kept or (router is not None and str(route) in router.routes)
         if is_routed and not any(map(route.overlaps, (*evidence.local_networks, *evidence.pod_networks, *others))):
             yield str(route)
+
+
+def forwarded(
+    node: str, wanted: SubnetRouters, previous: SubnetRouters, forwards: Callable[[str, str], bool | None]
+) -> dict[str, str]:
+    """Return the `wanted` subnets without those that their routers would drop on the backup.
+
+    `forwards(router, subnet)` returns None until the router has answered. The subnet then stays as it was.
+    """
+
+    def is_kept(subnet: str, router: str) -> bool:
+        answer = True if router == node else forwards(router, subnet)
+        return previous.get(subnet) == router if answer is None else answer
+
+    return {subnet: router for subnet, router in wanted.items() if is_kept(subnet, router)}
 
 
 def add_prefixes(config: Config, routers: SubnetRouters) -> Config:

@@ -13,11 +13,12 @@ from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.link.text import describe, headline, impairments, reading
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Situation
+from vagus_controller.core.failover.early_return import drops_on
 from vagus_controller.core.failover.guards import Guard, approval_setting, check_guards, check_running_plan
 from vagus_controller.core.failover.guards_text import APPROVAL
 from vagus_controller.core.failover.guards_text import describe as describe_guard
 from vagus_controller.core.failover.policy import FailoverPolicy, Intent, Paths, preferred_paths
-from vagus_controller.core.failover.policy_text import unproven
+from vagus_controller.core.failover.policy_text import dropping, unproven
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import parse_pair
@@ -120,7 +121,9 @@ def _not_better(failover: FailoverPolicy, link: LinkStatus, current: LinkStatus)
     return f"{path_name(path)} is not better by {margin:.0%}: 99% of messages arrive within {reach}"
 
 
-def _failback_progress(failover: FailoverPolicy, paths: Paths, current: LinkStatus, intent: Intent) -> Iterator[str]:
+def _failback_progress(
+    failover: FailoverPolicy, fleet: Fleet, paths: Paths, current: LinkStatus, intent: Intent
+) -> Iterator[str]:
     """Describe a pair's progress toward failing back to its primary path, or to the next best path."""
     if intent.origin == "operator" and intent.path != next(iter(paths)):
         yield f"an operator moved the traffic to {path_name(intent.path)}, so only an operator can move it back"
@@ -134,6 +137,9 @@ def _failback_progress(failover: FailoverPolicy, paths: Paths, current: LinkStat
             case "impaired":
                 problems = impairments(target.link.figures, failover.quality.impairments(current.pair, path))
                 why = f"it {problems}, and {path_name(current.path)} is better"
+            case None if path == next(iter(paths)) and (drops := drops_on(fleet, current.pair, current.path)):
+                yield f"traffic moves back without a wait, because {dropping(current.path, drops)}"
+                return
             case None:
                 good_s = failover.good_for_s(current.pair, path, current.at) or 0.0
                 hold_s, usual = failover.damping.hold_s(current.pair), failover.settings.failback_hold_s
@@ -156,7 +162,7 @@ def _next_move_checks(
     paths = failover.candidates(fleet, pair, now)
     proposal = failover.propose(fleet, situation, pair, paths, now)
     failback = ". Also, ".join(
-        _failback_progress(failover, paths, failover.links.status(fleet, pair, intent.path, now), intent)
+        _failback_progress(failover, fleet, paths, failover.links.status(fleet, pair, intent.path, now), intent)
     )
     if failback:
         yield _info("failback", failback)

@@ -332,7 +332,7 @@ def _pair_view(engine: Engine, situation: Situation, pair: Pair, now: float, at:
         move_warnings=tuple(
             MoveWarning(code=each.finding.code, text=describe(each))
             for each in unprotected.findings_for_pair(fleet, pair)
-            if each.finding.code not in unprotected.TAILSCALE_ONLY
+            if each.finding.code not in unprotected.TAILSCALE_ONLY or each.finding.peer
         ),
         cut_off=pair in engine.assessment.cut_off,
         copies=copies_view(engine, pair, now, at),

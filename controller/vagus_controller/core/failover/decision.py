@@ -22,6 +22,7 @@ class Intent(Struct, frozen=True, kw_only=True):
     `origin` records who chose the path, and `since` is the monotonic time of the choice. A move is "on trial" while
     both ends are still verifying the new path. During the trial, `trial_from` holds the previous path, and
     `trial_from_origin` records who chose the previous path. `drill` is true if the move is only a rehearsal.
+    `for_quorum` is true if the pair moved to restore etcd's quorum.
     """
 
     path: str
@@ -31,6 +32,7 @@ class Intent(Struct, frozen=True, kw_only=True):
     trial_from: str = ""
     trial_from_origin: Origin = "default"
     drill: bool = False
+    for_quorum: bool = False
 
 
 class FailedTrial(NamedTuple):
@@ -114,6 +116,10 @@ class Decision(Struct, frozen=True, kw_only=True):
     quorumless: bool = False
     # True if the nodes do not verify the move, because the access rules let no probe through on the new path.
     untested: bool = False
+    # True if the pair returns early, because its backup drops part of the traffic (`early_return.py`).
+    early: bool = False
+    # True if the pair returns to a proven primary path from a path that loses traffic. Only an operator can block that.
+    restores: bool = False
 
     @property
     def moves(self) -> bool:

@@ -104,15 +104,19 @@ class GuardContext(Struct, frozen=True, kw_only=True):
 
 def check_guards(context: GuardContext, pair: Pair, proposal: Decision | None) -> Iterator[Guard]:
     """Yield the result of each check for `proposal`. If `proposal` is None, assume a move that is not urgent."""
-    yield from check_blanket_guards(context, pair)
-    yield _check_move_limit(context)
+    restores = proposal is not None and proposal.restores
+    yield from check_blanket_guards(context, pair, restores=restores)
+    yield _check_move_limit(context, restores=restores)
     yield _check_degraded_share(context, proposal)
     yield _check_flaps(context, pair, proposal)
 
 
-def check_blanket_guards(context: GuardContext, pair: Pair) -> Iterator[Guard]:
-    """Yield the results of the checks that can forbid every automatic move, whatever the move's reason."""
-    yield _check_controller(context)
+def check_blanket_guards(context: GuardContext, pair: Pair, *, restores: bool = False) -> Iterator[Guard]:
+    """Yield the results of the checks that can forbid every automatic move, whatever the move's reason.
+
+    `restores` is the field of that name in `Decision`.
+    """
+    yield _check_controller(context, restores=restores)
     yield _check_opt_out(context, pair)
     yield _check_pause(context, pair)
     yield _check_window(context, pair)
@@ -143,9 +147,11 @@ def check_running_plan(context: GuardContext, proposal: Decision | None) -> Guar
     return Guard(GuardName.PLAN, plan is not None and (proposal is None or not proposal.urgent), plan)
 
 
-def _check_controller(context: GuardContext) -> Guard:
+def _check_controller(context: GuardContext, *, restores: bool) -> Guard:
     controller = context.situation.controller
-    return Guard(GuardName.CONTROLLER, controller.state != "connected", controller)
+    # A proven path needs fresh reports from both nodes, so the silence of other nodes casts no doubt on it.
+    is_trusted = controller.state == "connected" or (restores and controller.state == "blind")
+    return Guard(GuardName.CONTROLLER, not is_trusted, controller)
 
 
 def is_held(context: GuardContext, node: str) -> bool:
@@ -196,11 +202,9 @@ def move_limit(context: GuardContext) -> int:
     return limit
 
 
-def _check_move_limit(context: GuardContext) -> Guard:
-    limit = move_limit(context)
-    return Guard(
-        GuardName.LIMIT, context.moves >= limit, MoveCount(context.moves, limit, context.settings.moves_window_s)
-    )
+def _check_move_limit(context: GuardContext, *, restores: bool = False) -> Guard:
+    count = MoveCount(context.moves, move_limit(context), context.settings.moves_window_s)
+    return Guard(GuardName.LIMIT, count.made >= count.limit and not restores, count)
 
 
 def _check_degraded_share(context: GuardContext, proposal: Decision | None) -> Guard:

@@ -44,6 +44,8 @@ def describe(guard: Guard) -> str:
     match facts:
         case None:
             return _NOTHING_FOUND[name]
+        case Verdict(state="blind") if not blocks:
+            return f"{BLIND}, but both nodes of this pair still report"
         case Verdict():
             return f"{brief(guard)}: {facts.reason}" if blocks else "the controller has contact with the fleet"
         case OptOut() if blocks:
@@ -58,6 +60,8 @@ def describe(guard: Guard) -> str:
             return "the clock is not set, so maintenance windows are ignored"
         case MoveCount(made, maximum, window_s):
             limit = "which is the limit" if blocks else f"and the limit is {maximum}"
+            if made >= maximum and not blocks:
+                limit += ", but a pair may always return from a backup that loses traffic"
             return f"vagus has made {count(made, 'automatic move')} in {seconds(window_s)}, {limit}"
         case DegradedShare(degraded, maximum, pairs):
             limit = f"and more than {maximum} suggest a common cause" if blocks else f"and the limit is {maximum}"
@@ -104,5 +108,5 @@ def _flapping(facts: Flapping, blocks: bool) -> str:
     figures = f"penalty {penalty:.0f}, must fall below {settings.reuse:.0f}"
     if blocks:
         return f"its paths are flapping, so it can move again in {seconds(left_s)} ({figures})"
-    exempt = "leave an unusable path" if facts.urgent else "move to restore etcd's quorum"
+    exempt = "leave a path that loses traffic" if facts.urgent else "move to restore etcd's quorum"
     return f"its paths are flapping ({figures}), but a pair may always {exempt}"

@@ -16,9 +16,12 @@ The policy always follows these rules:
   for the configured time, and another path has been better by the configured margin for as long.
 - A pair automatically fails back to a more preferred path, such as the primary path. But the preferred path must first
   be healthy for a waiting period, called the hold time.
+- A pair whose backup drops part of its traffic returns to the primary path as soon as that is proven, and does not move
+  to that backup for better quality (`early_return.py`).
 - A pair returns to its primary path without a test if the tailnet's access rules hide its nodes from each other.
 - No pair moves automatically while a check in `guards.py` blocks the move. Flap damping is one of those checks. Damping
-  does not apply to urgent moves, or to moves that restore etcd's quorum.
+  does not apply to urgent moves, or to moves that restore etcd's quorum. Only an operator can block the return from a
+  backup that loses traffic.
 
 Agents that have a permit (see `permits.py`) leave a dead path before the controller decides. The controller then makes
 the same decision that it would have made without the permit. The agent's messages about the move and about the outage
@@ -52,6 +55,7 @@ from vagus_controller.core.failover.decision import (
     NoQuorum,
     Situation,
 )
+from vagus_controller.core.failover.early_return import drops_on, is_certain, returns_early
 from vagus_controller.core.failover.guards import (
     Guard,
     GuardContext,
@@ -141,7 +145,7 @@ class FailoverPolicy:
     def candidates(self, fleet: Fleet, pair: Pair, now: float) -> Paths:
         links = {path: self.links.status(fleet, pair, path, now) for path in fleet.paths_of(pair)}
         in_use = links.get(self.intent(fleet, pair).path)
-        dead = in_use is not None and in_use.unusable
+        dead = in_use is not None and _loses_traffic(fleet, in_use)
         return {
             path: Candidate(link, None if link is in_use else self.trials.last_failure(pair, path, now, dead=dead))
             for path, link in links.items()
@@ -158,7 +162,7 @@ class FailoverPolicy:
 
     def stuck(self) -> list[Pair]:
         """Return the pairs that urgently need to move and cannot, sorted."""
-        return sorted(pair for pair, decision in self._waiting.items() if decision.urgent)
+        return sorted(pair for pair, decision in self._waiting.items() if decision.urgent and not decision.early)
 
     def recommended(self) -> list[Pair]:
         """Return the pairs whose move is waiting for an operator's approval."""
@@ -265,7 +269,7 @@ class FailoverPolicy:
         intent = self.intents.get(pair)
         if intent is not None and intent.trial_from:
             self.intents[pair] = replace(intent, trial_from="", trial_from_origin="default", drill=False)
-            self.trials.record_success(pair, intent.path)
+            self.trials.forget(pair, intent.path)
             self._recoveries.pop(pair, None)
 
     def roll_back(self, pair: Pair, reason: str, now: float, *, failed: bool = True) -> None:
@@ -302,6 +306,7 @@ class FailoverPolicy:
             trial_from=trial_from,
             trial_from_origin=trial_from_origin,
             drill=decision.kind == "drill",
+            for_quorum=decision.quorumless,
         )
 
     def _prune_old(self, now: float) -> None:
@@ -386,6 +391,10 @@ class FailoverPolicy:
             self.agent_moves.on_link_down(pair, current.path, now)
         links = {path: candidate.link for path, candidate in paths.items()}
         self.quality.observe(fleet, pair, links, intent.path, situation.members.issuperset(pair))
+        primary = next(iter(links.values()))
+        if primary.dead and primary is not current and _loses_traffic(fleet, current):
+            # The outage explains a failed return. A backoff would keep the pair waiting after the outage has ended.
+            self.trials.forget(pair, primary.path)
         recoveries = self._recoveries.pop(pair, {})
         better_paths = preferred_paths(list(paths), intent)
         for path in better_paths:
@@ -423,6 +432,8 @@ class FailoverPolicy:
                 # The pair has already failed over, and no other path is better. Do not report the pair as stuck,
                 # because the verdict on the link already raises an alert.
                 proposal = reflex if reflex is not None and reflex.moves else None
+        elif early := self._propose_early_return(fleet, paths, current, intent):
+            proposal = early
         elif without_quorum := self._quorum_loss(situation, paths, current, now):
             proposal = replace(_propose_escape(paths, current, intent, without_quorum), quorumless=True)
         else:
@@ -432,12 +443,21 @@ class FailoverPolicy:
             proposal = (
                 reflex
                 or self._propose_failback(paths, current, intent, now)
-                or self._propose_better_path(paths, current, intent)
+                or self._propose_better_path(fleet, paths, current, intent)
             )
         if proposal is None:
             return None
-        urgent = current.unusable or proposal is reflex or proposal.kind == "hold"
-        return replace(proposal, was=intent.path, automatic=True, urgent=urgent)
+        urgent = current.unusable or proposal is reflex or proposal.kind == "hold" or proposal.early
+        primary = next(iter(paths.values()))
+        restores = proposal.path == primary.link.path and primary.proven and _loses_traffic(fleet, current)
+        return replace(proposal, was=intent.path, automatic=True, urgent=urgent, restores=restores)
+
+    def _propose_early_return(self, fleet: Fleet, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
+        primary, drops = next(iter(paths.values())), drops_on(fleet, current.pair, current.path)
+        if not drops or not returns_early(drops, intent, primary, self.failback_blocker(primary, current)):
+            return None
+        move = _make_move(paths, primary.link, *text.early_return(primary.link.path, current.path, drops))
+        return replace(move, early=True)
 
     def _quorum_loss(self, situation: Situation, paths: Paths, current: LinkStatus, now: float) -> NoQuorum | None:
         """Return details of etcd's quorum loss if the loss is a reason for this pair to move, otherwise None.
@@ -498,7 +518,7 @@ class FailoverPolicy:
             return _make_hold(pair, intent, *text.stranded(node, chosen))
         return None
 
-    def _propose_better_path(self, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
+    def _propose_better_path(self, fleet: Fleet, paths: Paths, current: LinkStatus, intent: Intent) -> Decision | None:
         """Return a move from a slow, lossy or relayed path to a path that is better by the configured margin, or None.
 
         If an operator chose the current path, always return None.
@@ -511,6 +531,7 @@ class FailoverPolicy:
             for path, candidate in paths.items()
             if candidate.proven
             and self.quality.has_been_better(current.pair, path, current.path)
+            and not is_certain(drops_on(fleet, current.pair, path))
             and (reading := candidate.link.figures.reading) is not None
         }
         if not better:
@@ -651,6 +672,10 @@ def _make_move(paths: Paths, target: LinkStatus, reason: str, evidence: tuple[st
 
 def _make_hold(pair: Pair, intent: Intent, reason: str, brief: str) -> Decision:
     return Decision(kind="hold", pair=pair, path=intent.path, origin=intent.origin, reason=reason, brief=brief)
+
+
+def _loses_traffic(fleet: Fleet, link: LinkStatus) -> bool:
+    return link.unusable or bool(drops_on(fleet, link.pair, link.path))
 
 
 def _must_leave(link: LinkStatus, intent: Intent) -> bool:

@@ -16,6 +16,7 @@ from vagus_controller.core.detect.link.impairments import Impairment
 from vagus_controller.core.detect.link.status import DEAD, LinkStatus
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
+from vagus_controller.core.failover.early_return import DropAt
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import path_label, path_name
@@ -94,6 +95,18 @@ def hidden(path: str) -> Move:
 def failback(path: str, good_s: float, comes_before: str) -> Move:
     nearer = f", and is preferred to {path_name(comes_before)}" if comes_before else ""
     return f"{path_name(path)} recovered{nearer}", (f"{_proven(path)} for {seconds(good_s)}",)
+
+
+def dropping(path: str, drops: list[DropAt]) -> str:
+    """Describe what `path` does to the traffic. `drops` must not be empty."""
+    return f"{path_name(path)} {'drops' if drops[0].drop.certain else 'may drop'} part of the traffic"
+
+
+def early_return(primary: str, current: str, drops: list[DropAt]) -> Move:
+    evidence = dict.fromkeys(f"{each.node} reports {each.drop.code}" for each in drops)
+    verb = "dropped" if drops[0].drop.certain else "may have dropped"
+    reason = f"{path_name(primary)} worked, and {path_name(current)} {verb} part of the traffic"
+    return reason, (_proven(primary), *evidence)
 
 
 def brief_outage(old_path: str, chosen: str) -> Move:

@@ -2,7 +2,7 @@
 
 After each move, both ends verify the new path. This check is called a trial. When a trial fails, the pair waits 10 s
 before it tries the path again. This wait is the backoff, and it doubles with each further failure, up to ten minutes.
-While the pair's current path is dead, the backoff is at most one minute.
+While the pair's current path is dead or drops part of the traffic, the backoff is at most one minute.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ class Trials:
         previous = self._failed.get((pair, path))
         self._failed[pair, path] = _FailureStreak(previous.count + 1 if previous is not None else 1, now, reason)
 
-    def record_success(self, pair: Pair, path: str) -> None:
+    def forget(self, pair: Pair, path: str) -> None:
+        """End the backoff, because a move has succeeded or its failures no longer say anything about the path."""
         self._failed.pop((pair, path), None)
 
     def failures_by_node(self) -> Counter[tuple[str, str]]:

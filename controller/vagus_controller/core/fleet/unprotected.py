@@ -9,7 +9,7 @@ from vagus_protocol.messages import Unprotected, UnprotectedCode
 
 # These findings mean that the agent could not determine whether the traffic would survive a move.
 UNPROVEN: Final = (UnprotectedCode.FORWARDING_UNCHECKED, UnprotectedCode.FORWARDING_RETURN_ROUTE)
-# These findings are about losing Tailscale itself. A move alone does not affect them.
+# These findings are about losing Tailscale itself. A move affects them only if they name a peer as the router.
 TAILSCALE_ONLY: Final = (
     *(UnprotectedCode.SUBNET_ROUTE, UnprotectedCode.EXIT_NODE, UnprotectedCode.TAILSCALE_DNS),
     *(UnprotectedCode.NAMES_UNPROTECTED, UnprotectedCode.NAMES_ELSEWHERE),

@@ -11,14 +11,14 @@ from unit.controller.core.engine_harness import ControllerHarness
 from unit.controller.core.survival.survival_harness import SurvivalHarness
 from vagus_agent import config
 from vagus_agent.unprotected import findings
-from vagus_agent.unprotected.peers import PeerExchange
+from vagus_agent.unprotected.peers import PeerExchange, unforwarded
 from vagus_controller.core.fleet import unprotected_text as text
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.records import DrillRequest, Severity
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.messages import FirewallRule, Report, Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
-from vagus_protocol.ports import MAX_PORTS, MAX_PREFIXES, TrafficAnswer, TrafficQuery
+from vagus_protocol.ports import MAX_PORTS, MAX_PREFIXES, MAX_UNFORWARDED, TrafficAnswer, TrafficQuery
 
 LAN = [ip_network("192.168.30.0/24")]
 NO_PORTS = frozenset()
@@ -85,11 +85,48 @@ def test_forwarding_to_a_peers_lan_is_reported_as_unchecked_until_the_peer_answe
     assert forwarding.own_prefixes(2) == (), "a removed prefix is withdrawn"
 
 
+def test_answer_says_which_subnets_the_peer_forwards():
+    exchange, subnet = PeerExchange(), str(LAN[0])
+    exchange.on_answer(TrafficAnswer())
+    exchange.next_query(LAN, NO_PORTS, 0)
+    assert exchange.forwards(subnet) is None, "the earlier answer was not about this subnet"
+    assert exchange.on_answer(TrafficAnswer(unforwarded=(subnet,)))
+    assert exchange.forwards(subnet) is False
+    assert not exchange.on_answer(TrafficAnswer(unforwarded=(subnet,)))
+    assert exchange.on_answer(TrafficAnswer())
+    assert exchange.forwards(subnet) is True
+
+
+@pytest.mark.parametrize(
+    ("code", "path", "backups", "is_dropped"),
+    [
+        (Code.FORWARDING_BLOCKED, "backup", ["backup"], True),
+        (Code.FORWARDING_BLOCKED, "lte", ["backup", "lte"], False),
+        (Code.FORWARDING_OFF, "", ["backup", "lte"], True),
+        (Code.FORWARDING_UNCHECKED, "", ["backup"], False),
+    ],
+)
+def test_subnet_is_unforwarded_only_if_every_backup_drops_it(code, path, backups, is_dropped):
+    found = [Unprotected(code=code, networks=(str(LAN[0]),), path=path)]
+    assert unforwarded([*LAN, ip_network("10.9.0.0/16")], backups, found) == (str(LAN[0]),) * is_dropped
+
+
+def test_peer_learns_that_the_backup_drops_traffic_also_after_its_restart():
+    own, peer = PeerExchange(), PeerExchange()
+    peer.on_query(own.next_query([], NO_PORTS, 0, drops=True), 0)
+    own.on_answer(TrafficAnswer())
+    assert peer.peer_drops(0)
+    assert own.next_query([], NO_PORTS, 500, drops=True) is None, "a pair on the primary path needs no repeats"
+    assert own.next_query([], NO_PORTS, 505, drops=True, moved=True).drops
+    peer.on_query(own.next_query([], NO_PORTS, 506), 506)
+    assert not peer.peer_drops(506)
+
+
 def test_largest_query_and_answer_between_agents_fit_into_one_packet():
     prefix = "2001:2db8:1234:5678:1234:5678:1234:0/112"
     for message in (
         TrafficQuery(prefixes=(prefix,) * MAX_PREFIXES),
-        TrafficAnswer(tailscale_ports=(65535,) * MAX_PORTS),
+        TrafficAnswer(tailscale_ports=(65535,) * MAX_PORTS, unforwarded=(prefix,) * MAX_UNFORWARDED),
     ):
         assert len(msgspec.json.encode(message)) < 1120
 

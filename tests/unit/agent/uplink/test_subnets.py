@@ -32,7 +32,7 @@ def outcome(evidence, config=CONFIG):
     """Return the subnets that fail over, and those that the agent warns of."""
     config = subnets.add_prefixes(config, subnets.choose(config, evidence, {}))
     findings = tailnet.findings(config, evidence.services, evidence.devices, (), read_empty_hosts)
-    return [*map(str, config.peers[0].prefixes)], [network for each in findings for network in each.networks]
+    return [*map(str, config.peers[0].prefixes)], [*{network for each in findings for network in each.networks}]
 
 
 def test_offered_route_fails_over_only_if_tailscale_confirms_it():
@@ -64,13 +64,36 @@ def test_route_that_tailscale_drops_is_kept_only_while_its_router_is_offline(onl
     assert subnets.choose(CONFIG, evidence, {LAN: "vps"}) == ({} if online else {LAN: "vps"})
 
 
+@pytest.mark.parametrize(
+    ("answer", "was_adopted", "is_adopted"),
+    [
+        (None, False, False),
+        (True, False, True),
+        (False, False, False),
+        (False, True, False),
+        (None, True, True),
+    ],
+    ids=["no answer yet", "forwarded", "dropped", "given back", "restart during an outage"],
+)
+def test_route_is_adopted_only_while_its_router_forwards_it(answer, was_adopted, is_adopted):
+    own, wanted = {"192.168.1.0/24": "pi"}, {LAN: "vps"}
+    routers = subnets.forwarded("pi", own | wanted, wanted if was_adopted else {}, lambda *_: answer)
+    assert routers == (own | wanted if is_adopted else own)
+
+
+@pytest.mark.parametrize(("exit_node", "peer"), [("vps", "vps"), (VPS[4], "vps"), ("other", "")])
+def test_findings_name_the_peer_that_is_the_router_or_exit_node(exit_node, peer):
+    devices = (SELF, ROUTER, ListedDevice(id="other", routes=("10.9.0.0/16",)))
+    findings = tailnet.findings(CONFIG, replace_fields(SERVICES, exit_node=exit_node), devices, (), read_empty_hosts)
+    assert [(each.code, each.peer, each.networks) for each in findings] == [
+        ("exit-node", peer, ()),
+        ("subnet-route", "", ("10.9.0.0/16",)),
+        ("subnet-route", "vps", (LAN,)),
+    ]
+
+
 @pytest.mark.parametrize("nat", [True, False])
 def test_router_offers_its_lan_only_without_nat(nat):
     devices = (replace(SELF, own_routes=(*SELF.own_routes, LAN)),)
     evidence = subnets.SubnetEvidence(replace_fields(SERVICES, translates_subnets=nat), devices, {})
     assert subnets.choose(CONFIG, evidence, {}) == ({} if nat else {LAN: "pi"})
-
-
-def test_exit_node_is_named():
-    [finding] = tailnet.findings(CONFIG, TailscaleServices(uses_exit_node=True), (SELF, ROUTER), (), read_empty_hosts)
-    assert finding.code == "exit-node"

@@ -91,7 +91,7 @@ def test_explanation_shows_waiting_times_for_failback_retry_and_flap_damping() -
     )
     assert checks["backup proven"].result == "block"
     assert checks["flap damping"].result == "pass"  # Damping never blocks a move off a dead path.
-    assert "a pair may always leave an unusable path" in checks["flap damping"].text
+    assert "a pair may always leave a path that loses traffic" in checks["flap damping"].text
 
 
 def test_explanation_mentions_required_approval_and_a_running_plan() -> None:

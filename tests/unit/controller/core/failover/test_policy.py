@@ -105,6 +105,8 @@ def test_move_limit_blocks_further_moves() -> None:
     harness.report_both(DOWN)
     assert harness.decision_kinds() == ["failover"]
     harness.report_both(UP, DOWN)
+    assert harness.decision_kinds() == ["failback"], "the limit keeps no pair on a dead backup"
+    harness.report_both(DOWN)
     (decision,) = harness.decide()
     assert decision.kind == "hold"
     assert decision.guard == GuardName.LIMIT
