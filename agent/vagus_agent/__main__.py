@@ -259,7 +259,7 @@ def _restore_access(config: Config) -> int:
     try:
         _echo(access_rules.restore(config))
     except OSError as error:
-        remedy = "Start the agent, or close the backup with `systemctl stop vagus-tunnel`"
+        remedy = "Start the agent, or close the backup with `sudo systemctl stop vagus-tunnel`"
         return _fail(f"cannot restore the access rules: {error.strerror or error}. {remedy}", EXIT_FAILED)
     return 0
 

@@ -31,7 +31,8 @@ def restore(run: InstallRun, agent_settings: settings.Table) -> list[str]:
         and (result := system.call(*command)).returncode != 0
     ):
         error = (result.stderr or result.stdout).strip()
-        return [f"Tailscale has lost this node's routes, and restoring them failed ({error}): `{shlex.join(command)}`"]
+        remedy = f"`sudo {shlex.join(command)}`"
+        return [f"Tailscale has lost this node's routes, and restoring them failed ({error}): {remedy}"]
     return []
 
 

@@ -60,7 +60,7 @@ def require(hosts: Iterable[str] = ()) -> None:
         if not is_host(host.removeprefix("*.")):
             raise InstallError(f"{host!r} is neither an address nor a host name")
     if shutil.which("openssl") is None:
-        raise InstallError("openssl is not installed: apt-get install openssl")
+        raise InstallError("openssl is not installed: sudo apt-get install openssl")
 
 
 def create_ca() -> KeyPair:

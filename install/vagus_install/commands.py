@@ -84,7 +84,7 @@ def uninstall(roles: Collection[remove.Role], echo: Printer, *, check: bool, yes
     if remove_shared:
         echo("vagus is removed.")
     else:
-        echo("The node is removed. The controller or broker stays, with its keys: `vagus-controller uninstall`.")
+        echo("The node is removed. The controller or broker stays, with its keys: `sudo vagus-controller uninstall`.")
 
 
 def _list(echo: Printer, title: str, items: Collection[str]) -> None:

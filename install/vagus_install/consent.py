@@ -52,7 +52,7 @@ def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) 
             continue
         question = f"To {step.purpose}: {step.command_line}\n{step.risk}\nRun it?"
         if step.harmful or (step.risk and (run.check or not confirm(question))):
-            yield f"to {step.purpose}, run `{step.command_line}`. {step.risk}"
+            yield f"to {step.purpose}, run `{step.manual_command_line}`. {step.risk}"
         elif run.record_change(InstallChange("run", step.command_line)):
             with record.edit(run.system) as installed:
                 installed.undo += [list(command) for command in step.undo if list(command) not in installed.undo]

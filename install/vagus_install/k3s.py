@@ -55,7 +55,7 @@ def find(system: LocalSystem) -> K3s | None:
             "k3s-data-missing",
             f"k3s is installed, but {missing} does not exist (the data directory is {source})",
             f"mount its disk or start k3s, or set data-dir in {_CONFIG} to the directory that k3s uses; "
-            "then run `vagus-agent discover`",
+            "then run `sudo vagus-agent discover`",
         )
         return install._replace(problem=problem)
     return install._replace(credentials=digest(system.read(f"{data_dir}/agent/client-kube-proxy.crt") or "") + "\n")

@@ -41,7 +41,7 @@ def find(system: LocalSystem, *, controller: bool, everything: bool) -> list[str
         found.append("any other backup or standby controller file that you made; each has ALL KEYS of the fleet")
     if everything:
         if packages := sorted(set((system.read(f"{ETC}/packages") or "").split())):
-            found.append(f"the packages that were installed for vagus: apt-get purge {' '.join(packages)}")
+            found.append(f"the packages that were installed for vagus: sudo apt-get purge {' '.join(packages)}")
         if system.path("/root/.cache/vagus-release").exists():
             found.append("/root/.cache/vagus-release, the cache of scripts/build-release")
         found.append("the log in the journal, and any clone, release folder or bug report that you put here")

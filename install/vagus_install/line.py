@@ -104,7 +104,7 @@ def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
     if PARAMETERS["keep"] and not survey.addresses(system).get(survey.TAILSCALE_INTERFACE):
         raise InstallError(
             "nothing was changed: this fleet protects the nodes' Tailscale addresses, and tailscale0 has none here. "
-            "Install Tailscale, run `tailscale up`, then run the same line again"
+            "Install Tailscale, run `sudo tailscale up`, then run the same line again"
         )
     if (existing := existing_settings(system)) is not None:
         # This machine is already set up. Continue only if the join line is for the same node and fleet.
@@ -112,7 +112,7 @@ def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
         if not same or not system.path(TUNNEL_KEY).exists():
             raise InstallError(
                 f"nothing was changed: this machine is node {existing.get('node', '?')} already, according to "
-                f"{AGENT_TOML}. `vagus-agent uninstall` removes it"
+                f"{AGENT_TOML}. `sudo vagus-agent uninstall` removes it"
             )
         return
     wanted = map(ip_network, PARAMETERS["networks"])
@@ -262,7 +262,7 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
             settings=settings.amend(existing, offered.settings, PARAMETERS["asked"]), edited=True
         ), []
     except (ValueError, KeyError, TypeError) as error:
-        return offered._replace(settings=existing), [f"set {error} in {AGENT_TOML}, then run `vagus-agent setup`"]
+        return offered._replace(settings=existing), [f"set {error} in {AGENT_TOML}, then run `sudo vagus-agent setup`"]
 
 
 def port_notes(spec: NodeSpec) -> list[str]:
@@ -292,7 +292,7 @@ def wait_until_proven() -> dict[str, Any]:
         time.sleep(2)
     if not state["heard"]:
         raise InstallError(
-            "the agent is running and keeps retrying, but has not reached the controller yet: see `journalctl -u "
+            "the agent is running and keeps retrying, but has not reached the controller yet: see `sudo journalctl -u "
             "vagus-agent`"
         )
     return state

@@ -37,13 +37,15 @@ def summary(parameters: Mapping[str, Any], addresses: Sequence[str], state: Mapp
         yield "vagus only monitors it. `sudo vagus-agent doctor` checks the installation."
     else:
         yield "`sudo vagus-agent doctor` shows anything that would block a failover."
-    yield f"To undo this: `vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here."
+    yield (
+        f"To undo this: `sudo vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here."
+    )
 
 
 def problems(state: Mapping[str, Any]) -> Iterator[str]:
     yield from (f"  {problem}" for problem in state["problems"])
     if missing := max(state["others"] - state["peers"], 0):
-        yield f"  {missing} of the other nodes have not connected yet: see `vagusctl nodes` on the controller."
+        yield f"  {missing} of the other nodes have not connected yet: see `sudo vagusctl nodes` on the controller."
 
 
 def missing_platform(platform: str) -> str:

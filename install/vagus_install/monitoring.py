@@ -74,7 +74,7 @@ def with_failover(current: str, offered: str) -> str:
     except (tomllib.TOMLDecodeError, KeyError) as error:
         raise InstallError(
             f"cannot add the failover settings to agent.toml ({error}): delete that file, and join again with "
-            "`vagusctl nodes add NAME --again`"
+            "`sudo vagusctl nodes add NAME --again`"
         ) from None
     return text
 

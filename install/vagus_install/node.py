@@ -300,7 +300,7 @@ def _configure_external(run: InstallRun, config: settings.Table, confirm: consen
     elif own_routes and any(path["interface"] == survey.TAILSCALE_INTERFACE for path in config["paths"]):
         state = survey.tailscale(system)
         if state is None:
-            yield "Tailscale is not running: run `tailscale up`, then `vagus-agent setup`"
+            yield "Tailscale is not running: run `sudo tailscale up`, then `sudo vagus-agent setup`"
             return
         local = survey.networks(system, [path["interface"] for path in tunnels])
         yield from consent.run_steps(run, outside.tailscale_steps(state, config["addresses"], local), confirm)

@@ -31,6 +31,11 @@ class ExternalStep(NamedTuple):
     def command_line(self) -> str:
         return " && ".join(map(shlex.join, self.commands))
 
+    @property
+    def manual_command_line(self) -> str:
+        """The command line for a user to paste."""
+        return " && ".join(f"sudo {shlex.join(command)}" for command in self.commands)
+
 
 def overlaps(wanted: Iterable[Network], used: Sequence[UsedNetwork]) -> list[tuple[Network, UsedNetwork]]:
     return [

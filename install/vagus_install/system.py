@@ -52,7 +52,11 @@ class LocalSystem:
         result = self.call(*command)
         if result.returncode != 0:
             # With --quiet, systemctl does not say why a unit failed to start.
-            hint = f"see `journalctl -u {command[-1]}`" if command[0] == "systemctl" else f"status {result.returncode}"
+            hint = (
+                f"see `sudo journalctl -u {command[-1]}`"
+                if command[0] == "systemctl"
+                else f"status {result.returncode}"
+            )
             raise InstallError(f"{' '.join(command)} failed: {(result.stderr or result.stdout).strip() or hint}")
         return result.stdout
 

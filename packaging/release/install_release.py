@@ -132,7 +132,7 @@ def this_node() -> NodePlatform:
     try:
         import venv  # noqa: F401
     except ImportError:
-        raise Refused(f"{sys.executable} has no venv module: apt-get install python3-venv") from None
+        raise Refused(f"{sys.executable} has no venv module: sudo apt-get install python3-venv") from None
     name, version = platform.libc_ver()
     glibc = tuple(int(part) for part in version.split(".") if part.isdigit()) if name == "glibc" else ()
     bits = 64 if sys.maxsize > 2**32 else 32
@@ -890,7 +890,7 @@ class ServiceManager:
         self.echo(f"{verb.capitalize()}ing {unit}")
         self.changed = True
         if self._systemctl(verb, unit).returncode != 0:
-            raise Refused(f"{unit} failed to {verb}: see journalctl -u {unit}")
+            raise Refused(f"{unit} failed to {verb}: see sudo journalctl -u {unit}")
 
     def _systemctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return _run(["systemctl", *arguments], self.tree.root)

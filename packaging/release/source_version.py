@@ -85,4 +85,4 @@ def _git(source: Path, *arguments: str) -> str:
     try:
         return run(["git", *options, *arguments], f"git {arguments[0]} in {source}")
     except FileNotFoundError:
-        raise Refused(f"{source} is a git clone, but git is not installed: apt-get install git") from None
+        raise Refused(f"{source} is a git clone, but git is not installed: sudo apt-get install git") from None

@@ -60,7 +60,7 @@ def check_machine() -> None:
     missing = [name for name in ("mmdebstrap",) if shutil.which(name) is None]
     missing += ["qemu-user-static"] if not Path("/usr/bin/qemu-arm-static").exists() else []
     if missing:
-        raise Refused(f"missing packages: apt-get install --no-install-recommends {' '.join(missing)}")
+        raise Refused(f"missing packages: sudo apt-get install --no-install-recommends {' '.join(missing)}")
 
 
 def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: Path) -> None:
@@ -132,7 +132,7 @@ def binfmt_rule(processor: str, own_platform: str, folder: Path = _RULES) -> str
     file = folder / f"qemu-{processor}.conf"
     rules = [row for row in file.read_text().splitlines() if row.startswith(":")] if file.exists() else []
     if not rules and processor != "arm":
-        raise Refused(f"{file} is missing: apt-get install --reinstall qemu-user-static")
+        raise Refused(f"{file} is missing: sudo apt-get install --reinstall qemu-user-static")
     return rules[0] if rules else _ARM_RULE
 
 

@@ -22,7 +22,7 @@ def describe(claim: RefusedClaim) -> str:
 
 def remedy(claim: RefusedClaim) -> str:
     peer = claim.peer
-    join_again = f"run `vagusctl nodes add {peer} --again`, and run the line that it prints on {peer}"
+    join_again = f"run `sudo vagusctl nodes add {peer} --again`, and run the line that it prints on {peer}"
     match claim.code:
         case ClaimCode.PREFIX:
             return f"give {peer} a prefix or pod network that contains no Tailscale address"

@@ -20,7 +20,7 @@ def remedy(extra: str) -> str:
         # and downloads only the extra's dependencies.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
-        return f"to install it, run as root in the release directory: ./install-release --release . --parts {extra}"
+        return f"to install it, run in the release directory: sudo ./install-release --release . --parts {extra}"
     return f"releases do not include it: install vagus[{extra}] with pip in a separate virtual environment"
 
 

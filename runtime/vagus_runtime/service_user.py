@@ -48,5 +48,5 @@ def permission_hint(path: str) -> str:
     blocked = next((folder for folder in folders if not os.access(folder, os.X_OK, effective_ids=True)), None)
     # If a parent directory blocks access, suggest `o+x` instead of changing its group. Several services may share a
     # directory such as /etc/vagus. The files in the directory are still protected by their own permissions.
-    remedy = f"chgrp {group} {path} && chmod 0640 {path}" if blocked is None else f"chmod o+x {blocked}"
+    remedy = f"sudo chgrp {group} {path} && sudo chmod 0640 {path}" if blocked is None else f"sudo chmod o+x {blocked}"
     return f"is not readable by user {user.pw_name}: {remedy}"

@@ -191,7 +191,7 @@ def read_secret(file: Path, max_bytes: int = text.MAX_BYTES) -> bytes:
         raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
     # Only the owner may write, and only the owner and group may read (as with root:vagus 0640).
     if mode & 0o027:
-        raise ConfigError([f"{file}: mode {mode:04o} is too open for a secret: chmod 0640 {file}"])
+        raise ConfigError([f"{file}: mode {mode:04o} is too open for a secret: sudo chmod 0640 {file}"])
     return data
 
 

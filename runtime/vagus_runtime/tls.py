@@ -23,7 +23,7 @@ _PEM_MARKER: Final = b"-----BEGIN "
 # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
 _NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
-_SET_CLOCK: Final = "set the clock (timedatectl set-ntp true)"
+_SET_CLOCK: Final = "set the clock (sudo timedatectl set-ntp true)"
 
 
 def memory_file() -> int:

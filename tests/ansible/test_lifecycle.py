@@ -101,7 +101,7 @@ def test_joining_node_detects_conflicts_with_networks_and_ports_already_in_use(f
     output = fleet.run_on("berlin", line)
     assert "with the service address 10.99.0.3." in output
     assert "the backup listens on 51822" in output
-    assert "`tailscale set --accept-routes=true`" in output
+    assert "`sudo tailscale set --accept-routes=true`" in output
     assert json.loads(fleet.run_on("berlin", "tailscale debug prefs"))["RouteAll"] is False
     fleet.run_on("berlin", f"ip link del other; {line} -s -- --yes")
     assert json.loads(fleet.run_on("berlin", "tailscale debug prefs"))["RouteAll"] is True

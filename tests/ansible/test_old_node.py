@@ -45,7 +45,7 @@ def test_line_and_vagusctl_name_a_command_that_upgrades_the_node(booted: Callabl
     [command] = {
         match
         for text in (joined, refused)
-        for match in re.findall(r"`(vagusctl nodes add .*?)`", " ".join(text.split()))
+        for match in re.findall(r"`(?:sudo )?(vagusctl nodes add .*?)`", " ".join(text.split()))
     }
 
     assert "4 of 4" in fleet.run_on("tokyo", fleet.run_on("austin", command).strip())

@@ -57,7 +57,8 @@ def client_address(lab: SmallLab) -> str:
 
 def advised_command(finding: dict[str, str]) -> str:
     [command] = re.findall(r"`(.*?)`", finding["remedy"])
-    return command
+    # The lab's hosts run commands as root, and may have no sudo.
+    return command.replace("sudo ", "")
 
 
 def add_file(host: LabHost, folder: str, name: str, text: str = "") -> None:

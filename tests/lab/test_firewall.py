@@ -39,7 +39,10 @@ def test_backup_does_not_count_as_usable_while_ufw_blocks_new_connections() -> N
             return pair(lab, "pi1", "vps")["paths"][1]
 
         def is_named() -> bool:
-            return backup()["verdict"]["state"] == "blocked" and f"on pi1, run `{FIX}`" in backup()["verdict"]["reason"]
+            return (
+                backup()["verdict"]["state"] == "blocked"
+                and f"on pi1, run `sudo {FIX}`" in backup()["verdict"]["reason"]
+            )
 
         with TcpStream(lab, "vps", "pi1", interval_s=0.25) as stream:
             until(is_named, lambda: describe_state(lab))
@@ -56,7 +59,7 @@ def test_backup_does_not_count_as_usable_while_ufw_blocks_new_connections() -> N
             )
             for name in lab.hosts:
                 by_code = remedies(lab, name)
-                assert by_code["ports-blocked"] == f"on pi1, run `{FIX}`"
+                assert by_code["ports-blocked"] == f"on pi1, run `sudo {FIX}`"
                 assert "standby-unproven" in by_code
 
             lab.cut("overlay")

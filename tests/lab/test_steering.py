@@ -534,7 +534,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
     assert problems(host1) == {
         "rp_filter": (
             f"strict rp_filter drops 10.99.0.2 → 10.99.0.1 {wording.INBOUND_ON} backup0",
-            "run `sysctl -w net.ipv4.conf.backup0.rp_filter=2`, and make it permanent in /etc/sysctl.d",
+            "run `sudo sysctl -w net.ipv4.conf.backup0.rp_filter=2`, and make it permanent in /etc/sysctl.d",
         )
     }
     host1.netns.sysctl("net.ipv4.conf.backup0.rp_filter", 2)
@@ -555,7 +555,7 @@ def test_doctor_reports_each_problem_with_its_remedy(
     Path(host1.config.keys_file).chmod(0o600)
 
     host1.netns.ip("link set overlay0 down")
-    assert problems(host1)["path overlay"] == ("interface overlay0 is down", "run `ip link set overlay0 up`")
+    assert problems(host1)["path overlay"] == ("interface overlay0 is down", "run `sudo ip link set overlay0 up`")
 
 
 def test_doctor_finds_the_tailscale_rule_that_would_drop_traffic_on_the_backup(

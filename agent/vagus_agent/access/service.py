@@ -132,7 +132,7 @@ class AccessService:
             self._read_at, self._read_failed = monotonic(), bool(reading.error)
             if self._read_error:
                 self._warn(
-                    f"cannot read the tailnet's access rules: {reading.error}. Run vagus-agent doctor on this node"
+                    f"cannot read the tailnet's access rules: {reading.error}. Run sudo vagus-agent doctor on this node"
                 )
             policy = self.policy
             if reading.policy is not None:
@@ -207,7 +207,9 @@ class AccessService:
                 self._kernel_error = ""
             except OSError as error:
                 self._kernel_error = error.strerror or str(error)
-                self._warn(f"cannot apply the access rules: {self._kernel_error}. Run vagus-agent doctor on this node")
+                self._warn(
+                    f"cannot apply the access rules: {self._kernel_error}. Run sudo vagus-agent doctor on this node"
+                )
             if failed or self._kernel_error:
                 self._on_failure_change()
 

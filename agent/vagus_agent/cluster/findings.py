@@ -29,7 +29,9 @@ def find_problems(config: Config, network: PodNetwork) -> Iterator[Obstacle]:
             text, setting = _RISKS[code]
             remedy = enable_cluster_setting(setting)
             if getattr(config.cluster, setting):
-                remedy = f"look in `journalctl -u vagus-agent -n 50` for why the agent cannot apply cluster.{setting}"
+                remedy = (
+                    f"look in `sudo journalctl -u vagus-agent -n 50` for why the agent cannot apply cluster.{setting}"
+                )
             yield Obstacle(code, subject, text, remedy)
         else:
             text = "flannel sends between addresses that vagus does not move"
@@ -38,7 +40,9 @@ def find_problems(config: Config, network: PodNetwork) -> Iterator[Obstacle]:
         if link.state == "no-route":
             remedy = _RESTART
             if network.backend == "tailscale":
-                remedy = "run `tailscale set --accept-routes`, and approve the pod subnets in Tailscale's admin console"
+                remedy = (
+                    "run `sudo tailscale set --accept-routes`, and approve the pod subnets in Tailscale's admin console"
+                )
             text = f"this node has no route to the pods on {link.peer} ({link.subnet})"
             yield Obstacle("pods-no-route", subject, text, remedy)
         elif link.state == "down":

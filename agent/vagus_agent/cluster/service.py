@@ -240,7 +240,7 @@ class ClusterService:
         if failures := [
             f"cluster.{setting}: {reason}" for setting, reason in errors.items() if getattr(enabled, setting)
         ]:
-            self._warn(f"cannot apply {'; '.join(failures)}. Run vagus-agent doctor on this node")
+            self._warn(f"cannot apply {'; '.join(failures)}. Run sudo vagus-agent doctor on this node")
 
     async def _save_loop(self) -> None:
         while True:

@@ -167,7 +167,9 @@ class CopyService:
                     await self._update_copying(config)
             except OSError as error:
                 self._error, self._retry_at = error.strerror or str(error), monotonic() + _RETRY_S
-                self._warn(f"cannot copy packets to the backup: {self._error}. Run vagus-agent doctor on this node")
+                self._warn(
+                    f"cannot copy packets to the backup: {self._error}. Run sudo vagus-agent doctor on this node"
+                )
                 await self._remove()
 
     async def _ensure_table(self, config: Config) -> None:

@@ -15,8 +15,8 @@ from vagus_protocol.phrases import count, join_names
 NOT_ENFORCED: Final = "access-not-enforced"
 _SUBJECT: Final = "access rules"
 _READ_REMEDY: Final = (
-    "run `systemctl enable --now vagus-netmap.socket`, or `vagus-agent setup` if that unit is missing. Check that "
-    "`tailscale debug netmap` works. If the problem remains, upgrade vagus"
+    "run `sudo systemctl enable --now vagus-netmap.socket`, or `sudo vagus-agent setup` if that unit is missing. "
+    "Check that `sudo tailscale debug netmap` works. If the problem remains, upgrade vagus"
 )
 
 
@@ -62,7 +62,7 @@ def _check_state(access: Access, tunnels: str) -> Iterator[Finding]:
             yield Finding("ok", _SUBJECT, f"the tailnet's access rules apply on {tunnels}{shields}")
         case AccessState.NOT_ENFORCED:
             text = f"peers can reach ports over {tunnels} that the tailnet's access rules close on this node"
-            remedy = "run `vagus-agent enforce-access`. With Ansible, set `vagus_enforce_access: true` instead"
+            remedy = "run `sudo vagus-agent enforce-access`. With Ansible, set `vagus_enforce_access: true` instead"
             yield Finding("note", _SUBJECT, text, remedy, NOT_ENFORCED)
         case AccessState.NO_RULES:
             text = (

@@ -51,13 +51,13 @@ def unavailable(error: str, missing: Sequence[str] | None) -> Obstacle:
         remedy = "install a kernel with these modules (on Ubuntu, try the package linux-modules-extra), and reboot"
     elif missing is None:
         remedy = (
-            f"reboot if the kernel was upgraded. In a container, run `modprobe -a {' '.join(MODULES)}` on the host, "
-            "and restart the agent"
+            f"reboot if the kernel was upgraded. In a container, run `sudo modprobe -a {' '.join(MODULES)}` "
+            "on the host, and restart the agent"
         )
     else:
         remedy = (
-            f"run `modprobe -a {' '.join(MODULES)} && systemctl restart vagus-agent`. If that does not help, check "
-            "that no other program uses the NFLOG group with the number of probe.port"
+            f"run `sudo modprobe -a {' '.join(MODULES)} && sudo systemctl restart vagus-agent`. If that does not "
+            "help, check that no other program uses the NFLOG group with the number of probe.port"
         )
     return _obstacle("copies-unavailable", f"packet copies are unavailable, because {cause}. {_FALLBACK}", remedy)
 

@@ -68,7 +68,7 @@ _CAP_NET_ADMIN: Final = 12
 # per second, for at most this number of seconds, until all link states are known.
 _SETTLE_S: Final = 10
 # A restarted agent reads its settings again, and repairs its rules and routes.
-_RESTART_AGENT: Final = f"run `systemctl restart vagus-agent`. If that does not help, read {AGENT_LOG}"
+_RESTART_AGENT: Final = f"run `sudo systemctl restart vagus-agent`. If that does not help, read {AGENT_LOG}"
 
 
 def run(config: Config, *, json: bool = False, verbose: bool = False) -> int:
@@ -247,12 +247,12 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
     for name in sorted({link.peer for link in agent.links} - peers.keys()):
         text = f"the running agent knows {name}, but this node's files do not"
         remedy = (
-            f"run `systemctl reload vagus-agent`. If that does not help, check that {config.state_dir} is writable and "
-            "has free space"
+            f"run `sudo systemctl reload vagus-agent`. If that does not help, check that {config.state_dir} is "
+            "writable and has free space"
         )
         yield Finding("problem", f"peer {name}", text, remedy)
     if not peers:
-        remedy = "add a node on the controller's web page, or with `vagusctl nodes add NAME` there"
+        remedy = "add a node on the controller's web page, or with `sudo vagusctl nodes add NAME` there"
         yield Finding("note", "standby", "this node has no peers yet", remedy)
     yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
     yield from (Finding.of("note", obstacle) for obstacle in agent.port_notes)
@@ -430,7 +430,7 @@ def _check_networkd() -> Iterator[Finding]:
             "systemd-networkd",
             "systemd-networkd may delete vagus's rules and routes when it reloads",
             f"put {' and '.join(missing)} under [Network] in /etc/systemd/networkd.conf.d/vagus.conf, and run "
-            "`systemctl restart systemd-networkd`",
+            "`sudo systemctl restart systemd-networkd`",
         )
 
 
@@ -454,7 +454,9 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
     ahead = await rules_ahead(kernel, config, rules)
     for rule in sorted(ahead & rules, key=str):
         yield Finding("ok", "rule", f"a rule is in place before those of a full-tunnel VPN: {rule}")
-    clear_remedy = "run `systemctl restart vagus-agent`, or `vagus-agent routes clear` if no agent should run here"
+    clear_remedy = (
+        "run `sudo systemctl restart vagus-agent`, or `sudo vagus-agent routes clear` if no agent should run here"
+    )
     expected = ahead | layout.wanted_rules(config, kernel.families) | await rules_for_new_address(kernel, config)
     for rule in sorted(rules - expected, key=str):
         if rule.protocol == config.steering.protocol:
@@ -608,9 +610,9 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
     if facts.firewall is None:
         text = f"the doctor cannot read the firewall, to check whether Tailscale drops {CGNAT} on the backup"
         if shutil.which("nft") is None:
-            yield Finding("problem", "cgnat", text, "run `apt install nftables`")
+            yield Finding("problem", "cgnat", text, "run `sudo apt install nftables`")
         else:
-            remedy = "try again when the node is less busy. If that does not help, check `nft list ruleset`"
+            remedy = "try again when the node is less busy. If that does not help, check `sudo nft list ruleset`"
             yield Finding("note", "cgnat", f"{text}: nft took too long, or failed", remedy)
         return
     found = [

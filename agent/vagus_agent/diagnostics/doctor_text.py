@@ -26,12 +26,8 @@ def render(config: Config, findings: Sequence[Finding], width: int, *, verbose: 
     blocks += [list(_format_group("Note", group, width, verbose)) for group in notes]
     if verbose and passed:
         blocks.append(["Passed:", *(line for check in passed for line in wrap(check.text, width, "  - ", "    "))])
-    footer = []
-    if any("`" in group[0].remedy for group in (*problems, *notes)):
-        footer.append("Run the commands as root.")
     if passed and not verbose:
-        footer.append(f"{count(len(passed), 'check')} passed; --verbose shows the details.")
-    blocks.append(wrap(" ".join(footer), width))
+        blocks.append(wrap(f"{count(len(passed), 'check')} passed; --verbose shows the details.", width))
     return "\n\n".join("\n".join(block) for block in blocks if block) + "\n"
 
 

@@ -67,8 +67,8 @@ def find(config: Config, facts: HostFacts, tailscale: TailscaleView | None) -> I
 def _unreachable(config: Config, peers: Sequence[Peer], facts: HostFacts, tailscale: TailscaleView | None) -> Finding:
     names = _names(peers)
     remedy = (
-        f"check the power and network of {names}. If those are fine, run `systemctl restart vagus-agent` there, and "
-        f"check that both firewalls allow UDP port {config.probe.port}"
+        f"check the power and network of {names}. If those are fine, run `sudo systemctl restart vagus-agent` "
+        f"there, and check that both firewalls allow UDP port {config.probe.port}"
     )
     if len(peers) == len(config.peers) > 1:
         remedy = (
@@ -94,7 +94,9 @@ def _path_down(
     evidence = []
     if symptom.current == path.name:
         pair = "--".join(sorted((config.node, first.name)))
-        evidence.append(f"Traffic has not moved. On the controller, `vagusctl why {pair}` shows what blocks the move.")
+        evidence.append(
+            f"Traffic has not moved. On the controller, `sudo vagusctl why {pair}` shows what blocks the move."
+        )
     elif symptom.current:
         evidence.append(
             f"Traffic uses {path_name(symptom.current)}, so {first.name} is reachable at {_address(first)}."
@@ -158,7 +160,7 @@ def _tailscale_remedy(config: Config, peers: Sequence[Peer], tailscale: Tailscal
     if tailscale is None or tailscale.state not in ("Running", "NoState"):
         return RESTART_TAILSCALED
     if tailscale.shields_up:
-        return "run `tailscale set --shields-up=false`"
+        return "run `sudo tailscale set --shields-up=false`"
     if not tailscale.online:
         return CHECK_COORDINATION
     known = [(peer, tailscale.peers[peer.name]) for peer in peers if peer.name in tailscale.peers]
@@ -172,12 +174,12 @@ def _tailscale_remedy(config: Config, peers: Sequence[Peer], tailscale: Tailscal
     if offline := [peer for peer, status in known if not status.online]:
         return (
             f"on {_names(offline)}, run `tailscale status` and follow its advice. If it gives none, run "
-            "`systemctl restart tailscaled` there"
+            "`sudo systemctl restart tailscaled` there"
         )
     # A fault that affects every peer is probably on this node.
     places = ("here", f"on {_names(peers)}") if len(peers) == len(config.peers) else (f"on {_names(peers)}", "here")
     return (
-        f"run `tailscale ping {_address(peers[0])}`. If there is no reply, run `systemctl restart tailscaled` "
+        f"run `tailscale ping {_address(peers[0])}`. If there is no reply, run `sudo systemctl restart tailscaled` "
         f"{places[0]}, then {places[1]}. If there is a reply, allow UDP port {config.probe.port} in Tailscale's access "
         "rules and in both firewalls"
     )

@@ -241,7 +241,7 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
     for line in kept:
         text = (
             f"Kept the {line}, because the backup would otherwise be open to every peer. "
-            "`systemctl stop vagus-tunnel` removes it together with the backup."
+            "`sudo systemctl stop vagus-tunnel` removes it together with the backup."
         )
         _echo("\n".join(wrap(text, terminal_width())))
 

@@ -32,9 +32,9 @@ def check(main: Path = FILE) -> list[Finding]:
         for indent, table in dict.fromkeys(_TABLE.findall(ruleset)):
             subject, code, effect = _effect(table)
             script = f"/^{indent}table [a-z6]* {table} {{$/,/^{indent}}}/d"
-            delete = shlex.join(["sed", "-i", script, str(file)])
+            delete = shlex.join(["sudo", "sed", "-i", script, str(file)])
             remedy = (
-                f"delete the table with `{delete}`, and test the firewall with `nft -c -f {main}`. vagus never "
+                f"delete the table with `{delete}`, and test the firewall with `sudo nft -c -f {main}`. vagus never "
                 "needs the saved copy"
             )
             findings.append(Finding("problem", subject, f"{file} contains the table {table}. {effect}", remedy, code))

@@ -38,7 +38,7 @@ def status_line(links: Sequence[LinkMonitor], broker: str, moved: Collection[str
 def report_missing_addresses(notifier: Notifier, missing: Sequence[Address]) -> None:
     """Explain in the log and in the status line that the agent is waiting for its service addresses."""
     names = " and ".join(map(str, missing))
-    remedy = "; ".join(f"ip addr add {address}/{address.max_prefixlen} dev lo" for address in missing)
+    remedy = "; ".join(f"sudo ip addr add {address}/{address.max_prefixlen} dev lo" for address in missing)
     log.warning(
         "waiting for service address %s, which this machine does not have yet; to add it manually: %s", names, remedy
     )

@@ -354,7 +354,7 @@ def _explain_errno(code: int, text: str) -> str:
         errno.EOPNOTSUPP: "this kernel does not support it",
     }
     if "prefsrc" in text or "source address" in text:
-        return f"{text}: is the service address on lo? (ip addr add ADDRESS dev lo)"
+        return f"{text}: is the service address on lo? (sudo ip addr add ADDRESS dev lo)"
     return remedies.get(code, text)
 
 

@@ -31,13 +31,13 @@ class Obstacle:
 
 
 def enable_cluster_setting(setting: str) -> str:
-    return f"set {setting} = true under [cluster] in agent.toml, and run `systemctl reload vagus-agent`"
+    return f"set {setting} = true under [cluster] in agent.toml, and run `sudo systemctl reload vagus-agent`"
 
 
 def add_capability(capability: str) -> str:
     return (
-        f"run `systemctl edit vagus-agent`, add the lines AmbientCapabilities={capability} and "
-        f"CapabilityBoundingSet={capability} under [Service], and run `systemctl restart vagus-agent`"
+        f"run `sudo systemctl edit vagus-agent`, add the lines AmbientCapabilities={capability} and "
+        f"CapabilityBoundingSet={capability} under [Service], and run `sudo systemctl restart vagus-agent`"
     )
 
 

@@ -427,8 +427,10 @@ def _open_socket(address: Address, port: int) -> socket.socket:
     except OSError as error:
         sock.close()
         remedy = {
-            errno.EADDRNOTAVAIL: f"add it: ip addr add {address}/{address.max_prefixlen} dev lo",
-            errno.EADDRINUSE: "another vagus-agent is running here, or another program uses the port: see ss -ulpn",
+            errno.EADDRNOTAVAIL: f"add it: sudo ip addr add {address}/{address.max_prefixlen} dev lo",
+            errno.EADDRINUSE: (
+                "another vagus-agent is running here, or another program uses the port: see sudo ss -ulpn"
+            ),
         }.get(error.errno or 0, os.strerror(error.errno or 0))
         raise OSError(error.errno, f"cannot probe from service address {address} port {port}: {remedy}") from None
     return sock

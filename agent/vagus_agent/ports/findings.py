@@ -78,13 +78,13 @@ def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
     match firewall.kind:
         case "firewalld":
             option = f"--change-interface={interface}" if firewall.tunnel else f"--add-source={address}"
-            return f"firewall-cmd --permanent --zone=trusted {option} && firewall-cmd --reload"
+            return f"sudo firewall-cmd --permanent --zone=trusted {option} && sudo firewall-cmd --reload"
         case "nftables":
             restriction = "" if firewall.tunnel else f" ip{suffix} {side}addr {address}"
-            return f"nft insert rule {firewall.chain} {direction[0]}ifname {interface}{restriction} accept"
+            return f"sudo nft insert rule {firewall.chain} {direction[0]}ifname {interface}{restriction} accept"
         case "iptables":
             restriction = "" if firewall.tunnel else f" -{side} {address}"
-            return f"ip{suffix}tables -I {direction.upper()}PUT -{direction[0]} {interface}{restriction} -j ACCEPT"
+            return f"sudo ip{suffix}tables -I {direction.upper()}PUT -{direction[0]} {interface}{restriction} -j ACCEPT"
         case _:
             # If a ufw rule blocks the traffic explicitly, our rule must come before it. But ufw refuses to prepend a
             # rule that already exists, such as one that allows the whole interface. Adding the peer's address makes our
@@ -92,7 +92,7 @@ def _open_command_for(firewall: Firewall, address: str, outgoing: bool) -> str:
             restriction = (
                 "" if firewall.tunnel and not firewall.explicit else f" {'to' if outgoing else 'from'} {address}"
             )
-            ufw = "ufw route" if firewall.chain == FORWARD else "ufw"
+            ufw = "sudo ufw route" if firewall.chain == FORWARD else "sudo ufw"
             return f"{ufw} {'prepend ' if firewall.explicit else ''}allow {direction} on {interface}{restriction}"
 
 

@@ -118,7 +118,7 @@ def load_keys(config: Config) -> AgentKeys:
         else:
             keys[name] = key
     if len(keys) == 2 and keys["node"] == keys["probe"]:
-        errors.add("probe", "is the same key as node; `vagus-controller node-keys NODE` prints both")
+        errors.add("probe", "is the same key as node; `sudo vagus-controller node-keys NODE` prints both")
     errors.raise_if_any()
     return AgentKeys(**keys)
 

@@ -25,17 +25,17 @@ _TAILNET: Final[dict[str, tuple[str, str, str]]] = {
         "tailscale",
         "this node reaches {networks} through a subnet router, and only over Tailscale",
         "to let the subnet fail over, follow docs/recipes/lan.md. If this node is in that LAN or does not need it, run "
-        "`tailscale set --accept-routes=false`, unless its pods or service addresses need other routes",
+        "`sudo tailscale set --accept-routes=false`, unless its pods or service addresses need other routes",
     ),
     Code.EXIT_NODE: (
         "tailscale",
         "this node uses an exit node, so it loses the internet when Tailscale fails",
-        "if it can do without, run `tailscale set --exit-node=`",
+        "if it can do without, run `sudo tailscale set --exit-node=`",
     ),
     Code.NAMES_UNPROTECTED: (
         "names",
         "the other nodes' MagicDNS names stop resolving when tailscaled hangs, stops or is logged out",
-        "run `systemctl enable --now vagus-names`. If it is running, read `journalctl -u vagus-names`",
+        "run `sudo systemctl enable --now vagus-names`. If it is running, read `sudo journalctl -u vagus-names`",
     ),
     Code.NAMES_ELSEWHERE: (
         "names",
@@ -60,7 +60,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             text = f"every move resets connections from {networks} to other nodes, because they are masqueraded"
             remedy = enable_cluster_setting("snat_containers")
             if config.cluster.snat_containers:
-                remedy = "look in `journalctl -u vagus-agent -n 50` for why the agent cannot apply snat_containers"
+                remedy = "look in `sudo journalctl -u vagus-agent -n 50` for why the agent cannot apply snat_containers"
         case Code.TRANSLATED:
             subject, own = "containers", layout.own_address(config, 6 if is_ipv6 else 4)
             text = f"a move may reset connections from {networks} to other nodes, because of their NAT rule"
@@ -72,10 +72,10 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
         case Code.FORWARDING_OFF:
             text = f"other nodes route {networks} through this node, but IP forwarding is off"
             setting = "net.ipv6.conf.all.forwarding" if is_ipv6 else "net.ipv4.ip_forward"
-            remedy = f"run `sysctl -w {setting}=1`, and make it permanent in /etc/sysctl.d"
+            remedy = f"run `sudo sysctl -w {setting}=1`, and make it permanent in /etc/sysctl.d"
         case Code.FORWARDING_RETURN_ROUTE:
             text = f"machines in {networks} need a route back through this node, which Tailscale's NAT hides"
-            remedy = "add that route, then run `tailscale set --snat-subnet-routes=false` so that both paths agree"
+            remedy = "add that route, then run `sudo tailscale set --snat-subnet-routes=false` so that both paths agree"
         case Code.FORWARDING_UNCHECKED if finding.peer:
             text = f"{finding.peer} has not checked whether it forwards {networks} on the backup"
             remedy = f"start the agent on {finding.peer}, or upgrade it if it is older than release 0.4"
@@ -91,7 +91,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
         case Code.TAILSCALE_SSH_ONLY:
             subject = "tailscale"
             text = "Tailscale SSH is the only way to log in, so nobody can log in here while Tailscale is down"
-            remedy = "run `apt install openssh-server`, and add your key to ~/.ssh/authorized_keys"
+            remedy = "run `sudo apt install openssh-server`, and add your key to ~/.ssh/authorized_keys"
         case Code.TAILSCALE_SERVE:
             subject = "tailscale"
             text = f"tailscaled serves TCP port {ports} itself (tailscale serve), and those connections cannot move"
@@ -118,12 +118,12 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             text = f"Tailscale hides its clients' addresses from containers in {networks}, and the backup does not"
             remedy = (
                 "if a container checks client addresses, let it accept the nodes' addresses too, or run "
-                "`tailscale set --snat-subnet-routes=false` so that both paths agree"
+                "`sudo tailscale set --snat-subnet-routes=false` so that both paths agree"
             )
         case code if code in _TAILNET:
             subject, text, remedy = (part.format(networks=networks, peer=finding.peer) for part in _TAILNET[code])
         case _:
-            text, remedy = f"the running agent reports {finding.code}", "run `systemctl restart vagus-agent`"
+            text, remedy = f"the running agent reports {finding.code}", "run `sudo systemctl restart vagus-agent`"
     return Obstacle(finding.code, subject, text, remedy)
 
 
@@ -134,15 +134,16 @@ def _open_forwarding(rule: FirewallRule, interface: str) -> str:
             # By default, ufw adds a rule at the end. The new rules would then come after the rule that drops the
             # traffic.
             allow = "prepend allow" if rule.chain.endswith("user-forward") else "allow"
-            return f"run `ufw route {allow} in on {interface} && ufw route {allow} out on {interface}`"
+            return f"run `sudo ufw route {allow} in on {interface} && sudo ufw route {allow} out on {interface}`"
         case "firewalld":
             return f"put {interface} into the same firewalld zone as the first path's interface"
         case "iptables":
             tool = "ip6tables" if rule.table.startswith("ip6") else "iptables"
-            commands = (f"{tool} -I FORWARD -{direction} {interface} -j ACCEPT" for direction in "io")
+            commands = (f"sudo {tool} -I FORWARD -{direction} {interface} -j ACCEPT" for direction in "io")
             return f"run `{' && '.join(commands)}`, and make it permanent in /etc/iptables"
         case _:
             commands = (
-                f"nft insert rule {rule.table} {rule.chain} {direction}ifname {interface} accept" for direction in "io"
+                f"sudo nft insert rule {rule.table} {rule.chain} {direction}ifname {interface} accept"
+                for direction in "io"
             )
             return f"run `{' && '.join(commands)}`, and make it permanent in /etc/nftables.conf"

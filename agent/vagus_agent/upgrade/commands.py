@@ -76,7 +76,7 @@ def _allow_remote(controller: str) -> None:
     _systemctl("restart", _UNIT.name)
     os.sync()
     _echo("The controller may now install releases on this node, which runs its code as root.")
-    _echo("To end that: vagus-agent upgrade --deny-remote")
+    _echo("To end that: sudo vagus-agent upgrade --deny-remote")
 
 
 def _deny_remote() -> None:

@@ -61,7 +61,7 @@ class Installation:
         if is_older(offer.version, self.active):
             raise UpgradeError(
                 f"the controller offers {offer.version}, and this node has {self.active}: upgrade the controller "
-                "first, or go back with `vagus-agent rollback`"
+                "first, or go back with `sudo vagus-agent rollback`"
             )
         with self._locked():
             folder = self._download(source, offer)

@@ -65,7 +65,7 @@ class CloneGuard:
         if self._is_clone and not was_clone:
             log.error(
                 "this machine seems to be a copy of %s, and stays away from its peers. If it is a new machine, run "
-                "`vagus-agent uninstall`, and add it under its own name. Otherwise, run `vagus-agent doctor`",
+                "`sudo vagus-agent uninstall`, and add it under its own name. Otherwise, run `sudo vagus-agent doctor`",
                 self._config.node,
             )
 

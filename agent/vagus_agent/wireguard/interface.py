@@ -164,7 +164,7 @@ def _create(interface: str) -> None:
     try:
         failed = subprocess.call([program, interface], stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)
     except FileNotFoundError:
-        raise OSError(errno.EOPNOTSUPP, "this kernel has no WireGuard: apt-get install wireguard-go") from None
+        raise OSError(errno.EOPNOTSUPP, "this kernel has no WireGuard: sudo apt-get install wireguard-go") from None
     if failed:
         raise OSError(errno.EIO, f"wireguard-go failed to start: run {program} -f {interface} to see why")
     # Wait for wireguard-go's socket. Do not change the socket's owner or mode, because wireguard-go then exits.

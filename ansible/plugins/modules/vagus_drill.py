@@ -54,13 +54,14 @@ def run_drill(module: AnsibleModule, api: Api) -> dict[str, Any]:
     while drill["state"] == "under way":
         if time.monotonic() > deadline:
             module.fail_json(
-                msg=f"drill {drill['id']} has not finished after {params['timeout_s']:.0f} s: see `vagusctl drills`",
+                msg=f"drill {drill['id']} has not finished after {params['timeout_s']:.0f} s: "
+                "see `sudo vagusctl drills`",
                 told=result_lines(drill),
             )
         time.sleep(_POLL_INTERVAL_S)
         drill = next((entry for entry in api.request("GET", "/drills") if entry["id"] == drill["id"]), None)
         if drill is None:
-            module.fail_json(msg="the controller restarted and no longer knows the drill: see `vagusctl drills`")
+            module.fail_json(msg="the controller restarted and no longer knows the drill: see `sudo vagusctl drills`")
     return drill
 
 

@@ -77,14 +77,14 @@ def check_hosts(
             yield f"{name}: Ansible is not root there: set ansible_user, or ansible_become with its password"
         python = host_facts.get("python", "")
         if not python:
-            yield f"{name}: {host['python']} is missing: apt-get install python3, or set vagus_python"
+            yield f"{name}: {host['python']} is missing: sudo apt-get install python3, or set vagus_python"
         elif _parse_version(python) < MIN_PYTHON:
             yield (
                 f"{name}: Python {python} is too old: vagus needs 3.11 or newer (Debian 12); set vagus_python to "
                 "another interpreter"
             )
         elif host_facts.get("venv") != "yes":
-            yield f"{name}: Python has no venv module: apt-get install python3-venv"
+            yield f"{name}: Python has no venv module: sudo apt-get install python3-venv"
         elif python not in PYTHONS:
             yield (
                 f"{name}: Python {python} is not supported (releases are built for {', '.join(PYTHONS)}): set "

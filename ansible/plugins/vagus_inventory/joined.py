@@ -50,6 +50,6 @@ def find_conflicts(joined: Iterable[RegistryEntry], fleet: InventoryFleet, *, ro
                 )
         if rotating:
             yield (
-                f"{entry.name} was added with a join line, and new keys would lock it out: `vagusctl nodes export "
+                f"{entry.name} was added with a join line, and new keys would lock it out: `sudo vagusctl nodes export "
                 f"{entry.name}` prints its inventory entry"
             )

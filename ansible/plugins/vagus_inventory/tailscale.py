@@ -34,8 +34,8 @@ def required_changes(
     state = status.get("BackendState", "")
     if state != "Running":
         state_messages = {
-            "NeedsLogin": "is not logged in: tailscale up",
-            "Stopped": "is stopped: tailscale up",
+            "NeedsLogin": "is not logged in: sudo tailscale up",
+            "Stopped": "is stopped: sudo tailscale up",
             "NeedsMachineAuth": "is waiting for an admin to approve this machine in the admin console",
         }
         message = state_messages.get(
@@ -70,7 +70,7 @@ def required_changes(
         manual_steps.append(
             f"approve {_format_networks(waiting)}: in the admin console under Machines, this machine, "
             "Edit route settings; with headscale, "
-            f"`headscale nodes approve-routes --identifier ID --routes {','.join(map(str, all_routes))}`; "
+            f"`sudo headscale nodes approve-routes --identifier ID --routes {','.join(map(str, all_routes))}`; "
             "or once for all by autoApprovers in the policy"
         )
     elif lacking:

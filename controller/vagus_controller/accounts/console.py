@@ -63,7 +63,7 @@ def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], Non
         change, summary = _build_change(options, file)
         file.change(change)
     except KeyError as error:
-        raise Refused(f"{error.args[0]!r} not found; see `vagus-controller users list`") from None
+        raise Refused(f"{error.args[0]!r} not found; see `sudo vagus-controller users list`") from None
     echo(f"{file.path}: {summary}")
 
 

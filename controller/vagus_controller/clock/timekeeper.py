@@ -136,7 +136,7 @@ def describe_change(change: ClockChange, at: float, correction: CorrectionRange 
         offset = offset.replace("ahead", "ahead of")
         return (
             f"this machine's clock is wrong: it shows {shown} UTC, {offset} the last known time. Until it is set "
-            "(timedatectl set-ntp true), vagus counts on from the last known time"
+            "(sudo timedatectl set-ntp true), vagus counts on from the last known time"
         )
     suffix = ""
     if correction is not None and abs(change.by_s) >= 1:

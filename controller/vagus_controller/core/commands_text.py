@@ -57,7 +57,7 @@ def nothing_to_move(path: str, skipped: list[str]) -> str:
 
 
 def busy(plan: PlanSummary) -> str:
-    return f"a plan is running ({describe_plan(plan)}). Try again when `vagusctl plans` shows that it has finished"
+    return f"a plan is running ({describe_plan(plan)}). Try again when `sudo vagusctl plans` shows that it has finished"
 
 
 def on_trial(pair: Pair, plan: PlanSummary) -> str:

@@ -135,7 +135,7 @@ class RolloutRunner:
         if snapshot["fleet"]["version"] != version:
             raise CtlError(
                 f"the controller runs {snapshot['fleet']['version']} and offers {version}. Upgrade it first, in the "
-                "release's folder: ./install-release --release . --upgrade"
+                "release's folder: sudo ./install-release --release . --upgrade"
             )
         outdated = health_gate.outdated(snapshot, names, version)
         on_trial = [name for name in names if name in states and states[name].on_trial]
@@ -216,7 +216,7 @@ class RolloutRunner:
                 self._echo(f"  {state.step}")
             last_seen_at, step = self._clock(), state.step
         raise CtlError(
-            f"{name} has not finished: see `journalctl -u vagus-upgrade` there. "
+            f"{name} has not finished: see `sudo journalctl -u vagus-upgrade` there. "
             f"If it is on trial, it {_AUTO_ROLLBACK_NOTE}"
         )
 

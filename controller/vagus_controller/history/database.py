@@ -269,7 +269,7 @@ class Database:
 
     def hang_problem(self, subject: str) -> str:
         """Return the problem message for a hung disk, or "" if the database responds."""
-        problem = "kept in memory only: the disk is not responding; check dmesg, saving resumes automatically"
+        problem = "kept in memory only: the disk is not responding; check `sudo dmesg`, saving resumes automatically"
         return f"{self.name}: {subject} {problem}" if self.is_hung else ""
 
     def report_failure(self, subject: str, error: Exception, log: logging.Logger) -> str:

@@ -41,7 +41,7 @@ _RECENT_REMOVAL_S: Final = 600.0
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
-  command -v python3 >/dev/null || {{ echo "vagus: python3 is missing: apt-get install python3" >&2; return 1; }}
+  command -v python3 >/dev/null || {{ echo "vagus: python3 is missing: sudo apt-get install python3" >&2; return 1; }}
   python3 -I - "$@" <<'END-OF-VAGUS'
 {program}
 END-OF-VAGUS
@@ -318,9 +318,9 @@ class Joiner:
         try:
             match = _PIN.search(Path(file).read_text())
         except OSError as error:
-            raise Refused(f"{file}: {error.strerror}; create it with `vagus-controller provision`") from None
+            raise Refused(f"{file}: {error.strerror}; create it with `sudo vagus-controller provision`") from None
         if match is None:
-            raise Refused(f"{file} has no public key pin: remove it, then run `vagus-controller provision`")
+            raise Refused(f"{file} has no public key pin: remove it, then run `sudo vagus-controller provision`")
         return match[0]
 
     def _offered_digest(self) -> str:

@@ -196,7 +196,9 @@ def _owners(*names: str) -> dict[str, tuple[int, int]]:
         return dict.fromkeys(names, (os.geteuid(), os.getegid()))
     system_users = {user.pw_name: (user.pw_uid, user.pw_gid) for user in pwd.getpwall()}
     if missing := [name for name in names if name not in system_users]:
-        commands = "; ".join(f"useradd --system --no-create-home --shell /usr/sbin/nologin {name}" for name in missing)
+        commands = "; ".join(
+            f"sudo useradd --system --no-create-home --shell /usr/sbin/nologin {name}" for name in missing
+        )
         raise InstallError(f"there is no user {' and no user '.join(missing)}: {commands}")
     return {name: system_users[name] for name in names}
 

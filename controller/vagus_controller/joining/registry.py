@@ -32,7 +32,7 @@ LINE_LIFETIME_S: Final = 3600.0
 _MAX_ENDED_LINES: Final = 100
 _MAX_RETIRED: Final = 1000
 
-_NEW_LINE_HINT: Final = "create a new one on the page or with `vagusctl nodes add`"
+_NEW_LINE_HINT: Final = "create a new one on the page or with `sudo vagusctl nodes add`"
 
 LineEndReason = Literal["expired", "replaced", "removed"]
 
@@ -196,7 +196,7 @@ def claim(
     if line.claimant:
         raise Refused(
             f"this line was already used by another machine, which joined as {entry.name}. If you do not recognise "
-            f"that machine, remove it: vagusctl nodes remove {entry.name}"
+            f"that machine, remove it: sudo vagusctl nodes remove {entry.name}"
         )
     used = {*in_use, *(address for item in registry.nodes for address in (*item.addresses, *item.inner))}
     if not ipv6:
@@ -240,11 +240,13 @@ def _pick_own_addresses(texts: Sequence[str], networks: Sequence[str], in_use: C
                 by_version.setdefault(ip_address(text).version, str(ip_address(text)))
     if not by_version:
         raise Refused(
-            f"this machine has no Tailscale address in {' or '.join(networks)}: run `tailscale up`, then the same "
+            f"this machine has no Tailscale address in {' or '.join(networks)}: run `sudo tailscale up`, then the same "
             "line again"
         )
     if used := [address for address in by_version.values() if address in in_use]:
-        raise Refused(f"another node has the address {used[0]}: remove that node first, with `vagusctl nodes remove`")
+        raise Refused(
+            f"another node has the address {used[0]}: remove that node first, with `sudo vagusctl nodes remove`"
+        )
     return tuple(by_version[version] for version in sorted(by_version))
 
 

@@ -20,7 +20,7 @@ _HEADER = (
 )
 _COMMENTS = {
     "roster": "Peers come from the controller.",
-    "cluster": "What the agent may change outside its routing table; `vagus-agent routes show` lists it.",
+    "cluster": "What the agent may change outside its routing table; `sudo vagus-agent routes show` lists it.",
 }
 
 

@@ -36,7 +36,7 @@ tls = true
 [failover.quality]
 heavy_loss = 0.1
 
-# Nodes are added on the page, or by `vagusctl nodes add NAME`.
+# Nodes are added on the page, or by `sudo vagusctl nodes add NAME`.
 [join]
 address = "{address}"
 {join}"""

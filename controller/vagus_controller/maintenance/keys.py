@@ -132,7 +132,9 @@ def _load_checked(settings: Path) -> Config:
     if not (settings.parent / "broker/ca.key").exists():
         raise Refused("vagus did not set up this fleet's broker: see docs/maintenance.md#change-keys-without-ansible")
     if not authority.certificate_hosts((settings.parent / "broker/certificate.pem").read_text()):
-        raise Refused(f"{settings.parent}/broker/certificate.pem is damaged: `vagus-controller provision` makes one")
+        raise Refused(
+            f"{settings.parent}/broker/certificate.pem is damaged: `sudo vagus-controller provision` makes one"
+        )
     return config
 
 
@@ -303,6 +305,9 @@ def _print_next_steps(settings: Path, config: Config, nodes: list[str], standbys
         )
         echo("  sudo tar -x -C / -f NODE.tar && sudo systemctl restart vagus-agent")
     for address in standbys:
-        echo(f"Make the controller at {address} again: `vagus-controller standby add`, then `restore --force` there.")
+        echo(
+            f"Make the controller at {address} again: `sudo vagus-controller standby add`, "
+            "then `restore --force` there."
+        )
     if config.home_assistant.enabled:
         echo(f"Home Assistant needs {settings.parent}/broker/homeassistant-password and {config.mqtt.ca_file} again.")

@@ -57,7 +57,7 @@ def wait_until_started(config: Config) -> FleetView:
             return fetch_fleet(config)
         except Refused:
             if time.monotonic() > deadline:
-                raise Refused("the controller does not start: see `journalctl -u vagus-controller`") from None
+                raise Refused("the controller does not start: see `sudo journalctl -u vagus-controller`") from None
             time.sleep(1)
 
 

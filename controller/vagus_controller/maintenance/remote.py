@@ -41,7 +41,7 @@ class RootShell:
             except subprocess.TimeoutExpired:
                 raise Refused(f"no answer within {_COMMAND_TIMEOUT_S:g} s") from None
             except FileNotFoundError:
-                raise Refused("ssh is not installed: apt-get install openssh-client") from None
+                raise Refused("ssh is not installed: sudo apt-get install openssh-client") from None
             if result.returncode == 0:
                 self._hosts = [host] if host else []
                 return result.stdout

@@ -194,7 +194,7 @@ def _check_machine(plan: RestorePlan, release: Path) -> None:
     system.shipped()
     needed = ("mosquitto", "openssl") if plan.has_file("broker/mosquitto.conf") else ()
     if missing := " ".join(name for name in needed if not system.has(name)):
-        raise Refused(f"install what the broker needs: apt-get install -y {missing}")
+        raise Refused(f"install what the broker needs: sudo apt-get install -y {missing}")
     join = plan.config.join
     if (
         join is not None
@@ -273,7 +273,7 @@ def _rejoin(plan: RestorePlan, echo: Printer) -> None:
                 echo(f"     {refused}")
                 joined = False
             if not joined:
-                echo(f"     That failed. Later, paste the line of `vagusctl nodes add {entry.name} --again` here")
+                echo(f"     That failed. Later, paste the line of `sudo vagusctl nodes add {entry.name} --again` here")
 
 
 def _await_nodes(plan: RestorePlan, echo: Printer) -> bool:
@@ -283,7 +283,7 @@ def _await_nodes(plan: RestorePlan, echo: Printer) -> bool:
     echo(f"4/4  Waiting up to {live.WAIT_S:g} s for the nodes; Ctrl-C ends only the waiting")
     missing = live.wait_for_nodes(config, names, echo)
     if plan.former_address and join is not None and len(join.brokers) > 1:
-        echo("The standby still has the old address: make it again with `vagus-controller standby add`.")
+        echo("The standby still has the old address: make it again with `sudo vagus-controller standby add`.")
     if plan.former_address and plan.former_address in config.http.url:
         echo(f"http.url in {plan.settings} still names {plan.former_address}.")
     if not missing:

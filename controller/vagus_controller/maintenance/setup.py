@@ -99,7 +99,7 @@ def _open_firewall(run: InstallRun, config: Config, broker_port: int, confirm: c
 def check_machine(system: LocalSystem, settings: Path) -> None:
     system.require_root_and_systemd()
     if missing := [name for name in _PACKAGES if not system.has(name)]:
-        raise InstallError(f"not installed: {', '.join(missing)}; apt-get install -y {' '.join(missing)}")
+        raise InstallError(f"not installed: {', '.join(missing)}; sudo apt-get install -y {' '.join(missing)}")
     if is_managed_by_ansible(settings.parent):
         raise InstallError("nothing was changed: Ansible set this machine up: change the inventory and run site.yml")
 

@@ -137,7 +137,7 @@ def _plan_update(
     if starts_over and (nodes := others or ([own.name] if own and not failed else [])):
         raise InstallError(
             f"nothing was changed: {settings} already exists, and node {nodes[0]} has joined with {starts_over}. "
-            "Leave out that option, or start again after `vagus-controller uninstall`"
+            "Leave out that option, or start again after `sudo vagus-controller uninstall`"
         )
     has_moved = fleet.address != join.address
     if has_moved and others and not answers.enable_failover:
@@ -170,8 +170,8 @@ def _tailscale_address(system: LocalSystem) -> str:
     if address := page_access.tailscale_address(system):
         return address
     raise InstallError(
-        "nothing was changed: Tailscale is not running on this machine. Install it, run `tailscale up`, and then run "
-        "this again"
+        "nothing was changed: Tailscale is not running on this machine. Install it, run `sudo tailscale up`, "
+        "and then run this again"
     )
 
 

@@ -14,7 +14,7 @@ from vagus_install.monitoring import ENABLE_COMMAND
 
 NODES_FOLLOW: Final = """\
 Failover is on. Each node sets up its backup as soon as it reaches the
-controller; `vagusctl links` shows the result. On a node with ufw or firewalld,
+controller; `sudo vagusctl links` shows the result. On a node with ufw or firewalld,
 run `sudo vagus-agent setup` to let the backup through."""
 
 

@@ -37,7 +37,7 @@ def add(settings: Path, address: str, file: Path, echo: Printer) -> None:
     _apply(settings, own_settings, echo)
     echo(f"Nodes now also know the broker at {address}. To start the standby,")
     echo("copy the file there, install the release, and run in the release's folder:")
-    echo(f"  vagus-controller restore {file}")
+    echo(f"  sudo vagus-controller restore {file}")
     _mention_other_controllers(join, address, "add", echo)
 
 

@@ -243,7 +243,9 @@ def remove_health_rule(rule: HealthRule) -> SettingsChange:
     def change(current: Additions, _number: int) -> Additions:
         others = tuple(existing for existing in current.health if rule_key(existing) != rule_key(rule))
         if others == current.health:
-            raise Refused(f"{covered(rule)} has no rule of its own for {rule.name}: `vagusctl health` lists all rules")
+            raise Refused(
+                f"{covered(rule)} has no rule of its own for {rule.name}: `sudo vagusctl health` lists all rules"
+            )
         return replace(current, health=others)
 
     return change

@@ -18,8 +18,8 @@ def how_to_upgrade(node: str, version: str, *, joined_by_line: bool) -> str:
         )
     if joined_by_line:
         return (
-            f"{node} runs {version}. To upgrade it, run `vagusctl nodes add {node} --again` on the controller, and "
-            f"paste the line on {node}."
+            f"{node} runs {version}. To upgrade it, run `sudo vagusctl nodes add {node} --again` on the "
+            f"controller, and paste the line on {node}."
         )
     return (
         f"{node} runs {version}. To upgrade it, copy the new release to {node} and run "

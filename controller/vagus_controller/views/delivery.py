@@ -13,12 +13,12 @@ def delivery_faults(channels: Iterable[ChannelView], heartbeat: HeartbeatView) -
     faults = []
     for channel in channels:
         if channel.failure:
-            advice = f"Fix the cause, then run `vagusctl notify test {channel.name}`."
+            advice = f"Fix the cause, then run `sudo vagusctl notify test {channel.name}`."
             if channel.waiting:
                 advice += f" vagus keeps retrying {count(channel.waiting, 'undelivered notification')}."
             faults.append(_fault(f"Notification channel {channel.name} is failing", channel.failure, advice))
     if heartbeat.state == "fails":
-        advice = "Fix the cause, then run `vagusctl heartbeat test`."
+        advice = "Fix the cause, then run `sudo vagusctl heartbeat test`."
         faults.append(_fault("The heartbeat is failing", heartbeat.failure, advice))
     return tuple(faults)
 

@@ -92,7 +92,7 @@ def needs_approval(current: LinkStatus, waiting: Decision) -> SummaryView:
     return SummaryView(
         state="approval",
         text=f"{_situation(current)} vagus recommends moving it to {path_name(waiting.path)}.",
-        advice=f"Approve the move with `vagusctl approve {'--'.join(current.pair)}`.",
+        advice=f"Approve the move with `sudo vagusctl approve {'--'.join(current.pair)}`.",
         next="Nothing moves without your approval.",
         brief="waiting for approval",
     )
@@ -187,7 +187,7 @@ def held(current: LinkStatus) -> SummaryView:
     return SummaryView(
         state="held",
         text=f"{_is_on(current)}, because an operator moved it there.",
-        advice=f"When you are done, move it back with `vagusctl failback {'--'.join(current.pair)}`.",
+        advice=f"When you are done, move it back with `sudo vagusctl failback {'--'.join(current.pair)}`.",
         next="Traffic does not move back on its own while this path works.",
         brief="held by an operator",
     )

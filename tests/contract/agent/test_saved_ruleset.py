@@ -100,7 +100,7 @@ def test_doctors_commands_repair_a_ruleset_that_release_0_5_saved(name, tmp_path
         kinds = ("copies", "access", "nat", "nat", "relay")
         assert [finding.code for finding in findings] == [f"{kind}-table-saved" for kind in kinds]
         for finding in findings:
-            subprocess.run(["sh", "-c", re.findall("`(.*?)`", finding.remedy)[0]], check=True)
+            subprocess.run(["sh", "-c", re.findall("`sudo (.*?)`", finding.remedy)[0]], check=True)
         assert saved_firewall.check(main) == []
         rebooted.run("nft", "-f", str(main))
         assert rebooted.run("nft", "list ruleset") == listing()
@@ -117,4 +117,4 @@ def test_installer_gets_the_warning_from_the_new_release(tmp_path):
     python.chmod(0o755)
     [note] = saved_firewall_problems(tmp_path)
     assert "contains the table vagus-copies" in note
-    assert "`sed -i" in note
+    assert "`sudo sed -i" in note

@@ -65,6 +65,6 @@ def test_check_config_names_each_file_unreadable_by_the_service(
     assert code == 2
     closed, password = folder / "closed", folder / "password"
     assert [line.partition("nobody: ")[2] for line in errors] == [
-        f"chgrp GROUP {password} && chmod 0640 {password}",
-        f"chmod o+x {closed}",
+        f"sudo chgrp GROUP {password} && sudo chmod 0640 {password}",
+        f"sudo chmod o+x {closed}",
     ]

@@ -343,7 +343,7 @@ def test_supported_host_passes_preflight() -> None:
     [
         ("python=3.11", "python=3.9", "tokyo: Python 3.9 is too old: vagus needs 3.11 or newer "),
         ("python=3.11", "python=", "tokyo: /usr/bin/python3 is missing"),
-        ("venv=yes", "venv=", "tokyo: Python has no venv module: apt-get install python3-venv"),
+        ("venv=yes", "venv=", "tokyo: Python has no venv module: sudo apt-get install python3-venv"),
         ("python=3.11", "python=3.15", "tokyo: Python 3.15 is not supported (releases are built for 3.11, 3.12, "),
         ("machine=aarch64", "machine=riscv64", "tokyo: its processor is riscv64; releases are for x86_64, aarch64,"),
         ("machine=aarch64", "machine=armv6l", "tokyo: its processor is armv6l; releases are for"),
@@ -536,7 +536,7 @@ def test_playbook_reports_changes_that_would_break_a_node_outside_the_inventory(
     fleet = valid_fleet({"austin": {"vagus_service_addresses": ["10.99.0.5"]}})
     assert list(joined.find_conflicts(_joined(OSAKA), fleet, rotating=True)) == [
         f"austin: 10.99.0.5 is already used by osaka, which was {wording.JOINED}",
-        f"osaka was {wording.JOINED}, and new keys would lock it out: `vagusctl nodes export osaka` prints its "
+        f"osaka was {wording.JOINED}, and new keys would lock it out: `sudo vagusctl nodes export osaka` prints its "
         "inventory entry",
     ]
 

@@ -98,8 +98,8 @@ def test_only_the_shipped_inventory_lets_heavy_loss_move_pairs() -> None:
 @pytest.mark.parametrize(
     ("state", "expected"),
     [
-        ("NeedsLogin", "Tailscale is not logged in: tailscale up"),
-        ("Stopped", "Tailscale is stopped: tailscale up"),
+        ("NeedsLogin", "Tailscale is not logged in: sudo tailscale up"),
+        ("Stopped", "Tailscale is stopped: sudo tailscale up"),
         ("NeedsMachineAuth", "Tailscale is waiting for an admin to approve this machine in the admin console"),
         ("", "Tailscale is not running: its state is nothing; systemctl status tailscaled"),
     ],

@@ -311,8 +311,8 @@ def test_firewall_and_tailscale_are_changed_only_with_the_users_consent(machine)
     machine.ufw = ["ufw allow 51820/udp"]
     reachable = offered_node(endpoint="192.0.2.9:51820")
     notes = " ".join(join(machine, reachable, yes=False))
-    assert "`ufw allow in on wg-vagus`" in notes
-    assert "`tailscale set --accept-routes=true`" in notes
+    assert "`sudo ufw allow in on wg-vagus`" in notes
+    assert "`sudo tailscale set --accept-routes=true`" in notes
     assert (machine.prefs["RouteAll"], len(machine.ufw)) == (False, 1)
     assert join(machine, reachable) == []
     assert (machine.prefs["RouteAll"], len(machine.ufw)) == (True, 2)

@@ -37,7 +37,7 @@ def check_interface(config: Config, path: PathConfig, facts: HostFacts) -> Itera
             start_command(path, facts),
         )
     elif not device.up:
-        remedy = RELOAD_TUNNEL if path.tunnel is not None else f"run `ip link set {path.interface} up`"
+        remedy = RELOAD_TUNNEL if path.tunnel is not None else f"run `sudo ip link set {path.interface} up`"
         yield Obstacle("interface-down", f"path {path.name}", f"interface {path.interface} is down", remedy)
 
 
@@ -51,7 +51,7 @@ def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Ob
             "small-mtu",
             f"path {path.name}",
             f"the MTU of {path.interface} is {device.mtu}, below the {MIN_MTU} that traffic needs, so {consequence}",
-            interface_remedy(f"ip link set {path.interface} mtu {MIN_MTU}", "MTU", path, facts),
+            interface_remedy(f"sudo ip link set {path.interface} mtu {MIN_MTU}", "MTU", path, facts),
         )
 
 
@@ -82,9 +82,9 @@ def check_address_placement(address: Address, devices: Iterable[str], unit: str)
     """
     if "lo" in devices:
         return None
-    remedy = f"run `ip addr add {address}/{address.max_prefixlen} dev lo`, and make it permanent for the next boot"
+    remedy = f"run `sudo ip addr add {address}/{address.max_prefixlen} dev lo`, and make it permanent for the next boot"
     if unit:
-        remedy = f"run `systemctl restart {unit}`"
+        remedy = f"run `sudo systemctl restart {unit}`"
     names = ", ".join(sorted(devices))
     if names:
         return Obstacle(
@@ -129,7 +129,7 @@ def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: Host
         ):
             # sysctl writes a dot in an interface's name as a slash.
             setting = f"net.ipv4.conf.{path.interface.replace('.', '/')}.rp_filter=2"
-            remedy = f"run `sysctl -w {setting}`, and make it permanent in /etc/sysctl.d"
+            remedy = f"run `sudo sysctl -w {setting}`, and make it permanent in /etc/sysctl.d"
             if device is not None and not device.addressed and "rp_filter" in reason:
                 reason = f"{path.interface} has no IPv4 address, so rp_filter drops the packets of {address} there"
                 remedy = f"give {path.interface} its address, for example by restarting the program that created it"
@@ -160,5 +160,5 @@ def check_conntrack(config: Config, path: PathConfig, facts: HostFacts) -> Itera
 
 def conntrack_obstacle(error: str) -> Obstacle:
     text = f"flush_conntrack is on, but NAT entries cannot be flushed here: {error}"
-    remedy = "run `modprobe nf_conntrack_netlink`, or turn steering.flush_conntrack off"
+    remedy = "run `sudo modprobe nf_conntrack_netlink`, or turn steering.flush_conntrack off"
     return Obstacle("conntrack-refused", "conntrack", text, remedy)

@@ -13,22 +13,22 @@ from vagus_agent.diagnostics.model import (
 )
 
 # This command reapplies the tunnel's mark, MTU and rules, and keeps its peers.
-RELOAD_TUNNEL: Final = "run `systemctl reload-or-restart vagus-tunnel`"
+RELOAD_TUNNEL: Final = "run `sudo systemctl reload-or-restart vagus-tunnel`"
 CHECK_COORDINATION: Final = (
     "check the coordination server (status.tailscale.com, or your headscale), and run `tailscale netcheck`. Leave "
     "tailscaled running, because it cannot start without that server"
 )
-RESTART_TAILSCALED: Final = "run `systemctl restart tailscaled`"
+RESTART_TAILSCALED: Final = "run `sudo systemctl restart tailscaled`"
 # If Tailscale has any non-default setting, a bare `tailscale up` only prints the full command.
-TAILSCALE_LOGIN: Final = "run `tailscale up`, then open the link or run the command that it prints"
-AGENT_LOG: Final = "`journalctl -u vagus-agent -n 50`"
+TAILSCALE_LOGIN: Final = "run `sudo tailscale up`, then open the link or run the command that it prints"
+AGENT_LOG: Final = "`sudo journalctl -u vagus-agent -n 50`"
 
 
 def start_command(path: PathConfig, facts: HostFacts) -> str:
     if path.tunnel is not None:
-        return "run `systemctl restart vagus-tunnel`"
+        return "run `sudo systemctl restart vagus-tunnel`"
     if path.interface in facts.wg_quick:
-        return f"run `systemctl restart wg-quick@{path.interface}`"
+        return f"run `sudo systemctl restart wg-quick@{path.interface}`"
     if path.interface.startswith("tailscale"):
         return RESTART_TAILSCALED
     return f"start the program that creates {path.interface}"

@@ -142,7 +142,7 @@ def check_diverted(config: Config, peer: Peer, path: PathConfig, facts: HostFact
     else:
         device, rules = "", [rule for rule in earlier_rules if rule.selector and not rule.suppresses]
         cause = "a firewall or a conditional rule intercepts it"
-        remedy = f"allow {address} in the VPN's kill switch or the firewall, whose rules `nft list ruleset` shows"
+        remedy = f"allow {address} in the VPN's kill switch or the firewall, whose rules `sudo nft list ruleset` shows"
     if rules:
         cause += f" ({'; '.join(map(str, rules[:3]))})"
         remedy = f"remove that rule, or exclude {address} from it"
@@ -198,7 +198,9 @@ def _captured_endpoints(
                 "tunnel-captured",
                 f"path {path.name}",
                 f"the route to {path.interface}'s endpoint {tunnel_peer.endpoint} goes through {primary.interface}",
-                interface_remedy(f"wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts),
+                interface_remedy(
+                    f"sudo wg set {path.interface} fwmark {config.steering.mark:#x}", "FwMark", path, facts
+                ),
             )
 
 
@@ -214,8 +216,8 @@ def check_network_captured(config: Config, peer: Peer, path: PathConfig, facts: 
                 "network-captured",
                 f"path {path.name}",
                 f"the route to {address}, {peer.name}'s address on {path.interface}, goes through {primary.interface}",
-                "if this node uses an exit node, run `tailscale set --exit-node-allow-lan-access`. Otherwise, withdraw "
-                "the subnet route that covers this address",
+                "if this node uses an exit node, run `sudo tailscale set --exit-node-allow-lan-access`. "
+                "Otherwise, withdraw the subnet route that covers this address",
             )
             return
 

@@ -42,7 +42,7 @@ _STOPPED_STATES: Final = {
         "Tailscale is waiting for an admin to approve this machine",
         "approve it in Tailscale's admin console",
     ),
-    "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "run `tailscale up`"),
+    "Stopped": ("tailscale-stopped", "Tailscale was stopped (tailscale down)", "run `sudo tailscale up`"),
     "NoState": (
         "tailscale-no-coordination",
         "Tailscale has not reached its coordination server since it started",
@@ -63,7 +63,7 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         unknown = (
             "tailscale-stopped",
             f"Tailscale is not running: its state is {status.state}",
-            f"{RESTART_TAILSCALED}. If that does not help, read `journalctl -u tailscaled -n 50`",
+            f"{RESTART_TAILSCALED}. If that does not help, read `sudo journalctl -u tailscaled -n 50`",
         )
         code, text, remedy = _STOPPED_STATES.get(status.state, unknown)
         if status.state == "NeedsLogin" and status.key_left_s is not None and status.key_left_s <= 0:
@@ -75,9 +75,9 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         routes = ",".join(map(str, (*status.advertised, *missing)))
         text = f"Tailscale does not advertise {' and '.join(map(str, missing))}"
         remedy = (
-            f"run `tailscale set --advertise-routes={routes}`, and approve the routes in Tailscale's admin console. "
-            "Note that k3s withdraws advertised routes in k3s-killall.sh, as older releases do at each start with "
-            "--vpn-auth"
+            f"run `sudo tailscale set --advertise-routes={routes}`, and approve the routes in Tailscale's "
+            "admin console. Note that k3s withdraws advertised routes in k3s-killall.sh, as older releases do "
+            "at each start with --vpn-auth"
         )
         yield Obstacle("route-not-advertised", "tailscale", text, remedy)
     if pending := unapproved(status, networks):
@@ -92,8 +92,9 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         addresses = " and ".join(map(layout.format_destination, foreign))
         text = f"{addresses} is not this node's address in Tailscale"
         remedy = (
-            f"on the controller, run `vagusctl nodes add {config.node} --again`, and run the line that it prints here. "
-            "If you did not add this node with such a line, put the addresses from `tailscale ip` into its settings"
+            f"on the controller, run `sudo vagusctl nodes add {config.node} --again`, and run the line that it prints "
+            "here. If you did not add this node with such a line, put the addresses from `tailscale ip` into its "
+            "settings"
         )
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
     # Tailscale always routes the addresses in its own range. `--accept-routes` is needed only if a service address or a
@@ -101,7 +102,7 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
     routed = [*networks, *(destination for peer in config.peers for destination in layout.destinations(peer))]
     if not status.accepts_routes and not all(map(in_tailscale_range, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
-        yield Obstacle("routes-not-accepted", "tailscale", text, "run `tailscale set --accept-routes`")
+        yield Obstacle("routes-not-accepted", "tailscale", text, "run `sudo tailscale set --accept-routes`")
 
 
 def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
@@ -115,7 +116,9 @@ def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iter
         # Use whole days, so that the text changes only once a day.
         days = int(status.key_left_s / _DAY_S)
         when = "in less than a day" if days < 1 else f"in {days} day{'s' if days > 1 else ''}"
-        remedy = "disable key expiry in Tailscale's admin console, or log in again with `tailscale up --force-reauth`"
+        remedy = (
+            "disable key expiry in Tailscale's admin console, or log in again with `sudo tailscale up --force-reauth`"
+        )
         yield Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
 
 
@@ -167,7 +170,7 @@ def check_shared_path(config: Config, peer: Peer, path: PathConfig, facts: HostF
         if inside:
             mark = f"{config.steering.mark:#x}/{config.steering.mask:#x}"
             commands = [
-                f"ip {'-6 ' if network.version == 6 else ''}rule add priority {KEEP_OUT_PRIORITY} fwmark {mark}"
+                f"sudo ip {'-6 ' if network.version == 6 else ''}rule add priority {KEEP_OUT_PRIORITY} fwmark {mark}"
                 f" to {network} prohibit"
                 for network in inside
             ]

@@ -65,7 +65,7 @@ def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostF
         )
     elif expected is not None:
         wanted = [*(str(network) for network in expected.allowed), *unassigned, *(prefix for prefix, _ in misassigned)]
-        command = f"wg set {path.interface} peer {expected.key} allowed-ips {','.join(wanted)}"
+        command = f"sudo wg set {path.interface} peer {expected.key} allowed-ips {','.join(wanted)}"
         remedy = with_persistence_hint(command, "AllowedIPs", path, facts)
     yield Obstacle("allowed-ips", f"path {path.name}", ", and ".join(problems), remedy)
 
@@ -80,9 +80,9 @@ def check_endpoint_moved(config: Config, peer: Peer, path: PathConfig, facts: Ho
         return
     for tunnel_peer in tunnel_peers_of(peer, path, facts):
         if tunnel_peer.silent:
-            update = f"run `wg set {path.interface} peer {tunnel_peer.key} endpoint HOST:PORT`"
+            update = f"run `sudo wg set {path.interface} peer {tunnel_peer.key} endpoint HOST:PORT`"
             if path.interface in facts.wg_quick:
-                update = f"run `systemctl reload wg-quick@{path.interface}` to look up its name again"
+                update = f"run `sudo systemctl reload wg-quick@{path.interface}` to look up its name again"
             yield Obstacle(
                 "endpoint-silent",
                 f"path {path.name}",
@@ -116,7 +116,7 @@ def _fault_obstacles(path: PathConfig, facts: HostFacts, parts: Container[str]) 
     if "relay" in parts:
         text = f"this relay cannot write its nftables table: {errors['relay']}"
         remedy = (
-            "run `modprobe nft_fwd_netdev`, on the host if this is a container. After a kernel upgrade, reboot. "
+            "run `sudo modprobe nft_fwd_netdev`, on the host if this is a container. After a kernel upgrade, reboot. "
             "Alternatively, set relay = false in [paths.tunnel] and let another node relay"
         )
         yield Obstacle("relay-refused", subject, text, remedy)

@@ -40,11 +40,11 @@ export function drawUpgrades(fleet) {
   const behind = fleet.nodes.filter((node) => node.version !== version).map((node) => node.name);
   const closedOff = behind.filter((name) => !nodes.some((node) => node.name === name));
   const tooOld = fleet.nodes.some((node) => closedOff.includes(node.name) && BEFORE_UPGRADE_COMMAND.test(node.version));
-  const hint = tooOld ? [' Releases before 0.3 lack that command. To see how to upgrade those nodes, run ', h('code', {}, 'vagusctl upgrade --dry-run'), '.'] : [];
+  const hint = tooOld ? [' Releases before 0.3 lack that command. To see how to upgrade those nodes, run ', h('code', {}, 'sudo vagusctl upgrade --dry-run'), '.'] : [];
   replaceChildren(
     place('upgrades'),
     behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),
-    closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, h('code', {}, 'vagus-agent upgrade --allow-remote'), ' there. That gives this controller root on the node.', ...hint),
+    closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, h('code', {}, 'sudo vagus-agent upgrade --allow-remote'), ' there. That gives this controller root on the node.', ...hint),
     rollout && status(...STATES[rollout.state]),
   );
   const output = place('rollout');

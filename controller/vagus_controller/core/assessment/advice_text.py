@@ -16,7 +16,7 @@ NO_ACTION: Final = "No action is needed."
 NOT_URGENT: Final = "This is not urgent."
 CONTROLLER: Final = "Check that the MQTT broker is running, and that the controller can reach it."
 KEEP_MEMBERS: Final = "Do not restart the etcd members that are still running."
-QUORUM: Final = "On the controller, `vagusctl why quorum` shows the state of each member."
+QUORUM: Final = "On the controller, `sudo vagusctl why quorum` shows the state of each member."
 _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why the agent is not reporting."
 _LIVENESS: Final[dict[str, str]] = {
     # A machine whose agent has crashed answers no probes either, so it looks the same as one without power.
@@ -58,14 +58,15 @@ def approve(pairs: Sequence[str]) -> str:
     """Return how to approve the moves that `pairs`, named as "a--b", are waiting for."""
     others = f" Do the same for {join_limited(pairs[1:])}." if pairs[1:] else ""
     return (
-        f"Traffic does not move until you approve: run `vagusctl approve {pairs[0]}`, or use the Failover page.{others}"
+        f"Traffic does not move until you approve: run `sudo vagusctl approve {pairs[0]}`, or use the Failover "
+        f"page.{others}"
     )
 
 
 def blocked(waiting: Decision) -> str:
     """Return why a pair does not fail over, and how to let it."""
     if waiting.kind == "recommend":
-        return "Approve the failover on the Failover page, or run `vagusctl approve PAIR` for each waiting pair."
+        return "Approve the failover on the Failover page, or run `sudo vagusctl approve PAIR` for each waiting pair."
     if waiting.guard is GuardName.PAUSE:
         return "Automatic failover is paused. End the pause on the Failover page to let the traffic move."
     if not waiting.guard:

@@ -42,23 +42,26 @@ def describe(facts: DrillBlocker | Unfit) -> str:
     match facts:
         case OtherDrill(drill_id, subject):
             return (
-                f"drill {drill_id} ({subject}) is running. Try again when `vagusctl drills` shows that it has finished"
+                f"drill {drill_id} ({subject}) is running. Try again when `sudo vagusctl drills` shows that it has "
+                "finished"
             )
         case PlanSummary():
             plan = guards_text.describe_plan(facts)
-            return f"a plan is running ({plan}). Try again when `vagusctl plans` shows that it has finished"
+            return f"a plan is running ({plan}). Try again when `sudo vagusctl plans` shows that it has finished"
         case Blind():
             return f"{guards_text.BLIND}. Wait until contact is restored"
         case WeakQuorum(quorum):
-            return f"etcd's quorum is {quorum.state}. Fix that first; `vagusctl why quorum` shows the cause"
+            return f"etcd's quorum is {quorum.state}. Fix that first; `sudo vagusctl why quorum` shows the cause"
         case Pause():
-            return f"{pauses_text.describe(facts)}. End the pause with `vagusctl resume {facts.id}`, or wait"
+            return f"{pauses_text.describe(facts)}. End the pause with `sudo vagusctl resume {facts.id}`, or wait"
         case UnhealthyNodes(nodes):
             unhealthy = [f"{node} ({verdict.state})" for node, verdict in nodes.items()]
-            return f"not every node is healthy: {join_limited(unhealthy)}. Fix that first; see `vagusctl incidents`"
+            return (
+                f"not every node is healthy: {join_limited(unhealthy)}. Fix that first; see `sudo vagusctl incidents`"
+            )
         case OnBackup(pairs):
             names = join_limited("--".join(pair) for pair in pairs)
-            return f"the traffic of {names} is already on the backup. Move it back first; see `vagusctl links`"
+            return f"the traffic of {names} is already on the backup. Move it back first; see `sudo vagusctl links`"
         case OnePath():
             return "no second path is configured at both ends"
         case OpenSessions(sessions):
@@ -67,7 +70,7 @@ def describe(facts: DrillBlocker | Unfit) -> str:
             return guards_text.describe(facts)
         case Unproven(path, standby):
             advice = "Only a proven backup can be drilled" if standby else "Fix that first"
-            return f"{policy_text.limitation(path)}. {advice}; see `vagusctl why {'--'.join(path.link.pair)}`"
+            return f"{policy_text.limitation(path)}. {advice}; see `sudo vagusctl why {'--'.join(path.link.pair)}`"
         case LinkStatus():
             return link.first_symptom(facts)
 

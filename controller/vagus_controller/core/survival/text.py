@@ -31,7 +31,7 @@ _SECOND_RELAY: Final = (
 )
 _UNBLOCK: Final[dict[str, str]] = {
     "": 'To fail over without approval, set `failover.mode = "auto"` in controller.toml.',
-    GuardName.PAUSE: "End the pause on the Failover page, or with `vagusctl resume`.",
+    GuardName.PAUSE: "End the pause on the Failover page, or with `sudo vagusctl resume`.",
     GuardName.WINDOW: "Wait for the maintenance window to end, or remove the window.",
     GuardName.OPT_OUT: "Set `automatic = true` in that node's agent.toml.",
 }
@@ -134,7 +134,7 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
         case LossCause.RELAY:
             return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
         case LossCause.HELD:
-            why = f"For details, run `vagusctl why {'--'.join(pairs[0])}`."
+            why = f"For details, run `sudo vagusctl why {'--'.join(pairs[0])}`."
             return Advice(f"{lost}, because {detail}.", _UNBLOCK.get(blocker, why))
         case LossCause.LIMIT:
             text = f"{count(len(pairs), 'pair')} would have to move, more than the limit of automatic moves allows."
@@ -196,9 +196,9 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
         text = f"Quorum would be lost: {need}, and {would_fail}."
         return Advice(text, "Run three etcd members in three different sites.")
     if prediction.voters - len(already) < prediction.needed:
-        return Advice("etcd has already lost quorum.", "Run `vagusctl quorum` to see the state of each member.")
+        return Advice("etcd has already lost quorum.", "Run `sudo vagusctl quorum` to see the state of each member.")
     text = f"Quorum would be lost: {need}, etcd on {_list(already)} is already down, and {would_fail} too."
-    return Advice(text, f"Run `vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
+    return Advice(text, f"Run `sudo vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
 
 
 def only_monitored(pairs: Sequence[Pair]) -> Advice:
@@ -223,5 +223,5 @@ def uncontrolled(*, broker: bool, has_heartbeat: bool) -> Advice:
     text = "There would be no controller: no page, notifications or failback."
     if has_heartbeat:
         text += " The heartbeat would stop, so that its monitor can notify you."
-    heartbeat = "Set a heartbeat with `vagusctl heartbeat set`, so that you are notified from outside."
+    heartbeat = "Set a heartbeat with `sudo vagusctl heartbeat set`, so that you are notified from outside."
     return Advice(text, heartbeat if broker and not has_heartbeat else "Run a standby controller in another site.")

@@ -129,7 +129,7 @@ def test_agent_detects_that_tailscale_could_send_its_own_packets_through_the_bac
     assert host_facts.tailscale_exits == {"10.8.0.2": "backup0"}
     [obstacle] = check_shared_path(CONFIG, PEER, OVERLAY, host_facts)
     # The suggested remedy is a valid command that removes the obstacle.
-    host.ip(obstacle.remedy.split("`")[1].removeprefix("ip "))
+    host.ip(obstacle.remedy.split("`")[1].removeprefix("sudo ip "))
     host_facts = read_facts(host)
     assert host_facts.tailscale_exits == {"10.8.0.2": ""}
     assert (obstacle_codes(host_facts, OVERLAY), obstacle_codes(host_facts, BACKUP)) == ([], [])

@@ -113,7 +113,7 @@ def test_blocking_firewall_is_identified_and_the_suggested_command_opens_the_por
     block = findings.PortBlock("a", "b", "backup", [2380], [other], replace(firewall, tunnel=tunnel), outgoing)
     place, command, _ = findings.blocked(block).remedy.split("`")
     assert place == f"on {'a' if outgoing else 'b'}, run "
-    shell(command)
+    shell(command.replace("sudo ", ""))
     assert_probe_outcome(client, target, "wg0", SynOutcome.OPEN)
 
 

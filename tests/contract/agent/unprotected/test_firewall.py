@@ -338,7 +338,7 @@ def test_rule_that_blocks_forwarding_over_the_backup_is_named_with_a_fix_that_wo
 
     network.route_via("wg0")
     assert not network.forwards_both_ways(timeout_s=0.2)
-    network.shell(findings.describe(CONFIG, finding).remedy.split("`")[1])
+    network.shell(findings.describe(CONFIG, finding).remedy.split("`")[1].replace("sudo ", ""))
     assert network.check_prefix() == []
     assert network.forwards_both_ways()
 

@@ -195,11 +195,11 @@ def test_new_moves_and_drills_are_refused_while_the_whole_fleet_is_being_moved(h
         "/plans",
         {"path": "backup", "pairs": ["a--c", "b--c"]},
         f"{wording.PLAN_UNDER_WAY} (switchover of 3 pairs to the backup)",
-        "Try again when `vagusctl plans` shows that it has finished",
+        "Try again when `sudo vagusctl plans` shows that it has finished",
     )
     drill = {"scope": "pair", "target": "b--c"}
     harness.assert_refused(
-        "drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "Try again when `vagusctl plans` shows"
+        "drill b--c", "/drills", drill, wording.PLAN_UNDER_WAY, "Try again when `sudo vagusctl plans` shows"
     )
 
 

@@ -192,7 +192,7 @@ def test_provision_without_openssl_fails_and_writes_nothing(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert run_provision("10.88.0.2") == 1
-    assert "openssl is not installed: apt-get install openssl" in capsys.readouterr().err
+    assert "openssl is not installed: sudo apt-get install openssl" in capsys.readouterr().err
     assert set(read_tree(tmp_path)) == {"controller.toml"}
 
 

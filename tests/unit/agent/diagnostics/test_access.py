@@ -42,7 +42,7 @@ def test_doctor_begins_with_the_bypassed_rules_and_names_the_command():
     findings = list(check_access(settings(), Access(state="not-enforced")))
     text = doctor_text.render(settings(), findings, 200, verbose=False)
     assert "bypasses the tailnet's access rules" in text.splitlines()[0]
-    assert "`vagus-agent enforce-access`" in text
+    assert "`sudo vagus-agent enforce-access`" in text
 
 
 def test_unmanaged_backup_is_reported_unless_the_policy_allows_everything():

@@ -119,7 +119,7 @@ def test_unavailable_copies_are_a_problem_only_if_the_settings_ask_for_them(conf
     ("missing", "cause", "remedy"),
     [
         (["nft_dup_ipv4", "nft_hash"], "lacks nft_dup_ipv4, nft_hash.", "install a kernel"),
-        ([], "(refused)", "run `modprobe -a nf_tables nft_dup_ipv4"),
+        ([], "(refused)", "run `sudo modprobe -a nf_tables nft_dup_ipv4"),
         (None, "(refused)", "reboot if the kernel was upgraded"),
     ],
 )

@@ -181,7 +181,7 @@ def test_other_routing_rules_are_not_blamed_while_vagus_has_not_added_its_own_ru
 def test_rp_filter_remedy_escapes_the_dot_in_a_vlan_interface() -> None:
     vlan = structs.replace(BACKUP, interface="eth0.7")
     [obstacle] = find_obstacles(HostFacts(drops={("10.118.0.2", "eth0.7"): "strict rp_filter drops"}), vlan)
-    assert "`sysctl -w net.ipv4.conf.eth0/7.rp_filter=2`" in obstacle.remedy
+    assert "`sudo sysctl -w net.ipv4.conf.eth0/7.rp_filter=2`" in obstacle.remedy
 
 
 def test_rp_filter_is_not_blamed_when_the_kernel_rejects_packets_for_another_reason() -> None:
@@ -391,7 +391,9 @@ def test_remedy_adds_all_missing_allowed_ips_in_one_command() -> None:
     assert obstacle.code == "allowed-ips"
     assert "10.118.0.2/32 of tokyo is in no WireGuard peer's AllowedIPs on wg0" in obstacle.text
     assert f"assign fd76::2/128 of tokyo to WireGuard peer {OTHER_KEY}" in obstacle.text
-    assert obstacle.remedy.startswith(f"run `wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128`")
+    assert obstacle.remedy.startswith(
+        f"run `sudo wg set wg0 peer {KEY} allowed-ips 10.60.0.2/32,10.118.0.2/32,fd76::2/128`"
+    )
     [both] = find_obstacles(facts_with_peers(TunnelPeer(KEY, "", networks("10.60.0.2/32"))))
     assert both.code == "allowed-ips"
     assert "10.118.0.2/32 and fd76::2/128 of tokyo are in no WireGuard peer's AllowedIPs on wg0" in both.text
@@ -442,7 +444,7 @@ def test_backup_tunnel_that_runs_through_the_overlay_is_reported() -> None:
     [obstacle] = find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0, peers)}, exits=inside))
     assert obstacle.code == "tunnel-captured"
     assert obstacle.text == "the route to wg0's endpoint 203.0.113.2 goes through tailscale0"
-    assert obstacle.remedy.startswith("run `wg set wg0 fwmark 0x80000`")
+    assert obstacle.remedy.startswith("run `sudo wg set wg0 fwmark 0x80000`")
     assert find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0x80000, peers)}, exits=inside)) == []
     elsewhere = {"203.0.113.2": "eth0", "203.0.113.3": "tailscale0"}
     assert find_obstacles(healthy_facts(CONFIG, tunnels={"wg0": TunnelState(0, peers)}, exits=elsewhere)) == [], (

@@ -65,19 +65,17 @@ def test_overlay_outage_of_a_whole_node_is_printed_as_one_problem() -> None:
         "  To do: check the coordination server (status.tailscale.com, or your",
         "    headscale), and run `tailscale netcheck`. Leave tailscaled running, because",
         "    it cannot start without that server.",
-        "",
-        "Run the commands as root.",
     ]
 
 
 @pytest.mark.parametrize(
     ("tailscale", "evidence", "remedy"),
     [
-        (None, "tailscaled does not respond", "run `systemctl restart tailscaled`"),
-        (HEALTHY._replace(state="Starting"), "as Starting", "run `systemctl restart tailscaled`"),
-        (HEALTHY._replace(shields_up=True), "blocks incoming", "run `tailscale set --shields-up=false`"),
+        (None, "tailscaled does not respond", "run `sudo systemctl restart tailscaled`"),
+        (HEALTHY._replace(state="Starting"), "as Starting", "run `sudo systemctl restart tailscaled`"),
+        (HEALTHY._replace(shields_up=True), "blocks incoming", "run `sudo tailscale set --shields-up=false`"),
         (HEALTHY._replace(peers={}), "no route to pi2", "on pi2, check with `tailscale status`"),
-        (HEALTHY._replace(peers={"pi2": TailscalePeer(False, True)}), "expired key", "on pi2, run `tailscale up`"),
+        (HEALTHY._replace(peers={"pi2": TailscalePeer(False, True)}), "expired key", "on pi2, run `sudo tailscale up`"),
         (HEALTHY._replace(peers={"pi2": TailscalePeer(False)}), "pi2 as offline", "on pi2, run `tailscale status`"),
         (HEALTHY, "pi2 as online and directly connected", "run `tailscale ping 100.64.0.2`"),
     ],
@@ -98,7 +96,7 @@ def test_tailscale_is_restarted_first_on_the_node_that_all_failed_links_share(pe
 
 def test_cause_on_this_node_supplies_the_remedy() -> None:
     finding = outage(status("overlay", NAMES), HEALTHY._replace(state="Stopped"), tailscale=TailscaleSelf("Stopped"))
-    assert finding.remedy == "run `tailscale up`"
+    assert finding.remedy == "run `sudo tailscale up`"
 
 
 def test_obstacle_that_lets_probes_pass_is_not_taken_for_the_cause() -> None:
@@ -107,7 +105,7 @@ def test_obstacle_that_lets_probes_pass_is_not_taken_for_the_cause() -> None:
 
 
 def test_traffic_that_has_not_moved_is_pointed_out() -> None:
-    assert "`vagusctl why pi2--tokyo`" in outage(status("overlay", ["pi2"], current="overlay")).evidence[0]
+    assert "`sudo vagusctl why pi2--tokyo`" in outage(status("overlay", ["pi2"], current="overlay")).evidence[0]
 
 
 @pytest.mark.parametrize("proven_s", [None, 30.0])

@@ -27,11 +27,14 @@ def identify(redirect: str, rules: tuple[str, ...], port: int) -> findings.PortB
 @pytest.mark.parametrize("redirect", REDIRECTS)
 @pytest.mark.parametrize("rules", [(), (ALLOW_IN,)])
 def test_published_port_needs_a_route_rule(redirect: str, rules: tuple[str, ...]) -> None:
-    assert findings.blocked(identify(redirect, rules, 8080)).remedy == "on austin, run `ufw route allow in on wg-vagus`"
+    assert (
+        findings.blocked(identify(redirect, rules, 8080)).remedy
+        == "on austin, run `sudo ufw route allow in on wg-vagus`"
+    )
 
 
 def test_port_of_the_host_needs_an_input_rule() -> None:
-    assert findings.open_command(identify(REDIRECTS[0], (), 22)) == "ufw allow in on wg-vagus"
+    assert findings.open_command(identify(REDIRECTS[0], (), 22)) == "sudo ufw allow in on wg-vagus"
 
 
 def test_ufw_is_not_blamed_if_it_forwards_the_port() -> None:

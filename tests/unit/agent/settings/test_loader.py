@@ -427,7 +427,7 @@ def test_keys_are_loaded_from_their_file_and_hidden_in_repr(tmp_path: Path, mode
 @pytest.mark.parametrize(
     ("text", "mode", "expected"),
     [
-        (KEYS, 0o644, "mode 0644 is too open for a secret: chmod 0640 "),
+        (KEYS, 0o644, "mode 0644 is too open for a secret: sudo chmod 0640 "),
         (KEYS, 0o660, "mode 0660 is too open"),
         (f'node = "{NODE_KEY}"\n', 0o600, 'probe: is missing: text "…"'),
         (f'node = "{NODE_KEY}"\nprobe = "22"\n', 0o600, "probe: a key must be 64 hex digits; this one has 2"),

@@ -84,7 +84,7 @@ def test_locked_out_node_fails_over_and_is_named(status: Tailscale, unlisted: bo
     for text in (notification.text, fault.advice, fleet.pair("a--b").summary.advice):
         assert "a still has access" in text
         assert ("approve a" if "approved" in cause else "tailscale up") in text
-        assert "`vagusctl nodes remove a`" in text
+        assert "`sudo vagusctl nodes remove a`" in text
         assert "site.yml" in text
         assert "not urgent" not in text
 

@@ -32,7 +32,7 @@ def test_backup_to_a_node_of_0_2_behind_nat_is_impossible_and_names_the_upgrade(
     assert (result.paths, result.proven, result.impossible) == (2, 1, 1)
     [problem] = result.problems
     assert "berlin runs 0.2.0" in problem
-    assert "`vagusctl nodes add berlin --again`" in problem
+    assert "`sudo vagusctl nodes add berlin --again`" in problem
 
 
 @pytest.mark.parametrize(("version", "endpoint"), [("0.2.0", "192.0.2.1:51820"), ("0.4.0+g1a2b3c4", ""), ("", "")])

@@ -297,7 +297,7 @@ def test_fleet_key_loads_from_a_hex_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("key", "mode", "expected"),
     [
-        (KEY.hex(), 0o604, "mode 0604 is too open for a secret: chmod 0640 "),
+        (KEY.hex(), 0o604, "mode 0604 is too open for a secret: sudo chmod 0640 "),
         (
             KEY.hex()[:-2],
             0o600,

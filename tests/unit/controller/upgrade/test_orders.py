@@ -172,7 +172,7 @@ def test_nodes_from_before_the_upgrade_command_get_commands_that_their_release_h
         harness.run()
     recent, joined, by_hand = harness.output[-3:]
     assert "On a, run `sudo vagus-agent upgrade`" in recent
-    assert "`vagusctl nodes add b --again`" in joined
+    assert "`sudo vagusctl nodes add b --again`" in joined
     assert "./install-release --release . --upgrade" in by_hand
     with pytest.raises(CtlError, match="left out"):
         harness.run(rollback=True)

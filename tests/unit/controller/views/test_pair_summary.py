@@ -102,7 +102,7 @@ def test_summary_names_the_pause_that_blocks_a_move() -> None:
     harness.run(2)
     assert summary(harness).state == "blocked"
     assert "new router" in summary(harness).text
-    assert summary(harness).advice == "To move it now, run `vagusctl switchover a--b --to backup`."
+    assert summary(harness).advice == "To move it now, run `sudo vagusctl switchover a--b --to backup`."
     assert summary(harness).next == "Traffic moves to the backup when the pause ends."
 
 
@@ -119,7 +119,7 @@ def test_summary_gives_the_command_to_approve_a_move() -> None:
     harness.cut("overlay", "a--b")
     harness.run(2)
     assert summary(harness).state == "approval"
-    assert "`vagusctl approve a--b`" in summary(harness).advice
+    assert "`sudo vagusctl approve a--b`" in summary(harness).advice
 
 
 def test_summary_of_a_drill_and_of_an_operators_move() -> None:
@@ -130,7 +130,7 @@ def test_summary_of_a_drill_and_of_an_operators_move() -> None:
     harness.commands.switchover("a--b", "backup", harness.now, who="ann", reason="")
     harness.run(2)
     assert summary(harness).state == "held"
-    assert "`vagusctl failback a--b`" in summary(harness).advice
+    assert "`sudo vagusctl failback a--b`" in summary(harness).advice
 
 
 def test_summary_is_unknown_without_the_broker() -> None:

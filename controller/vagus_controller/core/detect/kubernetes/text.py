@@ -18,7 +18,7 @@ NOT_READ: Final = (
 _TEMPLATES: Final = {
     DifferenceKind.UNREACHABLE: (
         "{node} is Ready in Kubernetes, but {subjects} cannot reach it",
-        "Run `vagusctl why {node}` to see which paths are down.",
+        "Run `sudo vagusctl why {node}` to see which paths are down.",
     ),
     DifferenceKind.PODS_UNREACHABLE: (
         "Pods on {node} cannot reach those on {subjects}",
@@ -42,7 +42,7 @@ _TEMPLATES: Final = {
     ),
     DifferenceKind.NO_AGENT: (
         "Node {node} has no agent, so its traffic does not fail over",
-        "On the controller, run `vagusctl nodes add {node}`, or delete the Node if the machine is gone.",
+        "On the controller, run `sudo vagusctl nodes add {node}`, or delete the Node if the machine is gone.",
     ),
 }
 _DOWN: Final = (

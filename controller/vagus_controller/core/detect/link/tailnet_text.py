@@ -39,8 +39,8 @@ def lockout_remedy(lockout: Lockout) -> str:
     return (
         f"{what_happened(lockout)}, {access}. "
         f"To keep the node, {_LOCKOUTS[lockout.kind][1].format(node=node)}. "
-        f"To end its access, run `vagusctl nodes remove {node}`; if Ansible installed the node, remove it from the "
-        "inventory and run site.yml instead"
+        f"To end its access, run `sudo vagusctl nodes remove {node}`; if Ansible installed the node, remove it "
+        "from the inventory and run site.yml instead"
     )
 
 

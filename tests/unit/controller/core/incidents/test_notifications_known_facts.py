@@ -184,7 +184,7 @@ def test_move_that_waits_for_approval_is_notified_with_the_command(heavy_loss: f
     fleet = Fleet(quality=QualityConfig(heavy_loss=heavy_loss))
     fleet.lose(loss, "a--c", "b--c")
     *_, update = fleet.collect_notifications(75)
-    assert "run `vagusctl approve a--c`, or use the Failover page. Do the same for b--c." in update
+    assert "run `sudo vagusctl approve a--c`, or use the Failover page. Do the same for b--c." in update
     assert fleet.assignment("a", "c").path == "overlay"
     assert notification_kinds(fleet.notifications) == ["began", "update"]
 

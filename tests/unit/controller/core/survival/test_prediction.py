@@ -111,7 +111,7 @@ def test_with_one_member_down_losing_another_site_is_not_survivable() -> None:
         "a": "no",
         "b": "no",
     }
-    assert harness.scenario("a").risks[0].remedy == "Run `vagusctl quorum` to see what is wrong with etcd on c1."
+    assert harness.scenario("a").risks[0].remedy == "Run `sudo vagusctl quorum` to see what is wrong with etcd on c1."
     assert "c1" in view.notes[0]
 
 
