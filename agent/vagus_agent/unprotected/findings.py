@@ -120,6 +120,23 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
                 "if a container checks client addresses, let it accept the nodes' addresses too, or run "
                 "`sudo tailscale set --snat-subnet-routes=false` so that both paths agree"
             )
+        case Code.NAMES_UNPROTECTED if finding.ports:
+            subject = "names"
+            text = (
+                "the other nodes' MagicDNS names depend on tailscaled: vagus lists none in /etc/hosts, because this "
+                "machine's DNS server would pass them on to the LAN"
+            )
+            remedy = (
+                "connect to the nodes' addresses, or add their full names to /etc/hosts yourself. If you have removed "
+                "the server, see docs/reference/node.md#magicdns-names"
+            )
+        case Code.NAMES_UNPROTECTED if finding.networks:
+            subject = "names"
+            text = f"the short names {networks} depend on tailscaled, because the LAN's search domain comes first"
+            remedy = "use the full MagicDNS names, or add the short ones to /etc/hosts yourself"
+        case Code.TAILSCALE_DNS if finding.networks:
+            subject, text, remedy = _TAILNET[finding.code]
+            text += f". While Tailscale is stopped, the LAN's DNS answers for {networks}"
         case code if code in _TAILNET:
             subject, text, remedy = (part.format(networks=networks, peer=finding.peer) for part in _TAILNET[code])
         case _:

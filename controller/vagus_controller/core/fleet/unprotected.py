@@ -60,7 +60,7 @@ def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
 
     A node is included if it has reported such a risk, or if it has not reported on this at all.
     """
-    at_risk = {each.node for each in findings_for_pair(fleet, pair) if not _still_resolves(fleet, each)}
+    at_risk = {each.node for each in findings_for_pair(fleet, pair) if not _still_resolves(fleet, each, pair)}
     for name in pair:
         report = fleet.nodes[name].report if name in fleet.nodes else None
         if report is None or report.unprotected is None or any(network.risks for network in report.pods):
@@ -74,9 +74,15 @@ def is_refused(fleet: Fleet, node: str) -> bool:
     return any((each.code, each.peer) == (UnprotectedCode.PEER_REFUSED, node) for each in findings)
 
 
-def _still_resolves(fleet: Fleet, located: UnprotectedAt) -> bool:
+def _still_resolves(fleet: Fleet, located: UnprotectedAt, pair: Pair) -> bool:
     """Return whether the finding is about lookups through tailscaled, and these are known to work."""
     if located.finding.code not in (UnprotectedCode.TAILSCALE_DNS, UnprotectedCode.NAMES_UNPROTECTED):
         return False
     report = fleet.nodes[located.node].report
-    return bool(report and report.dns and report.tailscale and report.tailscale.backend_state == "Running")
+    if not (report and report.dns and report.tailscale and report.tailscale.backend_state == "Running"):
+        return False
+    # A tailscaled that still answers public names does not know the name of a peer that it does not list.
+    [peer] = (name for name in pair if name != located.node)
+    links = (fleet.link(located.node, peer, path) for path in fleet.paths_of(pair))
+    has_no_peers = report.repair is not None and report.repair.symptom == "no-peers"
+    return not (has_no_peers or any(seen.link.unlisted for seen in links if seen))

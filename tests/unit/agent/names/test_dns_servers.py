@@ -7,8 +7,10 @@ import signal
 
 import pytest
 
+from access_samples import settings
 from unit.agent.names.machine import BOTH
 from vagus_agent.names.dns_servers import FORGET_AFTER_S
+from vagus_agent.unprotected import findings
 
 CONTAINER = {"/": ("0:40", "/")}
 
@@ -25,7 +27,9 @@ def test_server_gets_no_names_even_in_an_outage_and_the_forecast_says_so(machine
     machine.add_process(7, "named")
     machine.listen(7, address)
     assert machine.names_of_vps() == []
-    assert machine.findings()["names-unprotected"].ports == (53,)
+    finding = machine.findings()["names-unprotected"]
+    assert finding.ports == (53,)
+    assert "vagus-names" not in findings.describe(settings(), finding).remedy
     machine.status = None
     assert machine.names_of_vps() == []
 
@@ -37,9 +41,9 @@ def test_local_cache_is_not_a_server(machine, address):
     assert machine.names_of_vps() == BOTH
 
 
-@pytest.mark.parametrize("settings", ["dnsmasq.conf", "pihole"])
-def test_installed_server_counts_before_its_first_start(machine, settings):
-    (machine.root / "etc" / settings).touch()
+@pytest.mark.parametrize("name", ["dnsmasq.conf", "pihole"])
+def test_installed_server_counts_before_its_first_start(machine, name):
+    (machine.root / "etc" / name).touch()
     assert machine.names_of_vps() == []
 
 
