@@ -105,7 +105,7 @@ def test_doctor_suggests_a_firewall_rule_that_opens_a_port_blocked_on_the_backup
     until(fleet, lambda: ":7001" in fleet.run("a2", "ss -ltn"))
     fleet.python("a1", f"import socket; socket.create_connection(('10.118.0.{NODES['a2']}', 7001)).close()")
     fix = "nft insert rule inet firewall input iifname wg-vagus accept"
-    until(fleet, lambda: f"on a2, run `{fix}`" in findings(fleet, "a1").get("ports-blocked", ""))
+    until(fleet, lambda: f"on a2, run `sudo {fix}`" in findings(fleet, "a1").get("ports-blocked", ""))
     fleet.run("a2", fix)
     until(fleet, lambda: "ports-blocked" not in findings(fleet, "a2"))
 

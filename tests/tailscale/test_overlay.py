@@ -94,7 +94,7 @@ def test_controller_and_doctor_explain_why_a_node_is_unreachable_over_tailscale(
     since = HistorySince(lab)
     lab.tailscale(lab["pi1"], *off.split())
     assert_reason_reported(lab, text)
-    assert f"To do: run `tailscale {on}`" in doctor(lab, "pi1")
+    assert f"To do: run `sudo tailscale {on}`" in doctor(lab, "pi1")
     assert not since.events("drift")
     lab.tailscale(lab["pi1"], *on.split())
 

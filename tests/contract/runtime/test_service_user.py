@@ -35,7 +35,7 @@ def test_check_run_as_root_detects_files_that_the_service_user_cannot_read(folde
     file.write_text("")
     file.chmod(0o600)
     before = (os.geteuid(), os.getegid(), os.getgroups())
-    remedy = rf"user nobody: chgrp \S+ {file} && chmod 0640 {file}$"
+    remedy = rf"user nobody: sudo chgrp \S+ {file} && sudo chmod 0640 {file}$"
     with acting_as(SERVICE), pytest.raises(ConfigError, match=remedy):
         read_toml(file)
     assert (os.geteuid(), os.getegid(), os.getgroups()) == before
