@@ -31,7 +31,7 @@ from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import messages, topics
 from vagus_protocol.brokers import AGENT_KEEPALIVE_S
 from vagus_protocol.codec import decode, encode
-from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, System
+from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, System, Unprotected, UnprotectedCode
 from vagus_protocol.usability import Usability
 
 Trace = Callable[[str, str], None]
@@ -92,6 +92,8 @@ class SimAgent:
         self.image = b""
         self.boot_id = "boot"
         self.is_booted = True
+        # See `FaultSchedule.bound`. The simulation leaves out how the other agents learn of the server.
+        self.bound = ""
         # `SimHost` sets these callbacks to do what systemd does.
         self.on_exit = self.on_freeze = lambda: None
         self.selector: PathSelector | None = None
@@ -319,11 +321,14 @@ class SimAgent:
         assert self._client is not None
         core, now, etcd = self.core, self.process.now, self._etcd(self.name)
         self._link_model.refresh(self.name)
+        is_bound = self.name == self.bound
+        core.on_dropping(frozenset(peer for peer in self._links if is_bound or peer == self.bound), now)
         may_hold = core.may_hold_report(etcd, (self._event_seq, dict(self.relays)), now)
         if not (may_hold and core.hold_report(_IDLE_MACHINE, _IDLE_MACHINE, now)):
             if due := core.next_report(_REPORT_S, _IDLE_MACHINE, etcd, False, now):
                 links = tuple(map(self._describe, core.links.all))
-                due = replace(due, boot_id=self.boot_id, links=links, unprotected=(), event_seq=self._event_seq)
+                found = (Unprotected(code=UnprotectedCode.BOUND_SERVICE, ports=(80,)),) if is_bound else ()
+                due = replace(due, boot_id=self.boot_id, links=links, unprotected=found, event_seq=self._event_seq)
                 # The simulation has no machine to measure.
                 self._client.publish(self._topics["report"], encode(replace(due, system=None, samples=(), broker="")))
             core.review_paths(now)

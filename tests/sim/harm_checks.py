@@ -1,4 +1,4 @@
-"""Checks that vagus does not disconnect a pair that Tailscale alone would connect."""
+"""Checks that vagus does not disconnect a pair that Tailscale alone would connect, not even in part."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ class HarmChecks:
     def _is_harmed(self, a: str, b: str) -> bool:
         network, agents = self._world.network, self._world.agents
         tailscale_works = agents[a].is_booted and agents[b].is_booted and not network.impaired(a, b, "overlay")
-        return tailscale_works and not (network.delivers(a, b) and network.delivers(b, a))
+        bound = self._world.schedule.bound
+        misses_server = bound in (a, b) and network.routes[b if a == bound else a](bound) != "overlay"
+        return tailscale_works and (misses_server or not (network.delivers(a, b) and network.delivers(b, a)))
 
     def _is_held(self, *pair: str) -> bool:
         """Return whether the owner has forbidden automatic moves of the pair."""

@@ -60,6 +60,8 @@ class FaultSchedule:
     adopts: bool = True
     # A calm fleet has no traffic.
     calm: bool = False
+    # The node with a server that is bound to the overlay's interface, or "". Its backups drop part of its traffic.
+    bound: str = ""
 
     @property
     def distance_s(self) -> float:
@@ -89,6 +91,8 @@ _CALM_SHARE = 0.4
 # In every `_BREAKDOWN_EVERY`th schedule, parts of vagus stay broken for `_BROKEN_S` seconds after the last fault.
 _BREAKDOWN_EVERY = 5
 _BROKEN_S = 100.0
+# Every `_BOUND_EVERY`th schedule, which is such a breakdown, has a node with a bound server.
+_BOUND_EVERY = 10 * _BREAKDOWN_EVERY
 
 END_STATES = (
     *("healed",) * 6,
@@ -198,8 +202,9 @@ def _draw_breakdown(seed: int, only: tuple[int, ...] | None) -> FaultSchedule:
     faults.append(ScheduledFault(faults[-1].at + _BROKEN_S, "nothing"))
     numbers = tuple(range(len(faults))) if only is None else only
     kept = tuple(faults[number] for number in numbers)
+    calm, bound = rng.random() < 0.5, "" if seed % _BOUND_EVERY else rng.choice(nodes)
     return FaultSchedule(
-        seed, nodes, (controller,), True, "orphaned", "healed", kept, numbers, len(faults), calm=rng.random() < 0.5
+        seed, nodes, (controller,), True, "orphaned", "healed", kept, numbers, len(faults), calm=calm, bound=bound
     )
 
 

@@ -14,6 +14,7 @@ from vagus_agent.core import pings
 from vagus_agent.failover import reflex
 from vagus_agent.routing import fallback, steering
 from vagus_agent.uplink.clone_guard import CloneGuard
+from vagus_controller.core.failover import policy
 
 OUTAGE = [(8, "cut_everywhere", "overlay"), (70, "restore_everywhere", "overlay")]
 STOPPED_ON_THE_BACKUP = [*OUTAGE, (30, "agent_stops", "b"), (100, "cut_everywhere", "backup")]
@@ -54,10 +55,24 @@ CASES = {
 }
 
 
-def violations(fault_lists, calm):
-    for steps in fault_lists:
+FLAPS = [
+    (at + 20 * cycle, kind, "overlay")
+    for cycle in range(3)
+    for at, kind in ((8, "cut_everywhere"), (20, "restore_everywhere"))
+]
+# In these cases, b has a server that the backup does not reach.
+WITH_A_BOUND_SERVER = {
+    "Tailscale flaps": ([FLAPS], (policy, "returns_early", lambda *_: False)),
+    "no controller runs": ([[(30, "controller_crashes", "north"), *OUTAGE]], (reflex, "early_return", lambda *_: None)),
+}
+CASES |= WITH_A_BOUND_SERVER
+
+
+def violations(case, calm):
+    bound = "b" if case in WITH_A_BOUND_SERVER else ""
+    for steps in CASES[case][0]:
         faults = (ScheduledFault(at, kind, tuple(args)) for at, kind, *args in sorted((*steps, (150, "nothing"))))
-        plan = replace(fixed_schedule(0, "healed", *faults, controllers=1), probed=True, calm=calm)
+        plan = replace(fixed_schedule(0, "healed", *faults, controllers=1), probed=True, calm=calm, bound=bound)
         if violation := World(plan).run():
             yield violation
 
@@ -65,11 +80,10 @@ def violations(fault_lists, calm):
 @pytest.mark.parametrize("calm", [False, True])
 @pytest.mark.parametrize("case", CASES)
 def test_pair_stays_connected(case, calm):
-    assert list(violations(CASES[case][0], calm)) == []
+    assert list(violations(case, calm)) == []
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_simulation_finds_the_harm_without_the_protection(monkeypatch, case):
-    fault_lists, patch = CASES[case]
-    monkeypatch.setattr(*patch)
-    assert "no-harm" in (violation.name for violation in violations(fault_lists, calm=True))
+    monkeypatch.setattr(*CASES[case][1])
+    assert "no-harm" in (violation.name for violation in violations(case, calm=True))

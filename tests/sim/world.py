@@ -75,7 +75,7 @@ class World(Faults):
             self.agents[node] = SimAgent(
                 self.scheduler, self.broker, links, config, self.etcd.facts, rng, self.invariants, self.trace
             )
-            self.agents[node].event_delay_s = schedule.event_delay_s
+            self.agents[node].event_delay_s, self.agents[node].bound = schedule.event_delay_s, schedule.bound
         self.hosts = {node: SimHost(agent, self.network, rng) for node, agent in self.agents.items()}
         self.controllers = {
             name: SimController(

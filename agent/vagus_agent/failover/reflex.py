@@ -25,7 +25,7 @@ A controller can lead and yet fail to act, for example while a cloned node distu
 a dead backup then, so the agent returns to a working primary path by itself after a short wait.
 
 The agent also returns from a backup that drops part of the traffic (`vagus_protocol/drops.py`), as soon as the primary
-path works. While a controller leads, it does so only if the controller has not accepted the agent's move.
+path works. While a controller leads, the agent first gives it the same short wait.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ ReflexMode = Literal["orphaned", "always", "off"]
 # If the peer's agent is gone and both paths answer pings, traffic returns to the primary path after this many seconds.
 # An agent that is only restarting is back by then.
 _RETURN_AFTER_S: Final = 60.0
-# Seconds for which the agent leaves it to the controller to move a pair off a dead backup.
+# Seconds for which the agent leaves it to the controller to move a pair off a backup that loses traffic.
 _OVERDUE_S: Final = 6.0
 
 
@@ -127,7 +127,7 @@ def early_return(peer: str, links: Sequence[LinkMonitor], path: str, orphaned: b
     primary = links[0]
     if path == primary.path or primary.usability is not Usability.PROVEN or primary.peer_state not in ALIVE:
         return None
-    if not orphaned and now - primary.since < _OVERDUE_S:
+    if not orphaned and (primary.state is not LinkState.UP or now - primary.since < _OVERDUE_S):
         return None
     authority = "no controller is reachable" if orphaned else "the controller has not acted"
     reason = f"{path_name(path)} may drop part of the traffic, {path_name(primary.path)} answers, and {authority}"

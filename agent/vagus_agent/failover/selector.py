@@ -97,6 +97,8 @@ class PathSelector:
         self._pinned: tuple[str, ...] = ()
         # The peers for which a backup drops part of the traffic, at either end.
         self.dropping: frozenset[str] = frozenset()
+        # The peers whose primary path has been unusable since they left it.
+        self._failed_over: set[str] = set()
         self._reasons: dict[str, str] = {}
         self._refusal: tuple[int, int, str] | None = None
         self._connected = False
@@ -512,6 +514,10 @@ class PathSelector:
         for peer, links in self._links.items():
             assigned = self._assigned_path(peer)
             held, permitted = self._reflex_paths.get(peer), peer in self._permits and self._config.automatic
+            if (held or assigned) == links[0].path:
+                self._failed_over.discard(peer)
+            elif links[0].usability.unusable:
+                self._failed_over.add(peer)
             drops = peer in self.dropping and (held is not None or peer not in self._pinned)
             move = reflex.decide(
                 self._config.reflex, self._was_orphaned, peer, links, assigned, held, permitted, drops=drops
@@ -540,7 +546,9 @@ class PathSelector:
     def _may_return_early(self, peer: str) -> bool:
         if self._config.reflex == "off" or peer in self.on_trial:
             return False
-        return self._was_orphaned or (peer in self._reflex_paths and peer in self.may_copy)
+        # A leading controller may have moved the pair off a primary path that still works, and would do so again.
+        left_for_an_outage = peer in self._reflex_paths or peer in self._failed_over
+        return self._was_orphaned or (left_for_an_outage and peer in self.may_copy)
 
     def _refuse(self, epoch: int, generation: int, reason: str, now: float) -> None:
         text = f"desired refused: {reason}"

@@ -64,7 +64,7 @@ def test_agent_without_a_controller_leaves_an_assigned_backup_unless_the_owner_f
     assert agent.paths["b"] == path
 
 
-def test_agent_leaves_an_assigned_backup_to_the_leading_controller():
+def test_agent_accepts_that_the_leading_controller_moves_a_pair_off_a_working_path():
     agent = SelectorHarness()
     agent.selector.dropping = frozenset({"b"})
     assign(agent, path="backup", origin="auto", copy=True)
@@ -72,10 +72,11 @@ def test_agent_leaves_an_assigned_backup_to_the_leading_controller():
     assert agent.paths["b"] == "backup"
 
 
-def test_agent_undoes_its_own_move_if_the_leading_controller_does_not_act():
+@pytest.mark.parametrize("assigned", ["overlay", "backup"])
+def test_agent_returns_after_an_outage_if_the_leading_controller_does_not_act(assigned):
     agent = SelectorHarness()
     agent.selector.dropping = frozenset({"b"})
-    assign(agent, path="overlay", permit=True, copy=True)
+    assign(agent, path=assigned, permit=True, copy=True)
     break_tailscale(agent)
     agent.link("b", "overlay").since = agent.now
     agent.restore_link("b", "overlay")
