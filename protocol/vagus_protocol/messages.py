@@ -1315,6 +1315,30 @@ class DrillOrder(Message, frozen=True, kw_only=True):
     done: Count = 0
 
 
+class RestartState(StrEnum):
+    """How far an order to restart tailscaled has got. All values but the first two are final."""
+
+    ORDERED = "ordered"
+    RESTARTED = "restarted"
+    HELPED = "helped"
+    DID_NOT_HELP = "did not help"
+    FAILED = "failed"
+    REFUSED = "refused"
+    UNANSWERED = "unanswered"
+    WITHDRAWN = "withdrawn"
+
+
+class OrderedRestart(Message, frozen=True, kw_only=True):
+    """A recent `RestartOrder`. `age_s` is how long it had been in `state` when the `Orders` message was published."""
+
+    id: Text
+    node: Name
+    who: Text
+    state: RestartState
+    age_s: Seconds
+    answer: RestartOutcome | None = None
+
+
 class Orders(Payload, frozen=True, kw_only=True):
     """The state that a standby controller needs in order to take over.
 
@@ -1335,3 +1359,4 @@ class Orders(Payload, frozen=True, kw_only=True):
     # The maintenance windows, or None if the sender's release does not support them.
     windows: tuple[WindowOrder, ...] | None = None
     mutes: tuple[Mute, ...] = ()
+    restarts: tuple[OrderedRestart, ...] = ()

@@ -33,6 +33,7 @@ from vagus_controller.models.records import (
     PlanRequest,
     PlanView,
     Refused,
+    RestartView,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
@@ -160,6 +161,13 @@ class FakeOperator:
 
     def drills(self) -> tuple[DrillView, ...]:
         return self.drill_views
+
+    def restart_tailscaled(self, node: str, *, who: str, reason: str) -> RestartView:
+        self._record_call("restart", node, reason)
+        return RestartView(id="1", node=node, who=who, state="ordered", finished=False, text="", advice="", age_s=0.0)
+
+    def restarts(self) -> tuple[RestartView, ...]:
+        return ()
 
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
         self._record_call("pause", scope, target, reason, for_s)

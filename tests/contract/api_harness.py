@@ -30,6 +30,7 @@ from vagus_controller.models.records import (
     PlanRequest,
     PlanView,
     Refused,
+    RestartView,
     Severity,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
@@ -116,6 +117,13 @@ class MemoryOperator:
 
     def drills(self) -> tuple[DrillView, ...]:
         return (samples.drill(self.view.pairs[0].name),)
+
+    def restart_tailscaled(self, node: str, *, who: str, reason: str) -> RestartView:
+        self._record_call("restart", node, reason)
+        return RestartView(id="1", node=node, who=who, state="ordered", finished=False, text="", advice="", age_s=0.0)
+
+    def restarts(self) -> tuple[RestartView, ...]:
+        return ()
 
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
         self._record_call("pause", scope, target, who, reason, for_s)

@@ -6,7 +6,15 @@ from contract.api_harness import MemoryOperator
 from unit.controller.core.engine_harness import ControllerHarness
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import Engine
-from vagus_controller.models.records import DrillRequest, DrillView, LedgerEntry, PauseView, PlanRequest, PlanView
+from vagus_controller.models.records import (
+    DrillRequest,
+    DrillView,
+    LedgerEntry,
+    PauseView,
+    PlanRequest,
+    PlanView,
+    RestartView,
+)
 from vagus_controller.models.views import CheckView, FleetView
 from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.snapshot import EngineSnapshot
@@ -54,6 +62,12 @@ class EngineOperator(MemoryOperator):
 
     def drills(self) -> tuple[DrillView, ...]:
         return self.engine.drills.views(self.harness.now)
+
+    def restart_tailscaled(self, node: str, *, who: str, reason: str) -> RestartView:
+        return self.commands.restart_tailscaled(node, self.harness.now, who=who, reason=reason)
+
+    def restarts(self) -> tuple[RestartView, ...]:
+        return self.engine.restarts.views(self.harness.now)
 
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
         return self.commands.pause(scope, target, self.harness.now, who=who, reason=reason, for_s=for_s)

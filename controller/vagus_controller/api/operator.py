@@ -20,6 +20,7 @@ from vagus_controller.models.records import (
     PauseView,
     PlanRequest,
     PlanView,
+    RestartView,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, FleetView, NotificationTest
@@ -116,6 +117,14 @@ class LiveOperator:
 
     def resume(self, pause_id: int, *, who: str) -> None:
         self._commands.resume(pause_id, monotonic(), who=who)
+
+    # --- Restarts of tailscaled --------------------------------------------------------------------------------------
+
+    def restart_tailscaled(self, node: str, *, who: str, reason: str) -> RestartView:
+        return self._commands.restart_tailscaled(node, monotonic(), who=who, reason=reason)
+
+    def restarts(self) -> tuple[RestartView, ...]:
+        return self._engine.restarts.views(monotonic())
 
     # --- Incidents and notifications ---------------------------------------------------------------------------------
 

@@ -53,6 +53,7 @@ from vagus_controller.models.records import (
     PlanRequest,
     PlanView,
     Refused,
+    RestartView,
     View,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
@@ -135,6 +136,13 @@ class PlansAsk(RequestModel, frozen=True, kw_only=True):
     reason: Reason = ""
     force: bool = False
     dry_run: bool = False
+
+
+class RestartAsk(RequestModel, frozen=True, kw_only=True):
+    """A request to restart a node's tailscaled. The node's own settings and limits still apply."""
+
+    node: Annotated[str, Meta(min_length=1, max_length=200)]
+    reason: Reason = ""
 
 
 class DrillsAsk(RequestModel, frozen=True, kw_only=True):
@@ -305,6 +313,15 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
             raise Refused("target: must be empty when the scope is the fleet")
         return operator.drill(DrillRequest(scope=data.scope, target=target, reason=data.reason), who=get_actor(request))
 
+    @get("/restarts", sync_to_thread=False, summary="Restarts of tailscaled in the last six hours, newest first")
+    def restarts() -> tuple[RestartView, ...]:
+        return operator.restarts()
+
+    @post("/restarts", status_code=202, sync_to_thread=False, summary="Restart a node's stuck tailscaled")
+    def restart_tailscaled(request: ApiRequest, data: RequestBody[RestartAsk]) -> RestartView:
+        node = find_target(operator.snapshot(), "node", data.node)
+        return operator.restart_tailscaled(node, who=get_actor(request), reason=data.reason)
+
     @post("/pauses", sync_to_thread=False, summary="Pause automatic moves")
     def pause(request: ApiRequest, data: RequestBody[PauseAsk]) -> PauseView:
         if data.scope == "fleet" and data.target:
@@ -412,7 +429,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         *(fleet, nodes, node, agent, links, link, quorum, survival, kubernetes, pauses, events, ledger, why),
         timeline,
         *(switchover, failback, approve, plans, plan, drills, drill, pause, resume, stream),
-        *(incidents, incident, acknowledge, note, resolve),
+        *(incidents, incident, acknowledge, note, resolve, restarts, restart_tailscaled),
     )
 
 

@@ -27,6 +27,7 @@ from vagus_controller.models.records import (
     PlanRequest,
     PlanView,
     Refused,
+    RestartView,
 )
 
 
@@ -256,6 +257,13 @@ class Commands:
     def _interrupt_drill(self, who: str, now: float) -> None:
         """Interrupt any running drill (a rehearsed failover), because an operator's command takes priority."""
         self._engine.drills.interrupt(text.overruled(who), now)
+
+    # --- Restarts ----------------------------------------------------------------------------------------------------
+
+    def restart_tailscaled(self, node: str, now: float, *, who: str, reason: str) -> RestartView:
+        """Order a node to restart its tailscaled. The result follows in `Engine.restarts`."""
+        self._require_leader()
+        return self._engine.restarts.order(node, who, reason, now)
 
     # --- Pauses ------------------------------------------------------------------------------------------------------
 

@@ -74,7 +74,8 @@ from vagus_controller.core.moves.plans import PlanRecord, Plans
 from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.models.records import LastDrill, LedgerEntry, Severity
+from vagus_controller.core.repair.restarts import Restarts
+from vagus_controller.models.records import LastDrill, LedgerEntry, RestartView, Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.json_text import from_json
@@ -183,6 +184,9 @@ class Engine:
             self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
         )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
+        self.restarts = Restarts(
+            self.fleet, self.failover.windows, self.outbox, self.situation, self._publish_restart, self._on_restart
+        )
         order_log = OrderLog(config.fleet, config.name, session, fleet_key)
         self.handover = Handover(
             order_log,
@@ -191,6 +195,7 @@ class Engine:
             self.plans,
             self.drills,
             self.rosters,
+            self.restarts,
             self.outbox,
             self._invalidate_old_orders,
         )
@@ -308,6 +313,8 @@ class Engine:
             self.announce()
         else:
             self._settled = False
+            # Otherwise `on_settled` would publish the order again, however long the connection was lost.
+            self.restarts.withdraw(now)
 
     def on_settled(self, now: float) -> None:
         """Record that the broker has delivered all retained messages.
@@ -390,6 +397,7 @@ class Engine:
             self.machines.on_report(node, report, now, self._surroundings(node))
             self.certificates.observe(node, report.certificates, now)
             self.cluster.observe(report, now)
+            self.restarts.on_report(report)
 
     def _surroundings(self, node: str) -> Surroundings:
         cluster, load = self.cluster, self.load.verdicts.get(node)
@@ -602,6 +610,7 @@ class Engine:
         if self._settled and self.leadership.leads:
             self.drills.interrupt(engine_text.STOPS, now)
             self.plans.flush()
+            self.restarts.withdraw(now)
             self.handover.publish_orders(now)
         self.handover.step_down(engine_text.STOPS, now)
         self.outbox.publish(*self.presence(online=False))
@@ -634,6 +643,7 @@ class Engine:
         self._predecessor.clear()
         self._assignments.start_epoch()
         self.rosters.start_epoch()
+        self.restarts.start_term(self.session, self.leadership.epoch)
         self.failover.renew_permits(self.fleet, self.situation(now), now)
         self.plans.executor.restart_timeouts(now)
         self.drills.revert_inherited(inherited.drill, now)
@@ -672,6 +682,7 @@ class Engine:
         self.liveness.expired = self.certificates.expired
         self.observer = self.liveness.controller(self.fleet, now)
         self.liveness.evaluate(self.fleet, now, lambda node: self._in_maintenance(node, wall))
+        self.restarts.tick(now, leads=self._settled and self.leadership.leads)
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
         if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
@@ -787,6 +798,9 @@ class Engine:
     def _on_action(self, entry: LedgerEntry) -> None:
         self.incidents.tracker.on_action(entry, self._last_call_at)
 
+    def _on_restart(self, restart: RestartView, will_retry: bool) -> None:
+        self.incidents.tracker.on_restart(restart, will_retry=will_retry)
+
     def on_disk_problems(self, problems: Sequence[str], now: float) -> None:
         """Update the verdict on the controller's own disk. `problems` is empty while the disk works."""
         self._disk_verdict = store_verdict(self._disk_verdict, self.config.name, problems, now)
@@ -851,9 +865,8 @@ class Engine:
         Return the sequence numbers (epoch, generation) of the assignments. The node reports these numbers back after it
         has applied the assignments.
         """
-        renewed = self._assignments.renew(
-            node, self.fleet, self.failover, self.leadership.epoch, self.handover.generation, force=force
-        )
+        epoch, orders, restart = self.leadership.epoch, self.handover.generation, self.restarts.order_for(node)
+        renewed = self._assignments.renew(node, self.fleet, self.failover, epoch, orders, force=force, restart=restart)
         if renewed is None:
             return None
         sent, is_new = renewed
@@ -868,6 +881,12 @@ class Engine:
 
     def _publish_orders(self, now: float) -> None:
         self.handover.publish_orders(now)
+
+    def _publish_restart(self, node: str, now: float) -> None:
+        if self.leadership.leads:
+            # The next leader must know of a restart before the node does.
+            self.handover.publish_orders(now)
+            self._publish_desired(node)
 
     def _send_desired(self, node: str, payload: bytes) -> None:
         self.outbox.publish(topics.node(self.config.fleet, node, "desired"), payload)

@@ -6,7 +6,7 @@ from typing import Final
 
 COMMAND_GROUPS: Final = {
     "See what is happening": ("status", "watch", "nodes", "links", "quorum", "why", "events"),
-    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health"),
+    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health", "repair"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
     "Prepare for a failure": ("survival", "kubernetes", "drill", "drills"),
     "Set up and maintain": ("notify", "heartbeat", "windows", "thresholds", "settings", "users", "tokens", "upgrade"),
@@ -36,6 +36,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     "mute": (("Unplug a node", "mute tokyo --for 1h"), ("Replace a router", "mute --site tokyo --for 4h")),
     "note": (("Tell the others what you know", "note 12 'The provider is repairing the line'"),),
     "resolve": (("Close an incident that needs no more work", "resolve 12 --note 'The node is retired'"),),
+    "repair": (("Restart a tailscaled that hangs", "repair tokyo"),),
     "switchover": (
         ("Move one pair to the backup", "switchover berlin--tokyo --to backup"),
         ("See what moving a whole site would do", "switchover --site tokyo --to backup --dry-run"),

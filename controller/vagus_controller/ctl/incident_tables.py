@@ -74,6 +74,7 @@ def print_incident(
         *cause,
         *(_advice(view, faults) if is_open else [NO_ACTION]),
         sentence(view.did),
+        view.repair,
         sentence(rescued_packets(view.rescued)) if view.rescued else "",
         _describe_times(view, has_start=is_open and is_about_machine),
         _describe_owner(view),

@@ -20,6 +20,7 @@ from vagus_controller.ctl import (
     incident_tables,
     move_warnings,
     moves,
+    restarts,
     survival_tables,
     tables,
 )
@@ -64,6 +65,7 @@ from vagus_controller.models.records import (
     LedgerEntry,
     PauseView,
     PlanView,
+    RestartView,
 )
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
@@ -484,6 +486,26 @@ def drills(context: typer.Context, json: Json = False) -> None:
             moves.print_drills(console, views)
 
     show(json, client.request("GET", "/drills"), tuple[DrillView, ...], render)
+
+
+@app.command()
+def repair(
+    context: typer.Context,
+    node: Annotated[
+        str,
+        typer.Argument(metavar="NODE", help="Node name.", callback=_check_not_empty, autocompletion=_completions.nodes),
+    ],
+    reason: Reason = "",
+    json: Json = False,
+) -> None:
+    """Restart a node's stuck tailscaled, and wait for the result.
+
+    The node must allow this in its own settings. It refuses while Tailscale carries traffic, or if its owner has turned
+    Tailscale off. The exit status is 0 only if Tailscale carries traffic again.
+    """
+    client = _client(context)
+    ordered = decode(client.request("POST", "/restarts", {"node": node, "reason": reason}), RestartView)
+    restarts.follow(client, ordered, json=json)
 
 
 @app.command()

@@ -189,6 +189,24 @@ class DrillView(View, frozen=True, kw_only=True):
     pairs: tuple[DrillPairView, ...]
 
 
+class RestartView(View, frozen=True, kw_only=True):
+    """An order to restart a node's tailscaled, and its result.
+
+    `state` is "ordered", then "restarted", and finally "helped", "did not help", "failed", "refused", "unanswered" or
+    "withdrawn". `age_s` is the time since that state began. `text` describes the state, and `advice` is the operator's
+    next step or "".
+    """
+
+    id: str
+    node: str
+    who: str
+    state: str
+    finished: bool
+    text: str
+    advice: str
+    age_s: float
+
+
 class CauseView(View, frozen=True, kw_only=True):
     """The cause of an incident.
 
@@ -306,6 +324,9 @@ class IncidentView(View, frozen=True, kw_only=True):
 
     `rescued` counts the packets that the failed links lost, and that arrived as copies over another path. The agents
     report these packets up to two report intervals late. `not_notified` says why channels got no notification.
+
+    `stuck_tailscaled` names the nodes whose own tailscaled causes the incident now. `repair` describes the latest
+    restart of tailscaled on each node, and whether it helped.
     """
 
     id: int
@@ -334,6 +355,8 @@ class IncidentView(View, frozen=True, kw_only=True):
     lasted_s: float | None = None
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
+    stuck_tailscaled: tuple[str, ...] = ()
+    repair: str = ""
     timeline: tuple[IncidentStep, ...] = ()
     notes: tuple[NoteView, ...] = ()
 
@@ -342,7 +365,7 @@ class LedgerEntry(View, frozen=True, kw_only=True):
     """An entry in the ledger, which logs decisions and commands. A decision not to act is logged too.
 
     `action` is failover, failback, switchover, adopt, revert, hold, recommend, plan, drill, pause, resume, settings,
-    refuse, acknowledge, note, resolve, test, or one of the account actions in `ACCOUNT_ACTIONS`.
+    restart, refuse, acknowledge, note, resolve, test, or one of the account actions in `ACCOUNT_ACTIONS`.
     """
 
     id: int

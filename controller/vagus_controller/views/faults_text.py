@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple
 from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, restart_tailscaled, what_happened
+from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.text import state_name
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
@@ -297,14 +297,14 @@ def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
 
 
 def link_check(
-    pairs: Sequence[Pair], obstacle: str, hung: Sequence[str], *, tailscale: bool, public_ports: Mapping[str, int]
+    pairs: Sequence[Pair], obstacle: str, stuck: str, *, tailscale: bool, public_ports: Mapping[str, int]
 ) -> str:
     """Return advice on where to look for the cause of a link fault.
 
     `obstacle` is an agent's own diagnosis of why the link fails, including the remedy. It is "" if no agent has one.
-    `hung` names the nodes whose tailscaled does not answer.
+    `stuck` is the same for a stuck tailscaled.
     """
-    if known := list(filter(None, (restart_tailscaled(hung) if hung else "", obstacle))):
+    if known := list(filter(None, (stuck, obstacle))):
         return " ".join(phrases.sentence(each, pairs[0]) for each in known)
     return advice_text.link(pairs, tailscale=tailscale, public_ports=public_ports)
 

@@ -10,9 +10,9 @@ from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.assessment.places import Group, Grouping, pair_by_pair
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, PairTraffic, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.link.tailnet_text import connect_pair
+from vagus_controller.core.detect.link.tailnet_text import connect_pair, restart_tailscaled
 from vagus_controller.core.detect.link.text import obstacles
-from vagus_controller.core.detect.verdict import hung_tailscaled, lockouts_of
+from vagus_controller.core.detect.verdict import LinkFacts, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet import monitoring
@@ -210,11 +210,13 @@ class LinkFaults:
             if is_wide and path in end.public_ports
         }
         verdicts = (engine.links.verdicts.get((pair, paths[0])) for pair in group.pairs if path in ("", paths[0]))
-        facts = [verdict.facts for verdict in verdicts if verdict is not None]
-        hung = sorted({node for each in facts for node in hung_tailscaled(each) if only in ("", node)})
+        facts = [verdict.facts for verdict in verdicts if verdict is not None and isinstance(verdict.facts, LinkFacts)]
+        hung = sorted({node for each in facts for node in each.hung_tailscaled if only in ("", node)})
+        forgetful = sorted({node for each in facts for node in each.forgetful_tailscaled if only in ("", node)})
+        stuck = restart_tailscaled(engine.fleet, hung, forgetful)
         lockouts = sorted({lockout for each in facts for lockout in lockouts_of(each) if only in ("", lockout.node)})
         suspects = [(only, only)] if only else group.pairs
-        check = text.link_check(suspects, obstacle, hung, tailscale=tailscale and is_down, public_ports=ports)
+        check = text.link_check(suspects, obstacle, stuck, tailscale=tailscale and is_down, public_ports=ports)
         return text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check, lockouts)
 
     def _runs_tailscale(self, node: str) -> bool:

@@ -97,8 +97,9 @@ def _report(fleet: Fleet, node: str) -> Report | None:
 def _advice(fleet: Fleet, link: LinkStatus) -> str:
     if lockouts := tailnet.lockouts(fleet, link):
         return " ".join(sentence(tailnet_text.lockout_remedy(each), link.pair) for each in lockouts)
-    if hung := tailnet.hung_ends(fleet, link):
-        return f"{tailnet_text.restart_tailscaled(hung)}."
+    hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
+    if hung or forgetful:
+        return f"{tailnet_text.restart_tailscaled(fleet, hung, forgetful)}."
     node = _node_to_check(fleet, link)
     report = _report(fleet, node)
     is_tailscale = report is not None and report.tailscale is not None and link.path == fleet.paths_of(link.pair)[0]

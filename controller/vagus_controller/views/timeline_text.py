@@ -17,7 +17,7 @@ from vagus_controller.models.views import EventEntry
 
 # These replace an agent's own text, which names probe internals in older releases.
 _AGENT_MOVES: Final = {"reflex": "{node} moved the traffic on its own", "steering": "{node} updated its route"}
-_ACTIONS: Final = {"adopt": "failover", "revert": "move undone"}
+_ACTIONS: Final = {"adopt": "failover", "revert": "move undone", "restart": "restart of tailscaled"}
 _QUORUM_STATES: Final = (*STATES, "healthy")
 _PLURAL_CONDITIONS: Final[dict[str, str]] = {
     Condition.DOWN: "are down",

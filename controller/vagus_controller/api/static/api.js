@@ -63,6 +63,8 @@ export const pause = (scope, target, reason, seconds) =>
   call('POST', '/pauses', { scope, target, reason, for_s: seconds });
 export const resume = (id) => call('DELETE', `/pauses/${id}`);
 
+export const restartTailscaled = (node, reason) => call('POST', '/restarts', { node, reason });
+
 export const upgrades = () => call('GET', '/upgrades');
 // `ask`: rollback, force.
 export const startRollout = (ask) => call('POST', '/upgrades/rollout', ask);

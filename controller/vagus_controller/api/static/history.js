@@ -73,7 +73,7 @@ export function foldedLedger(entries, most) {
 }
 
 // Labels for the ledger actions whose codes mean little to an operator.
-const ACTIONS = { __proto__: null, adopt: 'failover', revert: 'rollback', hold: 'blocked', refuse: 'refused' };
+const ACTIONS = { __proto__: null, adopt: 'failover', revert: 'rollback', hold: 'blocked', refuse: 'refused', restart: 'Tailscale restart' };
 
 export const actionLabel = (action) => ACTIONS[action] ?? action;
 

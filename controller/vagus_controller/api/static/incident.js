@@ -74,7 +74,7 @@ function standingBody(fleet) {
   const open = incident.state === 'open';
   const [first, ...rest] = standing(incident, heard);
   const did = closed(sentence(incident.did));
-  const deeds = [!incident.why?.includes(did) && did, incident.rescued > 0 && `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`].filter(Boolean);
+  const deeds = [!incident.why?.includes(did) && did, incident.rescued > 0 && `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`, incident.repair].filter(Boolean);
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();
@@ -202,7 +202,8 @@ function actions(fleet) {
   const button = (key, words, primary) => h(primary ? 'button.primary' : 'button', { type: 'button', 'data-key': key, 'data-action': key, 'data-command': key !== 'link' }, words);
   const link = button('link', 'Copy the link');
   if (incident.state !== 'open') return [link];
-  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), muteButton(incidentTargets(incident, fleet)), button('resolve', 'Resolve'), link].filter(Boolean);
+  const restart = incident.stuck_tailscaled?.length > 0 && button('restart', 'Restart tailscaled');
+  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), restart, muteButton(incidentTargets(incident, fleet)), button('resolve', 'Resolve'), link].filter(Boolean);
 }
 
 const commands = {
@@ -212,6 +213,20 @@ const commands = {
       consequence: ['This shows others that you are working on the incident, and stops its notifications. It stays open until the problem clears or someone resolves it.'],
       confirm: 'Acknowledge',
       act: async () => take(await api.acknowledge(id)),
+    });
+  },
+  restart() {
+    const nodes = incident.stuck_tailscaled;
+    ask({
+      title: nodes.length === 1 ? `Restart tailscaled on ${nodes[0]}` : 'Restart tailscaled',
+      consequence: ['The node restarts tailscaled if its own settings allow that, at most twice in six hours. It refuses while Tailscale carries traffic.'],
+      choice: nodes.length === 1 ? null : { title: 'Node', options: nodes.map((node) => [node, node]), first: 0 },
+      reason: true,
+      confirm: 'Restart',
+      async act({ reason, choice }) {
+        const { node } = await api.restartTailscaled(choice || nodes[0], reason);
+        toast(`Restart ordered on ${node}. This page will show the result.`, 'info');
+      },
     });
   },
   resolve() {

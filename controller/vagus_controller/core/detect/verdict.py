@@ -103,6 +103,10 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     lockouts: tuple[Lockout, ...] = ()
     # The nodes of the pair whose tailscaled does not answer their agent, if that is why the link is down.
     hung_tailscaled: tuple[str, ...] = ()
+    # The same for a tailscaled that has forgotten its peers.
+    forgetful_tailscaled: tuple[str, ...] = ()
+    # Those of these nodes that allow restarts of tailscaled, but for which vagus plans none.
+    unrepaired: tuple[str, ...] = ()
     # True if the link became slow or lossy while one of its nodes was overloaded.
     has_busy_end: bool = False
 
@@ -111,8 +115,8 @@ def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:
     return facts.lockouts if isinstance(facts, LinkFacts) else ()
 
 
-def hung_tailscaled(facts: Facts) -> tuple[str, ...]:
-    return facts.hung_tailscaled if isinstance(facts, LinkFacts) else ()
+def stuck_tailscaled(facts: Facts) -> tuple[str, ...]:
+    return facts.hung_tailscaled + facts.forgetful_tailscaled if isinstance(facts, LinkFacts) else ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

@@ -40,7 +40,7 @@ from vagus_controller.core.fleet.facts import (
     SessionChange,
     TwoAgents,
 )
-from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState
+from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState, RepairNote
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import ClaimCode, Event, EventKind, Observed, Presence, Report
@@ -117,6 +117,8 @@ class Fleet:
         self.clones: dict[str, tuple[str, ...]] = {}
         # Maps each machine ID to the nodes that report that ID.
         self._machines: dict[str, set[str]] = {}
+        # A note for each node whose tailscaled is stuck. `core/repair` keeps the notes up to date.
+        self.repair_notes: dict[str, RepairNote] = {}
         self._baselines: dict[tuple[Pair, str], RttBaseline] = {}
         # The packets that copies have rescued, oldest first. The incident tracker removes the entries that it has read.
         self.rescues: deque[Rescue] = deque(maxlen=_MAX_RESCUES)

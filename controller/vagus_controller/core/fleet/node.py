@@ -28,6 +28,16 @@ class LinkSeen(NamedTuple):
     at: float
 
 
+class RepairNote(NamedTuple):
+    """What vagus does about a node's stuck tailscaled.
+
+    `text` is a sentence without the full stop. `is_held_back` is true if the node allows restarts, but none is planned.
+    """
+
+    text: str
+    is_held_back: bool = False
+
+
 class NodeState:
     """The latest known state of one node.
 

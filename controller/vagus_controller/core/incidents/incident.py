@@ -13,13 +13,13 @@ from vagus_controller.core.detect.link.status import condition_rank
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
 from vagus_controller.core.incidents import blips, spikes
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import timeline_text as timeline
-from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport
+from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport, RestartNote
 from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
@@ -102,6 +102,7 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The packets that the incident's links lost, and that arrived as copies over another path.
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
+    restarts: tuple[RestartNote, ...] = ()
     timeline: list[IncidentStep] = []
     notes: list[NoteView] = []
 
@@ -430,6 +431,7 @@ class Incident:
         record = self.record
         record.state, record.reopened, record.ended_at, self.ended = "open", record.reopened + 1, None, None
         record.acknowledged_by, record.acknowledged_at, record.resolved_by, record.resolution = "", None, "", ""
+        record.restarts = ()
 
     def is_worse_than_resolved(self) -> bool:
         return bool(self.active_troubles()) and (
@@ -520,6 +522,7 @@ class Incident:
     def view(self, now: float) -> IncidentView:
         record = self.record
         shown = heapq.nsmallest(_MAX_TROUBLES, self.troubles.values(), key=self._sort_key)
+        stuck = {node for trouble in self.active_troubles() for node in stuck_tailscaled(trouble.facts)}
         return IncidentView(
             id=record.id,
             at=record.at,
@@ -547,6 +550,8 @@ class Incident:
             quorum_lost=record.state == "open" and self.lost_quorum() is not None,
             rescued=record.rescued,
             not_notified=record.not_notified,
+            stuck_tailscaled=tuple(sorted(stuck)) if record.state == "open" else (),
+            repair=" ".join(each.text for each in record.restarts),
             timeline=tuple(record.timeline),
             notes=tuple(record.notes),
         )
@@ -579,6 +584,7 @@ class Incident:
             faults=faults,
             harmless=self.is_harmless,
             tailscale_killed_on=tuple(self._oom_killed),
+            restarts=self.record.restarts,
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
             ending="" if active else self._ending(),

@@ -25,8 +25,8 @@ from vagus_controller.core.detect.verdict import (
     LinkFacts,
     LoadFacts,
     QuorumFacts,
-    hung_tailscaled,
     lockouts_of,
+    stuck_tailscaled,
 )
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
@@ -577,7 +577,7 @@ def doubts(
         return ()
     questions = []
     first = min(roots, key=lambda item: item.started_at)
-    if any(lockouts_of(root.facts) or hung_tailscaled(root.facts) for root in roots):
+    if any(lockouts_of(root.facts) or stuck_tailscaled(root.facts) for root in roots):
         return ()
     if (
         cause.kind == "link"

@@ -51,7 +51,7 @@ from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Li
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import blips, spikes, timeline_text
+from vagus_controller.core.incidents import blips, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
@@ -63,6 +63,7 @@ from vagus_controller.models.records import (
     IncidentView,
     LedgerEntry,
     Refused,
+    RestartView,
     Severity,
     rank,
 )
@@ -150,6 +151,8 @@ class Incidents:
         self._deferred: dict[Key, Verdict] = {}
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
+        # The finished restarts of tailscaled that the next tick records, and whether another attempt is planned.
+        self._restarts: list[tuple[RestartView, bool]] = []
         self._late: set[str] = set()
         self._assessor = assessor
         self._thresholds = thresholds
@@ -177,6 +180,9 @@ class Incidents:
         """
         if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MAX_ACTIONS:
             self._actions.append((now, entry))
+
+    def on_restart(self, restart: RestartView, *, will_retry: bool) -> None:
+        self._restarts.append((restart, will_retry))
 
     def tick(self, now: float, at: float) -> list[IncidentReport]:
         """Process the detectors' latest results, and return the incidents that are new or changed.
@@ -210,6 +216,7 @@ class Incidents:
             self._review(now, at)
         self._close_merged(now, at)
         self._apply_actions(now, at)
+        self._apply_restarts(at)
         for incident in list(self._correlation.live.values()):
             self._advance(incident, now, at)
         self._count_rescues(now)
@@ -541,6 +548,7 @@ class Incidents:
             if source.is_open:
                 source.record.merged_into = target.record.id
                 target.record.rescued += source.record.rescued
+                target.record.restarts += source.record.restarts
                 self._close(source, "merged", now, at)
             else:
                 self._ended[source.record.id] = source
@@ -570,6 +578,12 @@ class Incidents:
                 incident.flush_steps()
                 incident.changed = False
                 self._changed[incident.record.id] = incident
+
+    def _apply_restarts(self, at: float) -> None:
+        while self._restarts:
+            restart, will_retry = self._restarts.pop(0)
+            if incident := restarts.find_incident(self._fleet, self._correlation.live.values(), restart.node):
+                restarts.add_result(incident, restart, at, will_retry=will_retry)
 
     def _incident_for_pair(self, subject: str) -> Incident | None:
         pair, _ = parse_link(subject)

@@ -9,7 +9,8 @@ Each event sends one notification per channel. A channel can receive these kinds
   - "worse": The incident has become more severe since the last notification, or has a new loss.
   - "back": The incident has reopened after an "over" notification, or the same loss has happened again.
   - "update": A fault has appeared or ended since the last notification, and this change has lasted for some time.
-    New advice also causes an update: a move now needs approval, or an agent has found out why a link is down.
+    New advice also causes an update: a move now needs approval, an agent has found out why a link is down, or vagus
+    has restarted a stuck tailscaled or will not do so.
   - "lasts": The incident is still open and not acknowledged. The last notification was `repeat_s` seconds ago.
   - "over": The incident has ended, or an operator has resolved it. The notification includes the duration.
 
@@ -490,7 +491,7 @@ class NotificationPolicy:
             view = msgspec.structs.replace(view, title=sent.title, ending="")
         self._record(channel.name, view, kind, changes.recovered, now)
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
-        if is_recovery and not channel.recovery:
+        if is_recovery and not channel.recovery and not changes.restarts:
             return None
         notification = self._compose(channel, view.aged(now), kind, changes, wall)
         return notification if self._claim(notification, view, now) else None
@@ -510,6 +511,7 @@ class NotificationPolicy:
             quorum_lost=view.quorum_lost and not self._was_notified_of(channel, QUORUM, now),
             missed=sent.missed,
             last_title=sent.title,
+            restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
         )
 
     def _record(
@@ -897,6 +899,8 @@ def _advice(view: IncidentReport) -> set[str]:
     links = [fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied]
     diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
     diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
+    diagnoses |= {f"unrepaired:{node}" for facts in links for node in facts.unrepaired}
+    diagnoses |= {each.key for each in view.restarts if each.is_final}
     return diagnoses | {f"approve:{pair}" for pair in view.awaiting}
 
 

@@ -41,6 +41,7 @@ from vagus_controller.models.phrases import (
     sentence,
 )
 from vagus_controller.models.records import Severity, rank
+from vagus_protocol.messages import RestartState
 from vagus_protocol.path_names import is_tailscale_overlay
 
 QUIET_HOURS: Final = "quiet hours"
@@ -137,6 +138,7 @@ def _recovery(
     others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, view.title),
+        "Repair": " ".join(each.text for each in changes.restarts),
         "Note": " ".join(view.resolution.split()),
         "During the incident": _response(view) if changes.missed or view.rescued else "",
         "Still open": "; ".join(limit_lines(others, 3)),
@@ -160,6 +162,7 @@ def _alert(
     parts = {
         "New": _sentences(view, *limit_lines(new, _MAX_LISTED)),
         "Recovered": join_limited(map(_subject, changes.recovered)),
+        "Repair": " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts),
         # New advice is the news of an update, so it goes above the impact.
         **({"To do": to_do} if kind == "update" and changes.advice else {}),
         "Impact": effect,
@@ -181,9 +184,17 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
         rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
         return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title
     if kind == "update" and changes.advice:
-        needs_approval = any(f"approve:{pair}" in changes.advice for pair in view.awaiting)
-        return f"{'approval needed' if needs_approval else 'cause found'}; {view.title}"
+        return f"{_new_advice(view, changes)}; {view.title}"
     return f"partly recovered; {view.title}" if changes.recovered else view.title
+
+
+def _new_advice(view: IncidentReport, changes: IncidentChanges) -> str:
+    if any(f"approve:{pair}" in changes.advice for pair in view.awaiting):
+        return "approval needed"
+    if changes.restarts:
+        has_helped = all(each.state == RestartState.HELPED for each in changes.restarts)
+        return "tailscaled restarted" if has_helped else "repair failed"
+    return "no automatic restart" if all(key.startswith("unrepaired:") for key in changes.advice) else "cause found"
 
 
 def _unstated(clauses: Iterable[str], *stated: str) -> list[str]:

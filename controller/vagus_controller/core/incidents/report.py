@@ -47,6 +47,23 @@ class IncidentFault(Struct, frozen=True, gc=False):
     implied_at: float = -math.inf
 
 
+class RestartNote(Struct, frozen=True, gc=False):
+    """The result of the latest restart of a node's tailscaled. `state` is that of a `RestartView`.
+
+    `is_final` is false if vagus plans another attempt. The owner is then notified only after that attempt.
+    """
+
+    node: str
+    state: str
+    text: str
+    advice: str
+    is_final: bool
+
+    @property
+    def key(self) -> str:
+        return f"restart:{self.node}:{self.state}"
+
+
 class IncidentReport(IncidentView, frozen=True, kw_only=True):
     """An `IncidentView` with the extra data that notifications need.
 
@@ -81,6 +98,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     at_joining: bool = False
     # The nodes whose links probably failed because the kernel killed their tailscaled for lack of memory.
     tailscale_killed_on: tuple[str, ...] = ()
+    restarts: tuple[RestartNote, ...] = ()
 
     @property
     def is_about_machine(self) -> bool:
@@ -122,6 +140,8 @@ class IncidentChanges(NamedTuple):
     missed: bool = False
     # The incident's title at the time of the last notification.
     last_title: str = ""
+    # The restarts of tailscaled that the channel does not know of yet.
+    restarts: tuple[RestartNote, ...] = ()
 
 
 class ResponseCounts(NamedTuple):

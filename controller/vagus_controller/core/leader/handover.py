@@ -26,6 +26,8 @@ from vagus_controller.core.moves.drills import Drills
 from vagus_controller.core.moves.plans import Plans
 from vagus_controller.core.moves.unfinished import remaining_work
 from vagus_controller.core.outbox import Outbox
+from vagus_controller.core.repair.attempts import from_orders
+from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.models.records import Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
@@ -63,6 +65,7 @@ class Handover:
         plans: Plans,
         drills: Drills,
         rosters: Rosters,
+        restarts: Restarts,
         outbox: Outbox,
         invalidate_old_orders: Callable[[], None],
     ) -> None:
@@ -72,6 +75,7 @@ class Handover:
         self._plans = plans
         self._drills = drills
         self._rosters = rosters
+        self._restarts = restarts
         self._outbox = outbox
         self._invalidate_old_orders = invalidate_old_orders
         # The previous leader's unfinished plan and drill. The value becomes None when this controller takes them over.
@@ -135,9 +139,8 @@ class Handover:
     @property
     def _content(self) -> OrdersContent:
         drill = self._drills.order or (self._inherited or _NO_WORK).drill
-        return OrdersContent(
-            tuple(self._pauses.active), self.plan, drill, self._rosters.members, self.windows, self.mutes
-        )
+        pauses, restarts = tuple(self._pauses.active), self._restarts.attempts
+        return OrdersContent(pauses, self.plan, drill, self._rosters.members, self.windows, self.mutes, restarts)
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
         """Return the previous leader's name and maintenance windows once. Later calls return None."""
@@ -189,6 +192,7 @@ class Handover:
             self._inherited_mutes = orders.mutes
         self._newer = None
         self._pauses.restore(orders.pauses, now)
+        self._restarts.adopt(from_orders(orders.restarts, now))
         if orders.members:  # release 0.1 does not publish the member list
             self._rosters.adopt(orders.members)
         if orders.windows is not None:

@@ -1,7 +1,7 @@
 """Builds, signs and ranks the "orders": the state that a leader publishes for the next leader.
 
-The orders hold the pauses, the mutes, the maintenance windows set on the web page, the running plan or drill, and the
-fleet's members.
+The orders hold the pauses, the mutes, the maintenance windows set on the web page, the running plan or drill, the
+fleet's members, and the recent restarts of tailscaled.
 
 The leader publishes the orders as one retained MQTT message. The message is signed with a key that only controllers
 have, so an attacker who controls the broker cannot forge orders. The attacker can still withhold the message, or replay
@@ -30,6 +30,7 @@ from msgspec.structs import replace
 from vagus_controller.core.failover.pauses import Pause, as_orders
 from vagus_controller.core.leader import text
 from vagus_controller.core.moves.assignments import Term
+from vagus_controller.core.repair.attempts import Attempt, to_orders
 from vagus_protocol.codec import MAX_ORDERS, Rejected
 from vagus_protocol.messages import DrillOrder, Member, Mute, Orders, PlanOrder, WindowOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders
@@ -47,6 +48,7 @@ class OrdersContent(NamedTuple):
     members: tuple[Member, ...] = ()
     windows: tuple[WindowOrder, ...] = ()
     mutes: tuple[Mute, ...] = ()
+    restarts: tuple[Attempt, ...] = ()
 
     def has_removals_since(self, previous: OrdersContent) -> bool:
         """Return whether a plan, drill, maintenance window, mute or pause in `previous` has ended."""
@@ -126,4 +128,5 @@ class OrderLog:
             members=content.members,
             windows=content.windows,
             mutes=content.mutes,
+            restarts=to_orders(content.restarts, now),
         )

@@ -13,7 +13,7 @@ from vagus_controller.config import ReportConfig
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.pair import ordered
-from vagus_protocol.messages import Assignment, Desired, Observed, Origin, ReportSettings
+from vagus_protocol.messages import Assignment, Desired, Observed, Origin, ReportSettings, RestartOrder
 from vagus_protocol.signing import node_key, seal
 
 Term = tuple[int, int]
@@ -24,13 +24,14 @@ class SentDesired(NamedTuple):
 
     `assignments` maps each peer to five values: the path, who chose the path, whether the move is still being verified,
     whether the agent may fail over by itself, and whether it may copy packets. `term` is the message's (epoch,
-    generation).
+    generation). `restart` is the ID of the message's order to restart tailscaled, or "".
     """
 
     payload: bytes
     assignments: dict[str, tuple[str, Origin, bool, bool, bool]]
     term: Term
     report: ReportSettings | None = None
+    restart: str = ""
 
 
 class Assignments:
@@ -58,7 +59,15 @@ class Assignments:
         self.sent.clear()
 
     def renew(
-        self, node: str, fleet: Fleet, failover: FailoverPolicy, epoch: int, orders: int = 0, *, force: bool = False
+        self,
+        node: str,
+        fleet: Fleet,
+        failover: FailoverPolicy,
+        epoch: int,
+        orders: int = 0,
+        *,
+        force: bool = False,
+        restart: str = "",
     ) -> tuple[SentDesired, bool] | None:
         """Build the node's `Desired` message from the paths assigned to its pairs.
 
@@ -71,7 +80,9 @@ class Assignments:
             return None
         if self._report is not None:
             self.reporting.add(node)
-        if not state.presence.peers and node not in self.reporting:
+        previous = self.sent.get(node)
+        concerns_restart = bool(restart or (previous and previous.restart))
+        if not state.presence.peers and node not in self.reporting and not concerns_restart:
             return None
         assignments = {}
         for peer in state.presence.peers:
@@ -96,8 +107,8 @@ class Assignments:
             peer: (assignment.path, assignment.origin, assignment.trial, assignment.permit, assignment.copy)
             for peer, assignment in assignments.items()
         }
-        previous = self.sent.get(node)
-        if previous is not None and previous.assignments == summary and previous.report == self._report and not force:
+        content = summary, self._report, restart
+        if previous is not None and (previous.assignments, previous.report, previous.restart) == content and not force:
             return previous, False
         self._generation += 1
         desired = Desired(
@@ -111,9 +122,10 @@ class Assignments:
             assignments=assignments,
             orders=orders,
             report=self._report,
+            restart_tailscaled=RestartOrder(id=restart) if restart else None,
         )
         sent = self.sent[node] = SentDesired(
-            seal(desired, self.key(node)), summary, (epoch, self._generation), self._report
+            seal(desired, self.key(node)), summary, (epoch, self._generation), self._report, restart
         )
         return sent, True
 

@@ -250,17 +250,20 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
     may_move = not healthy and link.path == fleet.paths_of(link.pair)[0]
     codes = [code for seen in link.ends if seen is not None for code in seen.link.obstacles]
     lockouts = tailnet.lockouts(fleet, link)
-    hung = tailnet.hung_ends(fleet, link)
+    hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
     remedy = text.obstacles(link) if link.defect or link.outage else ""
-    if hung:
-        codes += [f"tailscaled-hung:{node}" for node in hung]
-        remedy = ". ".join(filter(None, (tailnet_text.restart_tailscaled(hung), remedy)))
+    notes = {node: note for node in (*hung, *forgetful) if (note := fleet.repair_notes.get(node))}
+    if hung or forgetful:
+        codes += [f"tailscaled-hung:{node}" for node in hung] + [f"tailscaled-no-peers:{node}" for node in forgetful]
+        remedy = ". ".join(filter(None, (tailnet_text.restart_tailscaled(fleet, hung, forgetful), remedy)))
     facts = LinkFacts(
         brief=brief,
         remedy=tailnet_text.lockout_remedy(lockouts[0]) if lockouts else remedy,
         problems=link.defect.seen.link.obstacles if link.defect else tuple(each.kind.value for each in lockouts),
         lockouts=lockouts,
         hung_tailscaled=hung,
+        forgetful_tailscaled=forgetful,
+        unrepaired=tuple(node for node, note in notes.items() if note.is_held_back),
         has_busy_end=link.overload is not None,
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
         relays=() if last_connection.tailscale_relay else last_connection.relays,

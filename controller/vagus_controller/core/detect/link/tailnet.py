@@ -1,4 +1,4 @@
-"""Tells the effects of a tailnet's access control apart from outages, and finds a tailscaled that does not answer.
+"""Tells the effects of a tailnet's access control apart from outages, and finds a tailscaled that is stuck.
 
 | what the admin did | what the agents report | result |
 | --- | --- | --- |
@@ -18,7 +18,7 @@ from vagus_controller.core.detect.verdict import Lockout, LockoutKind
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.unprotected import is_refused
-from vagus_protocol.messages import LinkState, Tailscale
+from vagus_protocol.messages import LinkState, Report, Tailscale
 from vagus_protocol.usability import ALIVE
 
 # Probes that are at most this many seconds apart keep their flow in Tailscale's memory, so their loss is real.
@@ -82,9 +82,9 @@ def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | Non
     if status.backend_state == "NeedsMachineAuth":
         return LockoutKind.NOT_APPROVED
     # A deleted node may keep running with its last list of peers, but the control server no longer answers it.
-    if _is_connected(status) or peer_end is None or not peer_end.link.unlisted:
+    if is_connected(status) or peer_end is None or not peer_end.link.unlisted:
         return None
-    witnesses = (name for name in fleet.watchers(node) if _is_connected(_tailscale(fleet, name, link.at)))
+    witnesses = (name for name in fleet.watchers(node) if is_connected(_tailscale(fleet, name, link.at)))
     views = [seen.link.unlisted for name in witnesses if (seen := fleet.link(name, node, link.path)) is not None]
     return LockoutKind.REMOVED if views and all(views) else None
 
@@ -110,10 +110,42 @@ def hung_ends(fleet: Fleet, link: LinkStatus) -> tuple[str, ...]:
     return tuple(hung)
 
 
-def _tailscale(fleet: Fleet, node: str, now: float) -> Tailscale | None:
+def forgetful_ends(fleet: Fleet, link: LinkStatus) -> tuple[str, ...]:
+    """Return the node whose tailscaled has lost all of its peers, if that explains why `link` is down.
+
+    Access rules always hide two nodes from each other, so a list that lacks a peer which still lists the node is wrong.
+    """
+    if link.outage is None:
+        return ()
+    return tuple(
+        node
+        for node, peer, peer_end in zip(link.pair, link.pair[::-1], link.ends[::-1], strict=True)
+        if peer_end is not None
+        and not peer_end.link.unlisted
+        and _lists_no_peer(fresh_report(fleet, node, link.at), link.path)
+        and is_connected(_tailscale(fleet, peer, link.at))
+    )
+
+
+def _lists_no_peer(report: Report | None, path: str) -> bool:
+    if report is None or report.tailscale is None or report.tailscale.path != path:
+        return False
+    if report.repair is not None and report.repair.symptom == "no-peers":
+        return True
+    # Agents before 0.7 report no symptom. If such a node has only one peer, that peer may as well be at fault.
+    unlisted = [link.unlisted for link in report.links if link.path == path]
+    return len(unlisted) > 1 and all(unlisted) and is_connected(report.tailscale)
+
+
+def fresh_report(fleet: Fleet, node: str, now: float) -> Report | None:
     state = fleet.nodes.get(node)
-    return state.report.tailscale if state is not None and fleet.is_fresh(state, now) and state.report else None
+    return state.report if state is not None and fleet.is_fresh(state, now) else None
 
 
-def _is_connected(status: Tailscale | None) -> bool:
+def _tailscale(fleet: Fleet, node: str, now: float) -> Tailscale | None:
+    report = fresh_report(fleet, node, now)
+    return None if report is None else report.tailscale
+
+
+def is_connected(status: Tailscale | None) -> bool:
     return status is not None and status.backend_state == "Running" and not status.offline

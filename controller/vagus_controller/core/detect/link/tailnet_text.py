@@ -1,4 +1,4 @@
-"""Text about nodes that the tailnet has locked out, a hung tailscaled, and access rules that refuse vagus' probes."""
+"""Text about nodes that the tailnet has locked out, a stuck tailscaled, and access rules that refuse vagus' probes."""
 
 from __future__ import annotations
 
@@ -44,9 +44,19 @@ def lockout_remedy(lockout: Lockout) -> str:
     )
 
 
-def restart_tailscaled(nodes: Sequence[str]) -> str:
-    """Return the fault and its fix, as sentences without the last full stop."""
-    return f"tailscaled does not answer on {join_limited(nodes)}. Run `sudo systemctl restart tailscaled` there"
+def restart_tailscaled(fleet: Fleet, hung: Sequence[str], forgetful: Sequence[str]) -> str:
+    """Return the fault, its fix and what vagus does about it, as sentences without the last full stop.
+
+    Return "" if no node is `hung` or `forgetful`.
+    """
+    faults = (
+        f"tailscaled does not answer on {join_limited(hung)}" * bool(hung),
+        f"tailscaled on {join_limited(forgetful)} has forgotten its peers, which still list it" * bool(forgetful),
+    )
+    if not any(faults):
+        return ""
+    notes = dict.fromkeys(note.text for node in (*hung, *forgetful) if (note := fleet.repair_notes.get(node)))
+    return ". ".join((*filter(None, faults), "Run `sudo systemctl restart tailscaled` there", *list(notes)[:3]))
 
 
 def connect_pair(fleet: Fleet, pair: Pair) -> str:

@@ -1,0 +1,32 @@
+"""Adds the result of a restart of tailscaled to the incident about the outage."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from vagus_controller.core.assessment.problem import parse_link
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.incidents.incident import Incident
+from vagus_controller.core.incidents.report import RestartNote
+from vagus_controller.models.records import RestartView, Severity
+from vagus_protocol.messages import RestartState
+
+
+def find_incident(fleet: Fleet, incidents: Iterable[Incident], node: str) -> Incident | None:
+    """Return the incident that has the most problems with the node's Tailscale links, or None if none has any."""
+    report = fleet.nodes[node].report if node in fleet.nodes else None
+    path = report.tailscale.path if report is not None and report.tailscale is not None else ""
+
+    def count(incident: Incident) -> int:
+        links = (parse_link(subject) for kind, subject in incident.troubles if kind == "link")
+        return sum(node in pair and each == path for pair, each in links)
+
+    return max(filter(count, incidents), key=count, default=None)
+
+
+def add_result(incident: Incident, restart: RestartView, at: float, *, will_retry: bool) -> None:
+    has_helped = restart.state == RestartState.HELPED
+    incident.add_step("action", "restart", restart.node, restart.text, Severity.OK if has_helped else Severity.INFO, at)
+    if restart.state != RestartState.WITHDRAWN:
+        note = RestartNote(restart.node, restart.state, restart.text, restart.advice, is_final=not will_retry)
+        incident.record.restarts = (*(each for each in incident.record.restarts if each.node != note.node), note)

@@ -1,0 +1,87 @@
+"""Checks whether the reports of a node and its peers prove that the node's own tailscaled is at fault."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from vagus_controller.core.detect.link.tailnet import fresh_report, is_connected
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_protocol.messages import Link, LinkState, Report, RestartOutcome
+from vagus_protocol.usability import ALIVE
+
+
+class Objection(Enum):
+    """A reason, seen by the controller, not to restart a node's tailscaled."""
+
+    NO_CONTACT = auto()
+    NOT_REPORTING = auto()
+    OLD_AGENT = auto()
+    NO_WITNESS = auto()
+    NO_COORDINATION = auto()
+    PEERS_FAIL_TOO = auto()
+    OPT_OUT = auto()
+    PAUSE = auto()
+    WINDOW = auto()
+    # The node has refused the last order.
+    REFUSED_RECENTLY = auto()
+
+
+# Why a node's tailscaled must not be restarted now: the controller's reason, or the answer that the node would give.
+Hindrance = Objection | RestartOutcome
+
+
+def carries_traffic(fleet: Fleet, node: str, now: float) -> bool:
+    """Return whether the node and any peer exchange packets through Tailscale, according to either end."""
+    state = fleet.nodes.get(node)
+    if state is None or state.report is None or state.report.tailscale is None:
+        return False
+    path = state.report.tailscale.path
+    ends = (fleet.current_link(*end, path, now) for pair in fleet.pairs_of(node) for end in (pair, pair[::-1]))
+    return any(end is not None and _answers(end.link) for end in ends)
+
+
+def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | Objection:
+    """Return the reports of the peers that confirm the symptom in `report`, or the reason why the peers do not.
+
+    A witness is connected to the coordination server, still lists the node, and gets no replies from it. Only a
+    connected peer's list is current, and only such a peer shows that a new tailscaled could join the tailnet.
+    """
+    assert report.tailscale is not None
+    path = report.tailscale.path
+    peers = [peer for name in fleet.watchers(report.node) if (peer := fresh_report(fleet, name, now)) is not None]
+    confirming = [peer for peer in peers if _misses(fleet, peer.node, report.node, path)]
+    witnesses = [peer for peer in confirming if is_connected(peer.tailscale) and not symptom_of(peer)]
+    if _has_forgotten_peers(report) and not is_connected(report.tailscale):
+        return Objection.NO_COORDINATION
+    if witnesses:
+        is_shared = _has_forgotten_peers(report) and not _reach_each_other(witnesses, path)
+        return Objection.PEERS_FAIL_TOO if is_shared else witnesses
+    if any(peer.tailscale is not None and peer.tailscale.offline for peer in peers):
+        return Objection.NO_COORDINATION
+    # If every tailscaled hangs, as both can in a fleet of two, no working peer is left to confirm anything.
+    hung = [peer for peer in confirming if symptom_of(peer) == symptom_of(report) == "hung"]
+    return hung or Objection.NO_WITNESS
+
+
+def symptom_of(report: Report) -> str:
+    return report.repair.symptom if report.repair is not None and report.tailscale is not None else ""
+
+
+def _has_forgotten_peers(report: Report) -> bool:
+    return symptom_of(report) == "no-peers"
+
+
+def _answers(link: Link) -> bool:
+    return link.state in ALIVE or link.pinged_s is not None
+
+
+def _misses(fleet: Fleet, peer: str, node: str, path: str) -> bool:
+    seen = fleet.link(peer, node, path)
+    return seen is not None and seen.link.state is LinkState.DOWN and not seen.link.unlisted
+
+
+def _reach_each_other(witnesses: list[Report], path: str) -> bool:
+    """Return false if Tailscale should connect some of the witnesses, but connects none."""
+    names = {peer.node for peer in witnesses}
+    links = [link for peer in witnesses for link in peer.links if link.path == path and link.peer in names]
+    return any(map(_answers, links)) or all(link.hidden for link in links)

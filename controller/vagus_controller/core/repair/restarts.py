@@ -1,0 +1,269 @@
+"""Orders restarts of tailscaled, one at a time, and follows each one to its result.
+
+| state | next state | when |
+| --- | --- | --- |
+| ordered | restarted, failed or refused | The node answers. |
+| ordered | unanswered or withdrawn | No answer came in `ANSWER_S`. |
+| restarted | helped | Packets pass through Tailscale. |
+| restarted | did not help | No packet passed in `RECOVERY_S`. |
+
+An order is in the node's `Desired` message only while it is unanswered and its reasons still hold. A controller never
+repeats an order of an earlier leader or run. A withdrawn order still blocks other restarts until it times out, because
+the node may already be carrying it out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from vagus_controller.core.detect.link.tailnet import fresh_report
+from vagus_controller.core.failover.decision import Situation
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node import RepairNote
+from vagus_controller.core.moves.plans import UNDER_WAY
+from vagus_controller.core.outbox import Outbox
+from vagus_controller.core.repair import text
+from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, MAX_KEPT, WINDOW_S, Attempt
+from vagus_controller.core.repair.evidence import Hindrance, Objection, carries_traffic, find_witnesses, symptom_of
+from vagus_controller.models.records import LedgerEntry, Refused, RestartView
+from vagus_protocol.messages import Report, RestartOutcome, RestartState
+
+# Seconds for which the evidence must hold. An upgrade of Tailscale ends sooner, and the peers need up to two minutes to
+# notice that the coordination server is gone.
+STUCK_S: Final = 180.0
+# Seconds to wait for the node's answer. The node itself gives up on its checks and the restart after 250 s.
+ANSWER_S: Final = 270.0
+# Seconds in which a new tailscaled must carry packets. It usually needs less than 10 s.
+RECOVERY_S: Final = 90.0
+# Seconds before a node that has refused an order gets another one.
+RETRY_S: Final = 1800.0
+# Seconds between two checks of the nodes with a symptom. Each check reads the reports of all their peers.
+_REVIEW_S: Final = 2.0
+_STATE_AFTER: Final = {RestartOutcome.RESTARTED: RestartState.RESTARTED, RestartOutcome.FAILED: RestartState.FAILED}
+
+
+class Restarts:
+    """`publish(node, now)` publishes `attempts` for the next leader, and then the node's `Desired` message.
+
+    `on_result` receives each finished restart, and whether vagus plans another attempt.
+    """
+
+    def __init__(
+        self,
+        fleet: Fleet,
+        windows: Windows,
+        outbox: Outbox,
+        situation: Callable[[float], Situation],
+        publish: Callable[[str, float], None],
+        on_result: Callable[[RestartView, bool], None],
+    ) -> None:
+        self._fleet = fleet
+        self._windows = windows
+        self._outbox = outbox
+        self._situation = situation
+        self._publish = publish
+        self._on_result = on_result
+        # Oldest first. Only the last one can be unfinished.
+        self.attempts: tuple[Attempt, ...] = ()
+        # The nodes whose tailscaled has a symptom, and since when the evidence for a restart has held.
+        self._suspects: dict[str, float | None] = {}
+        self._review_at = 0.0
+        # The attempt whose order is in a `Desired` message, and the last one that this controller took out again.
+        self._offered: Attempt | None = None
+        self._withdrawn = ""
+        # The ledger entry of the unfinished attempt, if this controller ordered it.
+        self._entry: LedgerEntry | None = None
+        self._id_prefix = ""
+        self._count = 0
+
+    def on_report(self, report: Report) -> None:
+        if symptom_of(report):
+            self._suspects.setdefault(report.node, None)
+
+    def start_term(self, session: str, epoch: int) -> None:
+        self._id_prefix, self._offered = f"{session}-{epoch}", None
+
+    def adopt(self, attempts: tuple[Attempt, ...]) -> None:
+        """Take over the attempts of another leader or an earlier run."""
+        if self._entry is not None:
+            self._outbox.outcome(self._entry, text.HANDED_OVER)
+        self.attempts, self._offered, self._entry = attempts, None, None
+
+    def order_for(self, node: str) -> str:
+        """Return the ID of the order that belongs in the node's `Desired` message, or ""."""
+        return self._offered.id if self._offered is not None and self._offered.node == node else ""
+
+    def views(self, now: float) -> tuple[RestartView, ...]:
+        return tuple(_view(attempt, now) for attempt in reversed(self.attempts))
+
+    @property
+    def _running(self) -> Attempt | None:
+        return self.attempts[-1] if self.attempts and not self.attempts[-1].is_finished else None
+
+    # --- ordering ----------------------------------------------------------------------------------------------------
+
+    def tick(self, now: float, *, leads: bool) -> None:
+        if leads and self._running is not None:
+            self._follow(self._running, now)
+        if self.attempts and self._running is None and now - self.attempts[0].since >= WINDOW_S:
+            self.attempts = self.attempts[1:]
+        if self._suspects and now >= self._review_at:
+            self._review_at = now + _REVIEW_S
+            self._review(now, leads=leads)
+
+    def order(self, node: str, who: str, reason: str, now: float) -> RestartView:
+        """Order a restart for an operator, who needs no witnesses and is not stopped by a pause."""
+        if node not in self._fleet.nodes:
+            raise KeyError(node)
+        if self._running is not None:
+            raise Refused(text.busy(self._running.node))
+        if (hindrance := self._node_hindrance(node, now)) is not None:
+            raise Refused(text.cannot_restart(node, hindrance))
+        return _view(self._start(node, who, reason.strip() or text.BY_OPERATOR, (), now), now)
+
+    def _review(self, now: float, *, leads: bool) -> None:
+        situation, ready = self._situation(now), []
+        for node, since in list(self._suspects.items()):
+            report = self._fleet.nodes[node].report if node in self._fleet.nodes else None
+            if report is None or not symptom_of(report):
+                self._fleet.repair_notes.pop(node, None)
+                del self._suspects[node]
+                continue
+            hindrance = self._automatic_hindrance(report, situation, now)
+            is_due = leads and hindrance is None
+            self._suspects[node] = (now if since is None else since) if is_due else None
+            self._fleet.repair_notes[node] = self._note(node, hindrance)
+            if is_due and since is not None and now - since >= STUCK_S:
+                ready.append((since, node, report))
+        if ready and self._running is None:
+            since, node, report = min(ready, key=lambda each: each[:2])
+            witnesses = find_witnesses(self._fleet, report, now)
+            assert not isinstance(witnesses, Objection)
+            evidence = text.evidence(node, [peer.node for peer in witnesses])
+            self._start(node, AUTOMATIC, text.reason(node, symptom_of(report), now - since), evidence, now)
+
+    def _note(self, node: str, hindrance: Hindrance | None) -> RepairNote:
+        """Return what the incident should say about a restart of the node's tailscaled."""
+        if self._running is not None and self._running.node == node:
+            return RepairNote(text.RESTARTING)
+        if hindrance is None:
+            return RepairNote(text.planned(node, STUCK_S))
+        is_allowed = hindrance is not RestartOutcome.NOT_ALLOWED
+        return RepairNote(text.not_planned(node, hindrance), is_held_back=is_allowed)
+
+    def _start(self, node: str, who: str, reason: str, evidence: tuple[str, ...], now: float) -> Attempt:
+        self._count += 1
+        attempt = self._offered = Attempt(f"{self._id_prefix}-{self._count}", node, who, RestartState.ORDERED, now)
+        self.attempts = (*self.attempts, attempt)[-MAX_KEPT:]
+        self._outbox.save()
+        self._publish(node, now)
+        self._entry = self._outbox.decision(who, "restart", node, reason, evidence=evidence, outcome=UNDER_WAY)
+        return attempt
+
+    # --- reasons not to restart --------------------------------------------------------------------------------------
+
+    def _node_hindrance(self, node: str, now: float) -> Hindrance | None:
+        """Return why nobody, not even an operator, can restart the node's tailscaled now."""
+        report = fresh_report(self._fleet, node, now)
+        if report is None or not self._fleet.connected:
+            return Objection.NOT_REPORTING
+        if report.repair is None or report.tailscale is None:
+            return Objection.OLD_AGENT
+        if not report.repair.allowed:
+            return RestartOutcome.NOT_ALLOWED
+        if carries_traffic(self._fleet, node, now):
+            return RestartOutcome.CARRIES_TRAFFIC
+        return report.repair.refusal or (None if report.repair.attempts_left else RestartOutcome.LIMIT_REACHED)
+
+    def _automatic_hindrance(self, report: Report, situation: Situation, now: float) -> Hindrance | None:
+        node = report.node
+        if hindrance := self._node_hindrance(node, now) or self._hold(node, situation):
+            return hindrance
+        past = [each for each in self.attempts if each.node == node and each.is_finished]
+        if sum(each.counts for each in past) >= MAX_ATTEMPTS:
+            return RestartOutcome.LIMIT_REACHED
+        if past and past[-1].state is RestartState.REFUSED and now - past[-1].since < RETRY_S:
+            return Objection.REFUSED_RECENTLY
+        witnesses = find_witnesses(self._fleet, report, now)
+        return witnesses if isinstance(witnesses, Objection) else None
+
+    def _hold(self, node: str, situation: Situation) -> Objection | None:
+        state = self._fleet.nodes[node]
+        if situation.controller.state != "connected":
+            return Objection.NO_CONTACT
+        if state.presence is not None and not state.presence.automatic:
+            return Objection.OPT_OUT
+        if situation.paused(node) is not None:
+            return Objection.PAUSE
+        return Objection.WINDOW if self._windows.covering(node, state.site, situation.wall) else None
+
+    # --- following an order ------------------------------------------------------------------------------------------
+
+    def _follow(self, attempt: Attempt, now: float) -> None:
+        # Without reports, silence proves nothing. Give the node its full time once the controller is connected again.
+        waited_s = now - max(attempt.since, self._fleet.session_at or attempt.since)
+        report = fresh_report(self._fleet, attempt.node, now)
+        answer = report.repair.last if report is not None and report.repair is not None else None
+        if attempt.state is RestartState.RESTARTED:
+            if carries_traffic(self._fleet, attempt.node, now):
+                self._advance(attempt, RestartState.HELPED, now)
+            elif waited_s >= RECOVERY_S:
+                self._advance(attempt, RestartState.DID_NOT_HELP if report else RestartState.UNANSWERED, now)
+        elif answer is not None and answer.id == attempt.id:
+            state = _STATE_AFTER.get(answer.outcome, RestartState.REFUSED)
+            self._advance(attempt._replace(answer=answer.outcome, detail=answer.detail), state, now)
+        elif waited_s >= ANSWER_S:
+            is_withdrawn = self._withdrawn == attempt.id and report is not None
+            self._advance(attempt, RestartState.WITHDRAWN if is_withdrawn else RestartState.UNANSWERED, now)
+        elif self._offered is not None and self._is_obsolete(attempt, report, now):
+            self.withdraw(now)
+
+    def withdraw(self, now: float) -> None:
+        """Take an unanswered order out of its node's `Desired` message, so that the node cannot act on it later."""
+        attempt, self._offered = self._offered, None
+        if attempt is not None:
+            self._withdrawn = attempt.id
+            self._publish(attempt.node, now)
+
+    def _is_obsolete(self, attempt: Attempt, report: Report | None, now: float) -> bool:
+        if report is None or carries_traffic(self._fleet, attempt.node, now):
+            return True
+        if attempt.who != AUTOMATIC:
+            return False
+        is_held = self._hold(attempt.node, self._situation(now)) is not None
+        return is_held or not symptom_of(report) or isinstance(find_witnesses(self._fleet, report, now), Objection)
+
+    def _advance(self, attempt: Attempt, state: RestartState, now: float) -> None:
+        attempt = attempt._replace(state=state, since=now)
+        self.attempts, self._offered = (*self.attempts[:-1], attempt), None
+        self._outbox.save()
+        self._publish(attempt.node, now)
+        if not attempt.is_finished:
+            return
+        entry, self._entry = self._entry, None
+        if entry is None:
+            self._outbox.decision(attempt.who, "restart", attempt.node, text.INHERITED, outcome=text.outcome(attempt))
+        else:
+            self._outbox.outcome(entry, text.outcome(attempt))
+        if attempt.node in self._suspects:
+            self._suspects[attempt.node], self._review_at = None, now
+        report = fresh_report(self._fleet, attempt.node, now)
+        self._on_result(_view(attempt, now), report is not None and self._will_retry(report, now))
+
+    def _will_retry(self, report: Report, now: float) -> bool:
+        return bool(symptom_of(report)) and self._automatic_hindrance(report, self._situation(now), now) is None
+
+
+def _view(attempt: Attempt, now: float) -> RestartView:
+    return RestartView(
+        id=attempt.id,
+        node=attempt.node,
+        who=attempt.who,
+        state=attempt.state.value,
+        finished=attempt.is_finished,
+        text=text.describe(attempt),
+        advice=text.next_step(attempt),
+        age_s=max(now - attempt.since, 0.0),
+    )
