@@ -173,6 +173,11 @@ def _build_parser() -> argparse.ArgumentParser:
     setup.add_argument(
         "--enable-failover", action="store_true", help="add the backup to a node that only monitors, as systemd does"
     )
+    setup.add_argument(
+        "--repair-tailscale",
+        action=argparse.BooleanOptionalAction,
+        help="let vagus restart a stuck tailscaled, or stop that; on an installed node, nothing else changes",
+    )
     _add_command(commands, "enforce-access", "apply the tailnet's access rules to the backup")
     uninstall = _add_command(commands, "uninstall", "remove the agent and undo its changes", confirm_options)
     uninstall.add_argument("--keep-addresses", action="store_true", help="keep the service addresses and their units")
@@ -211,7 +216,13 @@ def _run_install_command(options: argparse.Namespace) -> int:
 
     try:
         if options.command == "setup":
-            commands.set_up_node(_echo, check=options.check, yes=options.yes, enable_failover=options.enable_failover)
+            commands.set_up_node(
+                _echo,
+                check=options.check,
+                yes=options.yes,
+                enable_failover=options.enable_failover,
+                repair_tailscale=options.repair_tailscale,
+            )
         elif options.command == "discover":
             commands.discover(_echo)
         elif options.command == "enforce-access":

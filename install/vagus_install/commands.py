@@ -8,7 +8,7 @@ from __future__ import annotations
 import tomllib
 from collections.abc import Callable, Collection
 
-from vagus_install import consent, leftovers, node, record, remove
+from vagus_install import consent, leftovers, node, record, remove, repair
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT, CONTROLLER_TOML, CURRENT, ETC, InstallError
 from vagus_install.system import LocalSystem
@@ -24,11 +24,15 @@ def _start_run(echo: Printer, *, check: bool) -> InstallRun:
     return InstallRun(system, check=check, echo=echo)
 
 
-def set_up_node(echo: Printer, *, check: bool, yes: bool, enable_failover: bool = False) -> None:
+def set_up_node(
+    echo: Printer, *, check: bool, yes: bool, enable_failover: bool = False, repair_tailscale: bool | None = None
+) -> None:
+    """Set up this node. On an installed node, `repair_tailscale` alone changes only that choice."""
     run = _start_run(echo, check=check)
     system = run.system
     if AGENT in record.read(system.path(ETC)).ansible:
-        raise InstallError("nothing was changed: Ansible set this machine up: change the inventory and run site.yml")
+        what = "change the inventory" if repair_tailscale is None else "set `vagus_repair_tailscale` in the inventory,"
+        raise InstallError(f"nothing was changed: Ansible set this machine up: {what} and run site.yml")
     spec = node.current_spec(system)
     system.shipped()
     system.run(f"{CURRENT}/bin/{AGENT}", "check-config", "--no-files")
@@ -36,14 +40,23 @@ def set_up_node(echo: Printer, *, check: bool, yes: bool, enable_failover: bool 
         raise InstallError(
             f"nothing was changed: {keys} does not exist: unpack this node's file from the controller first"
         )
-    if enable_failover:
-        spec = node.with_failover(run, spec)
-    notes = node.set_up(run, spec, consent.make_confirm(yes=yes))
-    for note in notes:
-        echo(f"To do: {note}")
-    if not check:
-        echo("The agent is running. `sudo vagus-agent doctor` shows anything that would block a failover.")
-    elif not run.changes:
+    if repair_tailscale:
+        repair.require_tailscale(system)
+    is_new = repair.is_new_node(system)
+    if is_new or enable_failover or repair_tailscale is None:
+        if enable_failover:
+            spec = node.with_failover(run, spec)
+        for note in node.set_up(run, spec, consent.make_confirm(yes=yes)):
+            echo(f"To do: {note}")
+        if not check:
+            echo("The agent is running. `sudo vagus-agent doctor` shows anything that would block a failover.")
+    if repair_tailscale is not None:
+        repair.choose(run, allowed=repair_tailscale)
+        if not check:
+            echo(repair.describe(allowed=repair_tailscale))
+    elif is_new and not check:
+        repair.offer(run, consent.make_offer(yes=yes))
+    if check and not run.changes:
         echo("  nothing to change")
 
 

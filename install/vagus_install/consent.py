@@ -5,8 +5,10 @@ Each change is printed, and is recorded so that uninstalling can undo it. Risky 
 
 from __future__ import annotations
 
+import select
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from vagus_install import record
 from vagus_install.apply import InstallChange, InstallRun
@@ -16,6 +18,9 @@ from vagus_install.system import LocalSystem
 Confirm = Callable[[str], bool]
 # Takes a question and its default answer.
 Ask = Callable[[str, bool], bool]
+
+# How long an offer waits for its answer, in seconds. A script that was written for an earlier release never answers it.
+_OFFER_TIMEOUT_S: Final = 60.0
 
 
 def make_confirm(*, yes: bool) -> Confirm:
@@ -27,22 +32,42 @@ def make_ask(*, yes: bool) -> Ask:
     return (lambda _, default: default) if yes else _ask_on_terminal
 
 
+def make_offer(*, yes: bool) -> Confirm:
+    """Return a function that asks for consent to a recommended feature, which setup can do without.
+
+    `yes` and an empty line agree. Having no terminal, the end of the input and a timeout all decline.
+    """
+
+    def offer(question: str) -> bool:
+        return yes or _read_answer(f"{question} [Y/n] ", _OFFER_TIMEOUT_S) in ("", "y", "yes")
+
+    return offer
+
+
 def _ask_on_terminal(question: str, default: bool) -> bool:
-    """Ask a yes/no question on the terminal. Return `default` for an empty answer, or if there is no terminal.
+    """Ask a yes/no question on the terminal. Return `default` for an empty answer, or if there is no terminal."""
+    answer = _read_answer(f"{question} {'[Y/n]' if default else '[y/N]'} ")
+    return answer in ("y", "yes") if answer else default
+
+
+def _read_answer(prompt: str, timeout_s: float | None = None) -> str | None:
+    """Show `prompt` and return the answer in lower case, or None if there is no terminal or no answer.
 
     The answer is read from /dev/tty. Standard input cannot be used, because the command that adds a node pipes the
     installer script into it.
     """
     if not sys.stdout.isatty():
-        return default
+        return None
     try:
         with open("/dev/tty", encoding="utf-8", errors="replace") as terminal:
-            sys.stdout.write(f"{question} {'[Y/n]' if default else '[y/N]'} ")
+            sys.stdout.write(prompt)
             sys.stdout.flush()
-            answer = terminal.readline().strip().lower()
+            line = terminal.readline() if select.select([terminal], [], [], timeout_s)[0] else ""
     except OSError:
-        return default
-    return answer in ("y", "yes") if answer else default
+        return None
+    if not line:
+        sys.stdout.write("\n")
+    return line.strip().lower() if line else None
 
 
 def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) -> Iterator[str]:

@@ -27,7 +27,7 @@ from collections.abc import Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from vagus_install import consent, line_text, monitoring, node, outside, plans, record, settings, survey
+from vagus_install import consent, line_text, monitoring, node, outside, plans, record, repair, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT,
@@ -77,10 +77,14 @@ def main(parameters: Mapping[str, Any]) -> int:
         spec = claim(system, create_key(run))
         show("3/4  Starting the agent")
         spec, notes = merge_edits(run, spec)
+        is_new = repair.is_new_node(system)
         notes += [*node.set_up(run, spec, confirm), *port_notes(spec)]
         # Print the manual steps before waiting, because the node may not connect until they are done.
         for note in notes:
             echo(f"To do: {note}")
+        # This question comes last, so that the answers of a script for release 0.6 still reach the same questions.
+        if is_new:
+            repair.offer(run, consent.make_offer(yes="--yes" in options))
         show("4/4  Waiting up to 2 minutes for this node to report, and for its paths")
         state = wait_until_proven()
     except InstallError as failure:

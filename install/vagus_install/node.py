@@ -8,7 +8,19 @@ from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from vagus_install import advertised, cluster, consent, k3s, monitoring, outside, plans, record, settings, survey
+from vagus_install import (
+    advertised,
+    cluster,
+    consent,
+    k3s,
+    monitoring,
+    outside,
+    plans,
+    record,
+    repair,
+    settings,
+    survey,
+)
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
     AGENT,
@@ -59,6 +71,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     tunnels = settings.tunnels(config)
     reload = [TUNNEL] if tunnels and (change == "reload" or (restart and not run.force)) else []
     run.apply(plan(facts), restart=[AGENT] * restart, reload=reload, wait=AGENT)
+    repair.apply(run, config, shipped, node.repairs_tailscale)
     tunnel_missing = not run.check and not all(_is_tunnel_up(system, path) for path in tunnels)
     # The tunnel has now started, so we can see whether it uses wireguard-go or the kernel's WireGuard.
     facts = facts._replace(wireguard_go=_uses_wireguard_go(system, config))

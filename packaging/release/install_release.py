@@ -92,6 +92,9 @@ _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
 # The units that nodes with Tailscale have since release 0.5. Those that are not enabled are started by other units.
 _ENABLED_UNITS = ("vagus-netmap.socket", "vagus-access.service")
 _TAILSCALE_UNITS = ("vagus-fallback.service", "vagus-netmap@.service", *_ENABLED_UNITS)
+# The root units that restart a stuck tailscaled since release 0.7, and the directory in which they count the attempts.
+_REPAIR_UNITS = ("vagus-repair.socket", "vagus-repair@.service")
+_REPAIR_STATE = "/var/lib/vagus-repair"
 # The line of agent.toml that releases before 0.5 reject.
 _ENFORCE_ACCESS_LINE = re.compile(rb"^[ \t]*(?:tailscale\.)?enforce_access[ \t]*=.*\n?", re.MULTILINE)
 # The number of releases that --upgrade keeps.
@@ -782,6 +785,29 @@ class SavedSettings:
         elif content is not None and fallback.is_file() and not os.path.lexists(unit):
             _replace(unit, content, fallback.stat())
 
+    def switch_repair_units(self, version: str) -> list[str]:
+        """Remove `_REPAIR_UNITS` if `version` has none, or restore them if the owner has allowed restarts.
+
+        The file with the owner's choice survives a rollback. Return notes for the user.
+        """
+        shipped, socket = self.tree.shipped(version), self.units / _REPAIR_UNITS[0]
+        agent, is_allowed = self.units / "vagus-agent.service", (self.folder / "repair-tailscale").exists()
+        if socket.name not in shipped and socket.is_file():
+            _run(["systemctl", "disable", "--quiet", "--now", socket.name], self.tree.root)
+            for name in _REPAIR_UNITS:
+                (self.units / name).unlink(missing_ok=True)
+            shutil.rmtree(_REPAIR_STATE, ignore_errors=True)
+            return [
+                f"release {version} does not restart a stuck tailscaled; the next upgrade turns that on again"
+            ] * is_allowed
+        if socket.name in shipped and is_allowed and agent.is_file() and not os.path.lexists(socket):
+            for name in reversed(_REPAIR_UNITS):
+                _replace(self.units / name, shipped[name], agent.stat())
+            _run(["systemctl", "daemon-reload"], self.tree.root)
+            result = _run(["systemctl", "enable", "--quiet", "--now", socket.name], self.tree.root)
+            return [f"cannot start {socket.name}: {result.stderr.strip()}"] if result.returncode != 0 else []
+        return []
+
     def _remove_access_units(self, leaving: str) -> None:
         _run(["systemctl", "stop", "vagus-fallback.service"], self.tree.root)
         _run(["systemctl", "disable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
@@ -1072,6 +1098,7 @@ class Installer:
             self.settings.switch_nftables_unit(version)
             self.notes += self.settings.switch_access_units(version, leaving)
             self.settings.switch_names_unit(version)
+            self.notes += self.settings.switch_repair_units(version)
 
     def restart(self, services: ServiceManager, *, undo: bool) -> None:
         """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""

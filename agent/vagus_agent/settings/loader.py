@@ -79,6 +79,7 @@ def load(path: Path, *, files: bool = False, reader: str = "") -> Config:
     # machine.
     if "etcd" not in raw and (etcd_file := path.parent / "etcd.toml").is_file():
         raw |= {key: table for key, table in settings.read_toml(etcd_file).items() if key == "etcd"}
+    _fill_repair(raw, path.parent)
     _fill_metered(raw)
     _fill_username(raw)
     errors = ErrorCollector(path)
@@ -126,6 +127,15 @@ def load_keys(config: Config) -> AgentKeys:
 class _KeysTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     node: str
     probe: str
+
+
+def _fill_repair(raw: dict[str, Any], folder: Path) -> None:
+    """Default `tailscale.repair` to true if setup has created its file in `folder`.
+
+    Setup does not write the key itself, because release 0.6 would reject the key after a rollback.
+    """
+    if isinstance(tailscale := raw.get("tailscale"), dict) and (folder / "repair-tailscale").exists():
+        tailscale.setdefault("repair", True)
 
 
 def _fill_metered(raw: dict[str, Any]) -> None:

@@ -642,6 +642,24 @@ def test_names_unit_comes_disabled_with_an_upgrade_and_is_stopped_by_a_rollback(
     assert [call for call in systemd.calls if unit.name in call] == [f"disable {unit.name}"]
 
 
+@pytest.mark.parametrize("allowed", [True, False])
+def test_repair_units_go_with_a_rollback_and_return_only_if_allowed(machine, systemd, capsys, monkeypatch, allowed):
+    names, state = {"vagus-repair.socket", "vagus-repair@.service"}, machine.root / "attempts"
+    monkeypatch.setattr(install_release, "_REPAIR_STATE", str(state))
+    for name in names:
+        (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0")
+    if allowed:
+        machine.settings.with_name("repair-tailscale").touch()
+    run_json(capsys, "--rollback")
+    run_json(capsys, "--activate", "2.0")
+    assert {file.name for file in machine.unit.parent.glob("vagus-repair*")} == (names if allowed else set())
+    state.mkdir()
+    run_json(capsys, "--rollback")
+    assert (list(machine.unit.parent.glob("vagus-repair*")), state.exists()) == ([], not allowed)
+    calls = [call for call in systemd.calls if "repair" in call]
+    assert calls == ["enable vagus-repair.socket", "disable vagus-repair.socket"] * allowed
+
+
 def test_restart_option_updates_systemd_units_unless_the_user_edited_them(
     machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:

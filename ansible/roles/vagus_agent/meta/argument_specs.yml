@@ -70,6 +70,12 @@ argument_specs:
         description: >-
           Sets `tailscale.enforce_access`, which applies the tailnet's access rules to the backup. If unset, a new fleet
           enforces them, an installed node keeps its setting, and an added node follows the others.
+      vagus_repair_tailscale:
+        type: bool
+        default: false
+        description: >-
+          Let vagus restart a tailscaled that hangs or has lost its peers, and install the root units that do so. Nodes
+          without Tailscale ignore it.
       vagus_copies:
         type: bool
         default: true
