@@ -53,6 +53,7 @@ from vagus_agent.netfilter.watcher import watch_firewall
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.ports.service import PortService
+from vagus_agent.repair.service import RepairService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.restorer import Restorer
 from vagus_agent.routing.steering import Steering
@@ -285,7 +286,7 @@ class Agent:
         if config.tailscale is not None:
             fixed = self._settings.is_set("tailscale", "interval_s")
             loops += [self._tailscale.run(fixed_period=fixed), self._dns.run(), self._lender.run()]
-            loops.append(self._clones.run())
+            loops += [self._clones.run(), self._repair.run()]
             warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
             loops.append(self._claims.run(self._reporter.publish_presence, warn))
         return loops
@@ -304,6 +305,7 @@ class Agent:
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)
         self._tailscale.reconfigure(config)
+        self._repair.reconfigure(config)
         self._lender.reconfigure(config)
         self._ports.reconfigure(config)
         self._configure_tunnels(config)
@@ -376,6 +378,8 @@ class Agent:
             warn=partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING),
             on_change=partial(self._wake, wakeups.TAILSCALE_CHANGED),
         )
+        warn = partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING)
+        self._repair = RepairService(config, self._tailscale, self._links.by_peer, warn)
 
     def _create_diagnostics(self, config: Config) -> None:
         self._obstacles = ObstacleWatch(
@@ -476,6 +480,7 @@ class Agent:
             link_reporter=self._link_reporter,
             traffic=self._traffic,
             tailscale=self._tailscale,
+            repair=self._repair,
             wireguard=self._wireguard,
             cluster=self._cluster,
             unprotected=self._unprotected,
@@ -508,6 +513,7 @@ class Agent:
             ports=self._ports,
             checks=self._checks,
             conntrack_flush=self._conntrack_flush,
+            repair=self._repair,
             settings=self._settings,
             events=self._events,
             link_reporter=self._link_reporter,

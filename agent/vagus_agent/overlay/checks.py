@@ -66,6 +66,14 @@ class TailscalePeer(NamedTuple):
     relay: Relay = Relay.IDLE
 
 
+class TailscaleActivity(NamedTuple):
+    """`received_bytes` is the total from all devices, including those outside the fleet."""
+
+    state: str
+    is_key_expired: bool
+    received_bytes: int
+
+
 class TailscaleView(NamedTuple):
     """What `tailscale status` would show. `peers` lacks each peer to whose service addresses Tailscale has no route."""
 

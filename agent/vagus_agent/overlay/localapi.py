@@ -8,6 +8,7 @@ therefore uses the status only as a hint, and relies on its own probes.
 from __future__ import annotations
 
 import asyncio
+import errno
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -23,6 +24,7 @@ from vagus_agent import config
 from vagus_agent.collectors import http
 from vagus_agent.config import Address, Network
 from vagus_agent.overlay.checks import (
+    TailscaleActivity,
     TailscaleConnection,
     TailscalePeer,
     TailscaleSelf,
@@ -36,6 +38,9 @@ from vagus_protocol.messages import Relay, Tailscale, Transport
 MAX_RESPONSE_BYTES: Final = 8 << 20
 # WireGuard drops a session 180 s after its handshake (Reject-After-Time), so an older session carries no traffic.
 SESSION_S: Final = 180.0
+# A tailscaled that hangs for long leaves its socket's queue full. asyncio takes the resulting EAGAIN for a connection
+# in progress, and the first write then fails with ENOTCONN.
+_QUEUE_FULL: Final = (errno.EAGAIN, errno.ENOTCONN)
 _WEB_CLIENT_PORT: Final = 5252
 _MAX_HEALTH: Final = 16
 _MAX_TEXT: Final = 1024
@@ -121,6 +126,8 @@ class TailscaleProbe:
 
     `other_networks` maps each of the other paths to its IP networks. If Tailscale reaches a peer at an address in these
     networks, then Tailscale is running on top of the backup. `on_devices` is passed to `parse_status`.
+
+    `hangs` is True if tailscaled had its socket open at the last read, but did not answer.
     """
 
     def __init__(
@@ -131,6 +138,7 @@ class TailscaleProbe:
     ) -> None:
         self._config = tailscale
         self._on_devices = on_devices
+        self.hangs = False
         self._other_networks = [network for networks in other_networks.values() for network in networks]
 
     async def read(
@@ -141,16 +149,19 @@ class TailscaleProbe:
         `peers` maps each peer's name to its service addresses. This method never raises. On failure, the returned state
         has `error` set and both dicts are empty.
         """
-        path = self._config.socket
+        path, self.hangs = self._config.socket, False
         try:
             async with asyncio.timeout(self._config.timeout_s):
                 response = await get(path, "status")
         except TimeoutError:
+            self.hangs = True
             return _error_result(f"{path}: tailscaled did not answer in {self._config.timeout_s:g} s")
         except (FileNotFoundError, ConnectionRefusedError):
             return _error_result(f"{path}: connection refused: is tailscaled running?")
         except OSError as error:
-            return _error_result(f"{path}: {error.strerror or error}")
+            self.hangs = error.errno in _QUEUE_FULL
+            cause = "tailscaled accepts no more connections" if self.hangs else error.strerror or error
+            return _error_result(f"{path}: {cause}")
         except http.HttpError as error:
             return _error_result(f"{path} {error}")
         return parse_status(response, peers, self._other_networks, time.time(), blocked, self._on_devices)
@@ -172,6 +183,18 @@ async def read_self(tailscale: config.TailscaleConfig) -> TailscaleSelf | None:
         )
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
+
+
+async def read_activity(tailscale: config.TailscaleConfig) -> TailscaleActivity | None:
+    """Return tailscaled's state and its traffic with all devices, or None if tailscaled does not answer."""
+    try:
+        async with asyncio.timeout(tailscale.timeout_s):
+            status = _decoder.decode(await get(tailscale.socket, "status"))
+    except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+    key_left_s = _key_seconds_left(status.self or _PeerStatus(), time.time())
+    received = sum(peer.rx_bytes for peer in (status.peer or {}).values())
+    return TailscaleActivity(status.backend_state, key_left_s is not None and key_left_s <= 0, received)
 
 
 async def read_view(tailscale: config.TailscaleConfig, peers: Mapping[str, Sequence[Address]]) -> TailscaleView | None:

@@ -62,6 +62,12 @@ class TailscaleWatch:
         self.timer = JobTimer()
         self._has_events = False
         self.status: Tailscale | None = None
+        # The monotonic time of the first poll in the current series of unanswered ones.
+        self.hangs_since: float | None = None
+        # The monotonic time at which the node's key expires, according to tailscaled's last answer.
+        self.key_expires_at = inf
+        # Whether Tailscale lists any device other than this node, and whether it has since the agent started.
+        self.lists_devices = self.has_listed_devices = False
         # How Tailscale reaches each peer, keyed by (peer, path).
         self.connections: dict[tuple[str, str], TailscaleConnection] = {}
 
@@ -112,6 +118,7 @@ class TailscaleWatch:
             peers = {peer.name: peer.addresses for peer in config.peers}
             status, connections, carried = await probe.read(peers, self._blocked())
             self.status = replace(status, path=settings.path)
+            self._track_health(status, hangs=probe.hangs, now=monotonic())
             listings = self._peer_list.update(config, self.status, connections, monotonic())
             self._on_listings(settings.path, listings)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
@@ -123,7 +130,14 @@ class TailscaleWatch:
             settled = self.status.backend_state == "Running" and Listing.JUST_MISSING not in listings.values()
             await self.timer.wait(period, active=not (settled and self._has_events))
 
+    def _track_health(self, status: Tailscale, *, hangs: bool, now: float) -> None:
+        self.hangs_since = (self.hangs_since or now) if hangs else None
+        if not status.error:
+            self.key_expires_at = inf if status.key_expires_s is None else now + status.key_expires_s
+
     def _set_devices(self, devices: tuple[ListedDevice, ...]) -> None:
+        self.lists_devices = any(not device.is_self for device in devices)
+        self.has_listed_devices |= self.lists_devices
         self._peer_list.set_devices(devices)
         self._on_devices(devices)
 

@@ -70,6 +70,10 @@ ACCESS_RULES_S: Final = 15.0
 LENT_ADDRESS: Final = Period(4.0, 120.0)
 # See whether another device has this node's addresses.
 CLONE_CHECK: Final = Period(10.0, 120.0)
+# Ask the root program whether it would restart tailscaled. Each request starts a process, so the pause doubles from the
+# first value to the second. While tailscaled works and no attempt is used, the much longer period applies.
+REPAIR_CHECK: Final = Period(30.0, 240.0)
+REPAIR_STATUS_S: Final = 6 * 3600.0
 
 # --- routes, firewalls and ports -------------------------------------------------------------------------------------
 

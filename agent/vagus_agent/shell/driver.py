@@ -21,6 +21,7 @@ from vagus_agent.links.link import LinkChange, LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram
 from vagus_agent.links.udp import ProbeSockets
 from vagus_agent.ports.service import PortService
+from vagus_agent.repair.service import RepairService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.routing.layout import SteeringOutcome
 from vagus_agent.routing.steering import Steering
@@ -50,6 +51,7 @@ class CoreDriver:
     ports: PortService
     checks: ServiceChecks
     conntrack_flush: ConntrackFlush
+    repair: RepairService
     settings: ConfigManager
     events: EventPublisher
     link_reporter: LinkReporter
@@ -132,6 +134,7 @@ class CoreDriver:
 
     def on_accepted(self, desired: Desired) -> None:
         self.settings.set_fleet_report(desired.report)
+        self.repair.on_order(desired.restart_tailscaled)
 
     def publish_links(self, changes: Sequence[LinkChange], news: Sequence[LinkMonitor]) -> None:
         self.link_reporter.on_changes(changes, news)

@@ -27,6 +27,7 @@ from vagus_agent.core.engine import AgentCore
 from vagus_agent.failover.saver import StateSaver
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.overlay.watch import TailscaleWatch
+from vagus_agent.repair.service import RepairService
 from vagus_agent.schedule import ticks
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.shell.link_reporter import LinkReporter
@@ -57,6 +58,7 @@ class ReportSources:
     link_reporter: LinkReporter
     traffic: TrafficWatch
     tailscale: TailscaleWatch
+    repair: RepairService
     wireguard: WireGuardService
     cluster: ClusterService
     unprotected: UnprotectedTraffic
@@ -138,6 +140,7 @@ class Reporter:
             sources.kubernetes.latest,
             sources.access.report,
             tailscale and replace(tailscale, key_expires_s=None),
+            sources.repair.update(monotonic()),
         )
 
     def _report(self, system: System) -> None:
@@ -191,6 +194,7 @@ class Reporter:
             units=sources.units.for_report(self._core.controllers.changes, now),
             clock=max(round(read_clocks()[0]), 0),
             dns=sources.dns.works,
+            repair=sources.repair.update(now),
         )
 
     def _publish(self, message: Report, now: float) -> int:

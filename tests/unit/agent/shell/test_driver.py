@@ -46,6 +46,7 @@ class DriverHarness:
             steering=self,
             saver=self,
             uplink=self,
+            repair=Mock(),
             jobs=defaultdict(Mock),
             timed_jobs={},
             **{name: Mock() for name in others},
