@@ -102,7 +102,7 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
     AGENT: "config schedule settings kernel collectors overlay names links wireguard routing netfilter access ports "
-    "copies cluster unprotected failover uplink core shell diagnostics upgrade daemon __main__",
+    "copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock fleet detect outbox failover moves repair leader assessment incidents engine_text "
@@ -224,7 +224,13 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("subprocess",),
         "an overloaded node must be able to fail over without starting a process",
-        within(AGENT, "kernel.host wireguard.interface upgrade"),
+        within(AGENT, "kernel.host wireguard.interface upgrade repair.root.unit"),
+    ),
+    (
+        AGENT,
+        within(AGENT, "repair.root repair.program"),
+        "the running agent only asks for a restart of tailscaled, and the root program decides",
+        within(AGENT, "repair.program repair.root"),
     ),
     (
         AGENT,
@@ -347,6 +353,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.copies", "plan counts"),
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
     *within(f"{AGENT}.unprotected", "peers findings"),
+    *within(f"{AGENT}.repair", "attempts decision symptom"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
     *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
     *within(f"{AGENT}.diagnostics", "model checks schedule silence volume"),
