@@ -38,7 +38,11 @@ User=nobody
 AmbientCapabilities=CAP_NET_BIND_SERVICE
 RuntimeDirectory=dns
 """
-CONTAINER = "NetworkNamespacePath=/run/netns/container\nBindReadOnlyPaths=/etc/hosts\n"
+PLACES = {
+    "on the host": "",
+    "in a container that shares the file": "NetworkNamespacePath=/run/netns/container\nBindReadOnlyPaths=/etc/hosts\n",
+    "in a container with a copy": "BindReadOnlyPaths=/var/lib/copied-hosts:/etc/hosts\n",
+}
 
 
 def name_the_nas(host, name):
@@ -103,9 +107,10 @@ def test_only_a_shell_stays_in_memory_and_a_rename_is_followed_without_an_agent(
     assert host.ssh("systemctl show -P NRestarts vagus-names").stdout.strip() == "0"
 
 
-@pytest.mark.parametrize("options", ["", CONTAINER], ids=["on the host", "in a container"])
+@pytest.mark.parametrize("options", PLACES.values(), ids=PLACES)
 def test_dns_server_that_is_installed_later_drops_the_names_and_gets_none_at_its_next_start(host, options):
     host.write("/etc/systemd/system/dns.service", DNS_UNIT + options)
+    host.ssh("cp /etc/hosts /var/lib/copied-hosts")
     host.ssh("ip netns add container; systemctl daemon-reload; systemctl start dns")
     try:
         until(lambda: (served := read(host, "/run/dns/served")) and NAS not in served, host.logs, every_s=0.5)

@@ -16,13 +16,14 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from vagus_agent.names.hosts import DNS_PORT
+from vagus_agent.names.hosts import DNS_PORT, HOSTS_FILE
 
 # The settings of servers that read the hosts file by default. The program dnsmasq alone proves nothing, because
 # NetworkManager brings it to every Raspberry Pi.
 _SETTINGS: Final = ("etc/dnsmasq.conf", "etc/pihole", "opt/AdGuardHome")
-# These programs read the hosts file again on SIGHUP. AdGuard Home and CoreDNS notice a change by themselves.
+# The programs that read the hosts file again on SIGHUP, and those that notice a change by themselves.
 _RELOADABLE: Final = ("dnsmasq", "pihole-FTL")
+_SELF_RELOADING: Final = ("AdGuardHome", "coredns")
 # Podman gives each container a copy of the host's file, at a path with this ending.
 _PODMAN_COPY: Final = "/userdata/hosts"
 # A server counts until it has been gone for this many seconds of one boot. A day covers a late start and a repair.
@@ -72,12 +73,32 @@ def serving_processes(proc: Path, hosts_file: Path) -> list[Path]:
     return found
 
 
+def hosts_copies(proc: Path, processes: list[Path]) -> Iterator[Path]:
+    """Yield the files that the servers among these processes have mounted as /etc/hosts, by their paths on the host.
+
+    Docker and Kubernetes copy the host's file for a container that uses the host's network.
+    """
+    for process in _named(processes, (*_RELOADABLE, *_SELF_RELOADING)):
+        with suppress(OSError):
+            for copy in (mount for mount in _mounts(process) if str(mount.target) == HOSTS_FILE):
+                for mount in _mounts(proc / "self"):
+                    if mount.device == copy.device and copy.source.is_relative_to(mount.source):
+                        yield Path(mount.target / copy.source.relative_to(mount.source))
+                        break
+
+
 def reload(processes: list[Path]) -> None:
-    """Make the servers among these processes drop the names that they have already read."""
+    """Make the servers among these processes read their hosts files again."""
+    for process in _named(processes, _RELOADABLE):
+        with suppress(OSError):
+            os.kill(int(process.name), signal.SIGHUP)
+
+
+def _named(processes: list[Path], names: tuple[str, ...]) -> Iterator[Path]:
     for process in processes:
         with suppress(OSError):
-            if (process / "comm").read_text(errors="replace").strip() in _RELOADABLE:
-                os.kill(int(process.name), signal.SIGHUP)
+            if (process / "comm").read_text(errors="replace").strip() in names:
+                yield process
 
 
 def _network(process: Path) -> int:
@@ -122,7 +143,7 @@ def _locate(file: Path, process: Path) -> _MountedPath | None:
 def _shares(process: Path, file: _MountedPath | None) -> bool:
     # The last mount at each target hides the earlier ones. A mount elsewhere, such as a monitor's /host, is not read.
     mounts = {str(mount.target): mount for mount in _mounts(process)}
-    mount = mounts.get("/etc/hosts") or mounts.get("/etc") or mounts.get("/")
+    mount = mounts.get(HOSTS_FILE) or mounts.get("/etc") or mounts.get("/")
     if file is None or mount is None:
         return True
     is_same = mount.device == file.device and file.source.is_relative_to(mount.source)

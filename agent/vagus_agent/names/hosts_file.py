@@ -105,6 +105,10 @@ def update(file: Path, names: Collection[str], lines: Callable[[frozenset[str]],
     raise FileBusyError(file)
 
 
+def clear(file: Path) -> None:
+    update(file, (), lambda _: ())
+
+
 def _scan(stream: BinaryIO, names: Collection[str]) -> _Scan:
     wanted = {*names, *map(short_name, names)}
     words = {f"{name}{dot}".encode() for name in wanted for dot in ("", ".")}

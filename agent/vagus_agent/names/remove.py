@@ -14,7 +14,7 @@ from vagus_agent.names import hosts_file
 
 def main(file: str) -> int:
     try:
-        hosts_file.update(Path(file), (), lambda _: ())
+        hosts_file.clear(Path(file))
     except OSError as error:
         sys.stderr.write(f"cannot remove the names from {file}: {error.strerror}\n")
         return os.EX_TEMPFAIL if isinstance(error, hosts_file.FileBusyError) else 1

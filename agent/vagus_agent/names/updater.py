@@ -84,11 +84,7 @@ class HostsUpdater:
             updated = self._write_hosts(names, local, before.updated)
             # A new server has already read the names, if it started while they were listed.
             if names and servers and (before.dns_server is None or before.updated is None):
-                dns_servers.reload(servers)
-                sys.stderr.write(
-                    "no names are listed, because a DNS server runs on this machine. If it runs in a container that "
-                    f"copied {hosts.HOSTS_FILE} with the names, restart that container\n"
-                )
+                self._withdraw_from(servers)
         finally:
             if names != saved:
                 durable.write(self._names_file, msgspec.json.encode(names))
@@ -102,6 +98,16 @@ class HostsUpdater:
         if last == (current := (hosts_file.version(self._hosts_file), inputs)):
             return current
         return hosts_file.update(self._hosts_file, names, lambda taken: hosts.own_lines(names, taken, local)), inputs
+
+    def _withdraw_from(self, servers: list[Path]) -> None:
+        sys.stderr.write("no names are listed, because a DNS server runs on this machine\n")
+        for copy in dns_servers.hosts_copies(self._root / "proc", servers):
+            try:
+                if not copy.samefile(self._hosts_file):
+                    hosts_file.clear(copy)
+            except OSError as error:
+                sys.stderr.write(f"cannot remove the names from {copy}: {error.strerror}; restart its container\n")
+        dns_servers.reload(servers)
 
     def _read(self, path: str) -> str:
         with suppress(OSError):

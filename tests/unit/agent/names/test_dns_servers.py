@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from access_samples import settings
-from unit.agent.names.machine import BOTH
+from unit.agent.names.machine import BOTH, USER_LINES
 from vagus_agent.names.dns_servers import FORGET_AFTER_S
 from vagus_agent.unprotected import findings
 
@@ -87,4 +87,16 @@ def test_dnsmasq_that_starts_after_the_names_were_listed_is_reloaded_once(machin
     machine.add_process(7, "dnsmasq")
     machine.listen(7, "0.0.0.0")
     assert machine.names_of_vps() == machine.names_of_vps() == []
+    assert signals == [(7, signal.SIGHUP)]
+
+
+def test_names_are_removed_from_the_copy_that_docker_made_for_a_new_server(machine, signals):
+    machine.names_of_vps()
+    copies = {7: machine.root / "copy-of-pihole", 8: machine.root / "copy-of-another"}
+    for (pid, copy), name in zip(copies.items(), ("pihole-FTL", "nginx"), strict=True):
+        copy.write_bytes(machine.file.read_bytes())
+        machine.add_process(pid, name, CONTAINER | {"/etc/hosts": ("8:2", str(copy))})
+    machine.listen(7, "0.0.0.0")
+    assert machine.names_of_vps() == []
+    assert [copy.read_bytes() == USER_LINES for copy in copies.values()] == [True, False]
     assert signals == [(7, signal.SIGHUP)]
