@@ -902,10 +902,13 @@ class ServiceManager:
         try:
             # To find out which release the process runs, look at the paths of the extension modules that it has loaded.
             maps = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
+            # The main process of vagus-names is a shell, whose first argument is the release's script.
+            script = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")[1:2]
         except OSError:
             return True
         release_dir = f"{self.tree.path(version).resolve()}/"
-        return not any(release_dir in line and not line.endswith("(deleted)") for line in maps)
+        paths = maps + script if unit == "vagus-names" else maps
+        return not any(release_dir in line and not line.endswith("(deleted)") for line in paths)
 
     def _state(self, unit: str) -> tuple[str, str]:
         lines = self._systemctl("show", "--property=ActiveState,MainPID", unit).stdout.splitlines()

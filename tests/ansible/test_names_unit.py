@@ -104,6 +104,8 @@ def test_only_a_shell_stays_in_memory_and_a_rename_is_followed_without_an_agent(
     name_the_nas(host, "storage")
     until(lambda: resolves(host, "storage"), host.logs, 300, every_s=2.0)
     assert not resolves(host, "nas")
+    # The shell relies on such a link to see that the agent runs.
+    host.ssh("test -L /run/systemd/units/invocation:vagus-names.service")
     assert host.ssh("systemctl show -P NRestarts vagus-names").stdout.strip() == "0"
 
 

@@ -29,6 +29,8 @@ from vagus_runtime import durable
 from vagus_runtime.sdnotify import Notifier
 
 _ONCE: Final = "--once"
+# systemd keeps this link while the agent runs.
+_AGENT_LINK: Final = "/run/systemd/units/invocation:vagus-agent.service"
 # These folders change when a container gets its own network, in which a DNS server may start.
 _NETWORK_NAMESPACES: Final = ("/run/netns", "/run/docker/netns")
 
@@ -132,14 +134,14 @@ def _routed_addresses(steering: SteeringConfig) -> set[str]:
 
 
 def _wait(settings_file: str, settings: _UpdaterSettings) -> None:
-    """Replace this process with wait.sh, which needs a tenth of the memory."""
+    """Replace this process with wait.sh, which needs a fraction of the memory."""
     watched = [hosts.HOSTS_FILE, "/etc/resolv.conf", settings_file, settings.tailscale.socket]
     # The agent writes to its folder when the fleet, the tailnet's devices or a peer's path change.
     watched += [settings.state_dir, *_NETWORK_NAMESPACES]
     script = str(Path(__file__).resolve().with_name("wait.sh"))
     # Python ignores SIGPIPE, and the shell would inherit that.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    os.execv("/bin/sh", ["/bin/sh", script, "\n".join(watched), sys.executable, *sys.orig_argv[1:], _ONCE])
+    os.execv("/bin/sh", ["/bin/sh", script, _AGENT_LINK, "\n".join(watched), sys.executable, *sys.orig_argv[1:], _ONCE])
 
 
 def main(settings_file: str, state_dir: str, *options: str) -> None:

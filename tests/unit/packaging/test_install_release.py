@@ -642,6 +642,24 @@ def test_names_unit_comes_disabled_with_an_upgrade_and_is_stopped_by_a_rollback(
     assert [call for call in systemd.calls if unit.name in call] == [f"disable {unit.name}"]
 
 
+@pytest.mark.parametrize(("running", "restarts"), [("1.0", 1), ("2.0", 0)])
+def test_names_unit_is_restarted_only_if_its_shell_runs_another_release(
+    machine, systemd, capsys, monkeypatch, running, restarts
+):
+    (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples/vagus-names.service").touch()
+    machine.unit.with_name("vagus-names.service").touch()
+    script = machine.root / f"releases/{running}/wait.sh"
+    script.write_text("echo started; read -r line\n")
+    with subprocess.Popen(["sh", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+        shell.stdout.readline()
+        states = {"vagus-names": ("active", str(shell.pid))}
+        monkeypatch.setattr(
+            install_release.ServiceManager, "_state", lambda _, unit: states.get(unit, ("inactive", ""))
+        )
+        run_json(capsys, "--activate", "2.0", "--restart")
+    assert systemd.calls.count("restart vagus-names") == restarts
+
+
 @pytest.mark.parametrize("allowed", [True, False])
 def test_repair_units_go_with_a_rollback_and_return_only_if_allowed(machine, systemd, capsys, monkeypatch, allowed):
     names, state = {"vagus-repair.socket", "vagus-repair@.service"}, machine.root / "attempts"

@@ -59,12 +59,20 @@ def test_line_that_is_appended_while_the_unit_stops_is_kept(machine, slow):
     assert machine.file.read_bytes() == USER_LINES + PRINTER
 
 
-def test_updater_runs_only_after_a_change_and_every_three_minutes_until_it_fails(tmp_path):
+@pytest.mark.parametrize(
+    ("has_agent", "runs"),
+    [(False, [5, 20, 200, 250, 265, 445]), (True, [5, 20, 250, 265, 1165])],
+    ids=["alone", "agent"],
+)
+@pytest.mark.slow
+def test_updater_runs_after_a_change_and_periodically_until_it_fails(tmp_path, has_agent, runs):
     (tmp_path / "now").write_text("0")
+    if has_agent:
+        (tmp_path / "agent").symlink_to("an-invocation")
     # The clock advances without waiting, and a watched file appears after 250 s.
     sleep = 'read -r now < now; now=$((now + $1)); echo $now > now; [ $now != 250 ] || : > "a file"'
     updater = "read -r now < now; echo $now >> runs; [ $now -lt 400 ] || exit 3"
-    argv = ["sh", PACKAGE / "names/wait.sh", "missing\na file", "updater"]
+    argv = ["sh", PACKAGE / "names/wait.sh", "agent", "missing\na file", "updater"]
     # The sockets of the machine that runs the test must not count.
     assert run(argv, tmp_path, sleep=sleep, updater=updater, grep="") == 3
-    assert (tmp_path / "runs").read_text().split() == ["5", "20", "200", "250", "265", "445"]
+    assert [*map(int, (tmp_path / "runs").read_text().split())] == runs
