@@ -33,7 +33,7 @@ _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _TAILSCALE_MARK, _TAILSCALE_MASK = 0x80000, 0xFF0000
 
 
-class Repair(NamedTuple):
+class InterfaceRepair(NamedTuple):
     description: str
     apply: Callable[[], None]
 

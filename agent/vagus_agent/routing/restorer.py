@@ -23,7 +23,7 @@ from typing import Final
 from vagus_agent.config import Address, Config, PathConfig, TunnelConfig
 from vagus_agent.kernel import interfaces, wireguard
 from vagus_agent.kernel.host import is_address_unit_running
-from vagus_agent.kernel.interfaces import Repair
+from vagus_agent.kernel.interfaces import InterfaceRepair
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.wireguard import interface
@@ -77,7 +77,7 @@ class Restorer:
         restored: list[str] = []
         failed: dict[str, str] = {}
 
-        def apply(repairs: Iterable[Repair]) -> None:
+        def apply(repairs: Iterable[InterfaceRepair]) -> None:
             for repair in repairs:
                 try:
                     repair.apply()
@@ -98,7 +98,7 @@ class Restorer:
         self._failed = set(failed)
         return restored
 
-    def _address_repairs(self) -> Iterator[Repair]:
+    def _address_repairs(self) -> Iterator[InterfaceRepair]:
         on_lo = {assigned.ip: assigned for assigned in interfaces.addresses(interfaces.LOOPBACK)}
         for address in self._config.addresses:
             if running := is_address_unit_running(address):
@@ -118,9 +118,9 @@ class Restorer:
                 add = partial(
                     interfaces.add_address, interfaces.LOOPBACK, self._seen.get(address) or ip_interface(address)
                 )
-                yield Repair(f"service address {address} on lo", add)
+                yield InterfaceRepair(f"service address {address} on lo", add)
 
-    def _repairs_if_unchanged(self, path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
+    def _repairs_if_unchanged(self, path: PathConfig, tunnel: TunnelConfig) -> Iterator[InterfaceRepair]:
         for repair in self._tunnel_repairs(path, tunnel):
             current = self._current_config()
             tunnels = [
@@ -131,14 +131,14 @@ class Restorer:
                 return
             yield repair
 
-    def _tunnel_repairs(self, path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
+    def _tunnel_repairs(self, path: PathConfig, tunnel: TunnelConfig) -> Iterator[InterfaceRepair]:
         name, mark = path.interface, self._config.steering.mark
 
         def configure() -> None:
             interface.configure(name, self._keys.get(name) or interface.read_key(tunnel), tunnel.port, mark)
 
         if interface.was_deleted(path, tunnel):
-            yield Repair(f"interface {name}", configure)
+            yield InterfaceRepair(f"interface {name}", configure)
         yield from interface.repairs(path, tunnel)
         # Ignore a device that cannot be read, because wireguard/reconciler.py reports it.
         with suppress(OSError):
@@ -146,7 +146,7 @@ class Restorer:
                 if state.key:
                     self._keys[name] = wireguard.private_key(name)
                 if not state.key or (state.port, state.mark) != (tunnel.port, mark):
-                    yield Repair(f"key, port and mark of {name}", configure)
+                    yield InterfaceRepair(f"key, port and mark of {name}", configure)
 
     def _current_config(self) -> Config:
         try:

@@ -20,7 +20,7 @@ from typing import Final
 from vagus_agent.config import Config, PathConfig, TunnelConfig
 from vagus_agent.kernel import interfaces, wireguard
 from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
-from vagus_agent.kernel.interfaces import Repair
+from vagus_agent.kernel.interfaces import InterfaceRepair
 from vagus_agent.settings.wireguard_key import is_key
 from vagus_agent.wireguard import relay
 from vagus_runtime.settings import ConfigError, read_line
@@ -108,19 +108,19 @@ def configure(interface: str, key: str, port: int, mark: int) -> None:
     wireguard.configure(interface, key, port, mark)
 
 
-def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
+def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[InterfaceRepair]:
     """Yield the repairs that an existing interface needs, in the order in which to apply them."""
     name = path.interface
     if (link := interfaces.read_link(name)) is None:
         return
     if link.mtu != tunnel.mtu:
-        yield Repair(f"MTU {tunnel.mtu} of {name}", partial(interfaces.set_mtu, link.ifindex, tunnel.mtu))
+        yield InterfaceRepair(f"MTU {tunnel.mtu} of {name}", partial(interfaces.set_mtu, link.ifindex, tunnel.mtu))
     present = interfaces.addresses(link.ifindex)
     for address in _addresses(path, tunnel):
         # Add the rule that keeps Tailscale out of the tunnel before adding the address. Otherwise Tailscale would start
         # using the tunnel, and both networks would fail together.
         if not interfaces.has_keep_out(address.network):
-            yield Repair(
+            yield InterfaceRepair(
                 f"rule {KEEP_OUT_PRIORITY} to {address.network}", partial(interfaces.add_keep_out, address.network)
             )
         # An IPv6 address counts as present even if its prefix length differs. The kernel would refuse to add the same
@@ -128,9 +128,11 @@ def repairs(path: PathConfig, tunnel: TunnelConfig) -> Iterator[Repair]:
         if not any(
             existing == address or (existing.version == 6 and existing.ip == address.ip) for existing in present
         ):
-            yield Repair(f"address {address} on {name}", partial(interfaces.add_address, link.ifindex, address))
+            yield InterfaceRepair(
+                f"address {address} on {name}", partial(interfaces.add_address, link.ifindex, address)
+            )
     if not link.up:
-        yield Repair(f"state up of {name}", partial(interfaces.bring_up, link.ifindex))
+        yield InterfaceRepair(f"state up of {name}", partial(interfaces.bring_up, link.ifindex))
 
 
 def _tunnels(config: Config) -> Iterator[tuple[PathConfig, TunnelConfig]]:
