@@ -112,16 +112,20 @@ def test_frozen_tailscaled_is_replaced_once_and_units_that_require_it_keep_runni
     wait_for_tailnet(pi)
     assert main_pid(pi) != before
     assert main_pid(pi, "dependent") == dependent
+    pi.ssh("systemctl stop dependent")
     assert ask(pi, "status") == RepairAnswer(attempts_left=1)
     freeze(pi)
     assert_refused(pi, RestartOutcome.LIMIT_REACHED)
 
 
-def test_tailscaled_that_ignores_the_stop_signal_is_killed(pi: BootedHost) -> None:
+def test_tailscaled_that_ignores_the_stop_signal_is_killed_and_its_hooks_run_again(pi: BootedHost) -> None:
+    pi.write("/run/systemd/system/hook.service", "[Unit]\nPartOf=tailscaled.service\n[Service]\nExecStart=sleep 600\n")
     pi.write(DROP_IN, "[Service]\nKillSignal=SIGWINCH\nTimeoutStopSec=infinity\n")
-    pi.ssh("systemctl daemon-reload")
+    pi.ssh("systemctl daemon-reload; systemctl start hook")
+    hook = main_pid(pi, "hook")
     freeze(pi)
     assert ask(pi) == RepairAnswer(RestartOutcome.RESTARTED, attempts_left=1)
+    assert main_pid(pi, "hook") not in (0, hook)
     wait_for_tailnet(pi)
 
 

@@ -148,5 +148,6 @@ class RepairService:
         if refusal := self._own_refusal(monotonic()):
             return RepairAnswer(refusal)
         answer = await ask(RepairRequest.RESTART, self._socket)
-        self._answer = RepairAnswer(self._answer.outcome, attempts_left=answer.attempts_left)
+        if answer.outcome in (RestartOutcome.RESTARTED, RestartOutcome.FAILED):
+            self._answer = RepairAnswer(attempts_left=answer.attempts_left)
         return answer

@@ -55,9 +55,11 @@ def restart(old_pid: int) -> str:
     """Replace the process `old_pid`. Return the error, or "" on success."""
     started_at, was_killed = time.monotonic(), False
     try:
-        # `try-restart` does not start a unit that the owner has just stopped. The job mode keeps systemd from also
-        # restarting units that require tailscaled, such as k3s, whose connections the backup is carrying.
-        _systemctl("try-restart", "--no-block", "--job-mode=ignore-requirements")
+        # systemd would also restart the units that require tailscaled, such as k3s, and break their connections. If
+        # there are none, a normal restart is better, because it also runs the owner's hooks.
+        is_required = any(units for _, units in _show("RequiredBy", "RequisiteOf", "BoundBy"))
+        # `try-restart` does not start a unit that the owner has just stopped.
+        _systemctl("try-restart", "--no-block", f"--job-mode={'ignore-requirements' if is_required else 'fail'}")
         while (elapsed_s := time.monotonic() - started_at) < _RESTART_S:
             unit = read_unit()
             if unit.is_running and unit.pid != old_pid:

@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import socket
+import ssl
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -106,6 +110,30 @@ async def test_line_is_up_only_if_the_coordination_server_sends_its_key(response
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         error = await line.reach_coordination_server(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
     assert (error == "") is works
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_coordination_server_needs_a_trusted_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_trusted: bool
+) -> None:
+    pem = tmp_path / "server.pem"
+    options = "-x509 -nodes -newkey ed25519 -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run(["openssl", "req", *options.split(), "-keyout", pem, "-out", pem], check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem)
+    if is_trusted:
+        monkeypatch.setenv("SSL_CERT_FILE", str(pem))
+
+    def serve_once() -> None:
+        with suppress(OSError), context.wrap_socket(listener.accept()[0], server_side=True) as client:
+            client.recv(4096)
+            client.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"mkey:00"')
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        listener.settimeout(60)
+        pool.submit(serve_once)
+        error = asyncio.run(line.reach_coordination_server(f"https://127.0.0.1:{listener.getsockname()[1]}"))
+    assert (error == "") is is_trusted, error
 
 
 def test_name_servers_leave_out_the_tailnet(tmp_path: Path) -> None:
