@@ -260,6 +260,7 @@ class Agent:
                     self._unprotected,
                     self._copies,
                     self._access,
+                    self._repair,
                     self._traffic,
                     self._etcd_state,
                 ),

@@ -26,6 +26,7 @@ def tables(meanings: Meanings) -> dict[str, str]:
         "access-rules": _matches(r'"(access-[a-z-]+)"', "diagnostics/access_checks.py"),
         "pods": [*_matches(r'yield "([a-z-]+)"', "cluster/plan.py"), *_obstacles_in("cluster/findings.py")],
         "copies": _matches(r'"(copies-[a-z-]+)"', "diagnostics/copy_checks.py"),
+        "repair": _matches(r'"(repair-[a-z-]+)"', "diagnostics/repair_checks.py"),
         "saved-firewall": _matches(r'"([a-z]+-table-saved)"', "diagnostics/saved_firewall.py"),
         "unprotected-traffic": UnprotectedCode,
     }

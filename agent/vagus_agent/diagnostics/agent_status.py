@@ -13,6 +13,7 @@ from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.ports.service import PortService
+from vagus_agent.repair.service import RepairService
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_protocol.messages import Etcd
 
@@ -24,6 +25,7 @@ async def collect_status(
     unprotected: UnprotectedTraffic,
     copies: CopyService,
     access: AccessService,
+    repair: RepairService,
     traffic: TrafficWatch,
     etcd: Callable[[], Etcd | None],
 ) -> AgentStatus:
@@ -41,6 +43,7 @@ async def collect_status(
         unprotected=unprotected.report() or (),
         copies=copies.report(),
         access=access.report,
+        repair=repair.update(monotonic()),
         etcd=etcd(),
         etcd_peers=traffic.members,
     )

@@ -26,6 +26,7 @@ from vagus_agent.diagnostics import (
     doctor_text,
     outages,
     probe_rules,
+    repair_checks,
     saved_firewall,
     status,
     volume,
@@ -51,6 +52,7 @@ from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
+from vagus_agent.repair.request import RepairRequest, ask
 from vagus_agent.routing import layout
 from vagus_agent.routing.new_address import rules_for_new_address
 from vagus_agent.routing.steering import rules_ahead
@@ -104,6 +106,10 @@ async def run_checks(config: Config) -> list[Finding]:
     findings += await check_brokers(config)
     if config.etcd is not None:
         findings += await threads.run("etcd", partial(check_etcd, config, config.etcd))
+    if config.tailscale is not None:
+        findings.append(
+            repair_checks.check_repair(await ask(RepairRequest.STATUS) if config.tailscale.repair else None)
+        )
     if problem := discovery_problem.read():
         findings.append(Finding("note", "k3s", problem.text, problem.remedy, problem.code))
     if config.steering.flush_conntrack:

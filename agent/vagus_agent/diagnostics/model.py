@@ -80,6 +80,7 @@ class AgentStatus:
     unprotected: tuple[messages.Unprotected, ...] = ()
     copies: messages.Copies | None = None
     access: messages.Access | None = None
+    repair: messages.Repair | None = None
     # This node's etcd member, and the peers that run the other members.
     etcd: messages.Etcd | None = None
     etcd_peers: frozenset[str] = frozenset()

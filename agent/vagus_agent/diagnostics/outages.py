@@ -6,6 +6,7 @@ Peers with the same symptom and the same cause share one finding.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Config, PathConfig, Peer
@@ -15,7 +16,7 @@ from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.model import ANSWERING_STATES, HostFacts
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.overlay.checks import TailscalePeer, TailscaleView
-from vagus_protocol.messages import Relay
+from vagus_protocol.messages import Relay, Repair
 from vagus_protocol.path_names import path_name
 from vagus_protocol.phrases import join_names
 
@@ -58,10 +59,22 @@ def find(config: Config, facts: HostFacts, tailscale: TailscaleView | None) -> I
             symptom = _Symptom(path, link.proven_s is not None, current, cause.remedy if cause else "")
             affected.setdefault(symptom, []).append(peer)
             causes.setdefault(symptom, cause)
+    repair = facts.agent.repair
     if unreachable:
-        yield _unreachable(config, unreachable, facts, tailscale)
+        yield _with_lost_peers(_unreachable(config, unreachable, facts, tailscale), repair)
     for symptom, peers in affected.items():
-        yield _path_down(config, symptom, peers, causes[symptom], tailscale)
+        finding = _path_down(config, symptom, peers, causes[symptom], tailscale)
+        is_tailscale = config.tailscale is not None and config.tailscale.path == symptom.path.name
+        yield _with_lost_peers(finding, repair) if is_tailscale else finding
+
+
+def _with_lost_peers(finding: Finding, repair: Repair | None) -> Finding:
+    """Name this node's own tailscaled as the cause if it has lost its peers."""
+    if repair is None or repair.symptom != "no-peers":
+        return finding
+    cause = "This node's tailscaled has lost its list of peers."
+    remedy = f"{RESTART_TAILSCALED} on this node. If the peers are still missing, check the tailnet's access rules"
+    return replace(finding, remedy=remedy, evidence=(cause, *finding.evidence))
 
 
 def _unreachable(config: Config, peers: Sequence[Peer], facts: HostFacts, tailscale: TailscaleView | None) -> Finding:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
 
@@ -9,10 +10,11 @@ import pytest
 
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
 from vagus_agent.diagnostics import doctor, doctor_text, outages
+from vagus_agent.diagnostics.checks.remedies import RESTART_TAILSCALED
 from vagus_agent.diagnostics.finding import Finding
 from vagus_agent.diagnostics.model import AgentStatus, HostFacts
 from vagus_agent.overlay.checks import TailscalePeer, TailscaleSelf, TailscaleView
-from vagus_protocol.messages import Link, LinkState, Relay
+from vagus_protocol.messages import Link, LinkState, Relay, Repair
 
 NAMES = [f"pi{number}" for number in range(2, 19)]
 CONFIG = Config(
@@ -92,6 +94,12 @@ def test_remedy_follows_from_what_tailscale_reports(
 @pytest.mark.parametrize(("peers", "order"), [(["pi2"], "on pi2, then here"), (NAMES, "here, then on pi2")])
 def test_tailscale_is_restarted_first_on_the_node_that_all_failed_links_share(peers: list[str], order: str) -> None:
     assert order in outage(status("overlay", peers)).remedy
+
+
+@pytest.mark.parametrize("down", ["overlay", "overlay backup"])
+def test_tailscaled_that_has_lost_its_peers_is_blamed_instead_of_the_peers(down: str) -> None:
+    agent = replace(status(down, NAMES), repair=Repair(symptom="no-peers"))
+    assert outage(agent, HEALTHY._replace(peers={})).remedy.startswith(f"{RESTART_TAILSCALED} on this node")
 
 
 def test_cause_on_this_node_supplies_the_remedy() -> None:

@@ -1,0 +1,33 @@
+"""The doctor's finding about restarts of a stuck tailscaled. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_agent.diagnostics.finding import Finding
+from vagus_agent.repair.request import RepairAnswer
+from vagus_protocol.messages import RestartOutcome
+from vagus_protocol.phrases import count
+
+_SUBJECT: Final = "Tailscale repair"
+
+
+def check_repair(answer: RepairAnswer | None) -> Finding:
+    """`answer` is the root program's status, or None if the settings do not allow restarts."""
+    if answer is None:
+        text = "vagus does not restart a stuck tailscaled, because `repair` is off under [tailscale] in agent.toml"
+        return Finding("ok", _SUBJECT, text)
+    if answer.outcome is None:
+        return Finding(
+            "ok", _SUBJECT, f"vagus may restart a stuck tailscaled ({count(answer.attempts_left, 'attempt')} left)"
+        )
+    if answer.outcome is RestartOutcome.LIMIT_REACHED:
+        text = "vagus has used both of its attempts in six hours, and does not restart tailscaled for now"
+        remedy = "look for the cause with `sudo journalctl -u tailscaled`"
+        return Finding("note", _SUBJECT, text, remedy, "repair-limit-reached")
+    text = f"vagus cannot restart a stuck tailscaled: {answer.detail or '/etc/vagus/agent.toml does not allow it'}"
+    remedy = (
+        "run `sudo systemctl enable --now vagus-repair.socket`, or `sudo vagus-agent setup` if that unit is missing. "
+        "If the problem remains, see `sudo journalctl -t vagus-repair`"
+    )
+    return Finding("problem", _SUBJECT, text, remedy, "repair-unavailable")
