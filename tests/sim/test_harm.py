@@ -25,7 +25,7 @@ async def only_backup_routes(self):
     return steering.installed_overrides(self._config, own) if own else None
 
 
-# Each case has lists of faults, and a patch that removes the protection.
+# Each case has lists of faults, and the patches that remove the protection.
 CASES = {
     "the stopped end returns": ([STOPPED_ON_THE_BACKUP], (fallback, "ROUNDS", 1000)),
     "the running end returns": ([STOPPED_ON_THE_BACKUP], (reflex, "_without_peer_agent", lambda *_: None)),
@@ -62,7 +62,11 @@ FLAPS = [
 ]
 # In these cases, b has a server that the backup does not reach.
 WITH_A_BOUND_SERVER = {
-    "Tailscale flaps": ([FLAPS], (policy, "returns_early", lambda *_: False)),
+    "Tailscale flaps": (
+        [FLAPS],
+        (policy, "returns_early", lambda *_: False),
+        (reflex, "early_return", lambda *_: None),
+    ),
     "no controller runs": ([[(30, "controller_crashes", "north"), *OUTAGE]], (reflex, "early_return", lambda *_: None)),
 }
 CASES |= WITH_A_BOUND_SERVER
@@ -85,5 +89,6 @@ def test_pair_stays_connected(case, calm):
 
 @pytest.mark.parametrize("case", CASES)
 def test_simulation_finds_the_harm_without_the_protection(monkeypatch, case):
-    monkeypatch.setattr(*CASES[case][1])
+    for patch in CASES[case][1:]:
+        monkeypatch.setattr(*patch)
     assert "no-harm" in (violation.name for violation in violations(case, calm=True))

@@ -136,7 +136,7 @@ def _skips_approval(patch: pytest.MonkeyPatch) -> None:
 
 def _needs_no_permit(patch: pytest.MonkeyPatch) -> None:
     decide = reflex.decide
-    patch.setattr(reflex, "decide", lambda *args: decide(*args[:-1], True))
+    patch.setattr(reflex, "decide", lambda *args, **options: decide(*args[:-1], True, **options))
 
 
 def _withdraws_no_permit(patch: pytest.MonkeyPatch) -> None:
@@ -233,10 +233,12 @@ def _undoes_reflex_unchecked(patch: pytest.MonkeyPatch) -> None:
     """Make an agent that left a path by itself return to it without checking that the path works."""
     decide = reflex.decide
 
-    def mutant(mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None, permit: bool) -> Any:
+    def mutant(
+        mode: Any, orphaned: bool, peer: str, links: Any, assigned: str, held: str | None, permit: bool, drops: bool
+    ) -> Any:
         if held is not None:
             return reflex.ReflexMove(peer, None, "back to the assigned path")
-        return decide(mode, orphaned, peer, links, assigned, held, permit)
+        return decide(mode, orphaned, peer, links, assigned, held, permit, drops=drops)
 
     patch.setattr(reflex, "decide", mutant)
 

@@ -9,6 +9,7 @@ from vagus_controller.core.detect.link import tailnet, tailnet_text
 from vagus_controller.core.detect.link.status import UNUSABLE, Condition, LinkStatus
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Intent, Situation
+from vagus_controller.core.failover.early_return import drops_on
 from vagus_controller.core.failover.policy import Paths, preferred_paths
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -119,12 +120,13 @@ def _off_primary(
         return text.held(current.link)
     preferred = [paths[path] for path in preferred_paths(list(paths), intent)]
     recovered = [(each, s) for each in preferred if (s := failover.good_for_s(pair, each.link.path, now)) is not None]
-    hold_s = failover.damping.hold_s(pair)
+    is_early = bool(drops_on(engine.fleet, pair, current.link.path))
+    hold_s = 0.0 if is_early else failover.damping.hold_s(pair)
     guard = failover.blocking_guard(engine.fleet, situation, pair, now)
     terms = text.Failback(hold_s, guard, needs_approval=failover.settings.mode == "recommend")
     if recovered:
         target, good_s = recovered[0]
-        left_s = max(hold_s - good_s, failover.damping.flaps(pair, now).left_s)
+        left_s = 0.0 if is_early else max(hold_s - good_s, failover.damping.flaps(pair, now).left_s)
         return text.recovering(current.link, target.link, left_s, terms)
     primary = preferred[0]
     advice = _advice(engine.fleet, primary.link) if primary.link.unusable else ""

@@ -203,11 +203,12 @@ def failed_over(
         "impaired": f"{name} performs worse",
         None: f"{name} has only just recovered",
     }[blocker]
+    when = f"once {name} has worked for {seconds(terms.hold_s)}" if terms.hold_s else f"as soon as {name} works"
     return SummaryView(
         state="failed-over",
         text=f"{_is_on(current)}, because {cause}.",
         advice=advice,
-        next=_moves_back(f"once {name} has worked for {seconds(terms.hold_s)}", terms),
+        next=_moves_back(when, terms),
         brief=cause,
     )
 

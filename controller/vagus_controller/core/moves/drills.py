@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Decision, Situation
+from vagus_controller.core.failover.early_return import drops_on, is_certain
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import FailoverPolicy, Pair
 from vagus_controller.core.fleet.fleet import Fleet
@@ -32,6 +33,7 @@ from vagus_controller.core.moves import drills_text as text
 from vagus_controller.core.moves.facts import (
     Blind,
     DrillBlocker,
+    DroppingStandby,
     OnBackup,
     OnePath,
     OpenSessions,
@@ -257,6 +259,9 @@ class Drills:
                 return guard
             if sessions := open_sessions(self._fleet, pair):
                 return OpenSessions(sessions)
+            standby = self._standby(pair, now)
+            if is_certain(drops := drops_on(self._fleet, pair, standby)):
+                return DroppingStandby(standby, drops)
         both = (paths[0], self._standby(pair, now))
         for path in both:
             if unproven := self._failover.limitation(self._fleet, pair, path, now):

@@ -17,6 +17,7 @@ from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.moves.facts import (
     Blind,
     DrillBlocker,
+    DroppingStandby,
     OnBackup,
     OnePath,
     OpenSessions,
@@ -66,6 +67,8 @@ def describe(facts: DrillBlocker | Unfit) -> str:
             return "no second path is configured at both ends"
         case OpenSessions(sessions):
             return f"a drill would reset {unprotected_text.sessions(sessions)}"
+        case DroppingStandby(standby_path, drops):
+            return f"{policy_text.dropping(standby_path, drops)}; see `sudo vagusctl survival`"
         case Guard():
             return guards_text.describe(facts)
         case Unproven(path, standby):

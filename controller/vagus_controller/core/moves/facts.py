@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Candidate, PlanSummary
+from vagus_controller.core.failover.early_return import DropAt
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.fleet.fleet import Pair
@@ -103,6 +104,13 @@ class OpenSessions(NamedTuple):
     sessions: list[UnprotectedAt]
 
 
+class DroppingStandby(NamedTuple):
+    """A standby path that is known to drop part of the pair's traffic. Scheduled drills skip the pair."""
+
+    path: str
+    drops: list[DropAt]
+
+
 class Unproven(NamedTuple):
     path: Candidate
     standby: bool
@@ -111,4 +119,4 @@ class Unproven(NamedTuple):
 # A `DrillBlocker` is a reason why no drill may run at all. An `Unfit` is a reason why a drill skips one pair. When the
 # reason is a `LinkStatus`, that link is failing.
 DrillBlocker = OtherDrill | PlanSummary | Blind | WeakQuorum | Pause | UnhealthyNodes | OnBackup
-Unfit = OnePath | OpenSessions | Guard | Unproven | LinkStatus
+Unfit = OnePath | OpenSessions | DroppingStandby | Guard | Unproven | LinkStatus

@@ -179,3 +179,17 @@ def test_pause_wins_and_does_not_count_as_a_failed_failover():
     assert fleet.engine.failover.waiting(PAIR).guard == GuardName.PAUSE
     assert not fleet.engine.failover.stuck()
     assert any("without a wait" in check.text for check in explain_pair(fleet.engine, NAME, fleet.now))
+
+
+def test_page_promises_no_wait():
+    fleet = Fleet({"a": BOUND})
+    fleet.fail_over()
+    assert "as soon as" in fleet.pair(NAME).summary.next
+
+
+def test_scheduled_drill_skips_the_pairs_whose_backup_drops_traffic():
+    fleet = Fleet({"a": BOUND})
+    fleet.commands.scheduled_drill(fleet.now)
+    fleet.run(30)
+    states = {entry.pair: entry.state for entry in fleet.engine.drills.views(fleet.now)[0].pairs}
+    assert states == {"a--b": "skipped", "a--c": "skipped", "b--c": "ok"}
