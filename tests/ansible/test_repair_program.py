@@ -24,7 +24,8 @@ from vagus_lab.polling import until
 from vagus_protocol.messages import RestartOutcome
 
 EXAMPLES = REPOSITORY / "agent/vagus_agent/examples"
-SETTINGS = (EXAMPLES / "agent.toml").read_text().replace("repair = false", "repair = true")
+SETTINGS = (EXAMPLES / "agent.toml").read_text()
+PERMISSION = "/etc/vagus/repair-tailscale"
 ATTEMPTS = "/var/lib/vagus-repair/attempts.json"
 API = "/run/tailscale/tailscaled.sock"
 DROP_IN = "/run/systemd/system/tailscaled.service.d/test.conf"
@@ -67,6 +68,7 @@ def pi(hosts: Hosts) -> Iterator[BootedHost]:
     """Provide a host with a working tailscaled that may be restarted, and with all attempts left."""
     pi = hosts["pi"]
     pi.write("/etc/vagus/agent.toml", SETTINGS, "0640", "root:vagus-agent")
+    pi.write(PERMISSION, "")
     wait_for_tailnet(pi)
     yield pi
     hosts.internet.processes["control"].thaw()
@@ -155,7 +157,8 @@ def test_no_restart_without_the_setting_or_for_an_unknown_request(pi: BootedHost
     assert_refused(pi, RestartOutcome.UNCHECKED, "restart now")
     pi.ssh("chown vagus-agent /etc/vagus/agent.toml; chmod 644 /etc/vagus/agent.toml")
     assert_refused(pi, RestartOutcome.UNCHECKED)
-    pi.write("/etc/vagus/agent.toml", (EXAMPLES / "agent.toml").read_text())
+    pi.write("/etc/vagus/agent.toml", SETTINGS)
+    pi.ssh(f"rm {PERMISSION}")
     assert_refused(pi, RestartOutcome.NOT_ALLOWED)
 
 

@@ -10,24 +10,21 @@ from vagus_protocol.messages import RestartOutcome
 from vagus_protocol.phrases import count
 
 _SUBJECT: Final = "Tailscale repair"
+_TURN_ON: Final = "`sudo vagus-agent setup --repair-tailscale`"
 
 
 def check_repair(answer: RepairAnswer | None) -> Finding:
     """`answer` is the root program's status, or None if the settings do not allow restarts."""
     if answer is None:
-        text = "vagus does not restart a stuck tailscaled, because `repair` is off under [tailscale] in agent.toml"
+        text = f"vagus does not restart a stuck tailscaled. To allow that, run {_TURN_ON}"
         return Finding("ok", _SUBJECT, text)
     if answer.outcome is None:
-        return Finding(
-            "ok", _SUBJECT, f"vagus may restart a stuck tailscaled ({count(answer.attempts_left, 'attempt')} left)"
-        )
+        text = f"vagus may restart a stuck tailscaled ({count(answer.attempts_left, 'attempt')} left)"
+        return Finding("ok", _SUBJECT, text)
     if answer.outcome is RestartOutcome.LIMIT_REACHED:
         text = "vagus has used both of its attempts in six hours, and does not restart tailscaled for now"
         remedy = "look for the cause with `sudo journalctl -u tailscaled`"
         return Finding("note", _SUBJECT, text, remedy, "repair-limit-reached")
-    text = f"vagus cannot restart a stuck tailscaled: {answer.detail or '/etc/vagus/agent.toml does not allow it'}"
-    remedy = (
-        "run `sudo systemctl enable --now vagus-repair.socket`, or `sudo vagus-agent setup` if that unit is missing. "
-        "If the problem remains, see `sudo journalctl -t vagus-repair`"
-    )
+    text = f"vagus cannot restart a stuck tailscaled: {answer.detail or 'the root unit sees no permission'}"
+    remedy = f"run {_TURN_ON}. If the problem remains, see `sudo journalctl -t vagus-repair`"
     return Finding("problem", _SUBJECT, text, remedy, "repair-unavailable")
