@@ -390,6 +390,7 @@ class Controller:
                 name_overlay(tailscale=True)
             self._engine.tick(started, self.clock())
             self._archive.collect(self._engine.fleet.nodes, started, self.clock())
+            self._engine.history_used = self._archive.used_share
             self._availability.add(self.clock(), self._meter.sample(self._engine, started))
             self.state.tick(started)
             if self._schedule is not None and self._schedule.due(self.clock()):

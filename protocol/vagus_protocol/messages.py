@@ -1339,6 +1339,29 @@ class OrderedRestart(Message, frozen=True, kw_only=True):
     answer: RestartOutcome | None = None
 
 
+class PeeringEntry(Message, frozen=True, kw_only=True):
+    """One member's place among its peers.
+
+    `rank` is the member's seniority for the mesh, in which every node is a peer of every other. The lowest rank comes
+    first, and 0 means that the member does not need the mesh. `steers` and `runs_etcd` are remembered for the time in
+    which the node is offline. `witnesses` lists its peers outside the mesh; only one end of a pair lists the other.
+    """
+
+    name: Name
+    rank: Count = 0
+    in_mesh: bool = False
+    steers: bool = False
+    runs_etcd: bool = False
+    witnesses: tuple[Name, ...] = ()
+
+
+class Peering(Message, frozen=True, kw_only=True):
+    """Who is a peer of whom. With `every_pair`, monitored nodes belong to the mesh even in a large fleet."""
+
+    every_pair: bool = False
+    nodes: tuple[PeeringEntry, ...] = ()
+
+
 class Orders(Payload, frozen=True, kw_only=True):
     """The state that a standby controller needs in order to take over.
 
@@ -1358,5 +1381,7 @@ class Orders(Payload, frozen=True, kw_only=True):
     members: tuple[Member, ...] = ()
     # The maintenance windows, or None if the sender's release does not support them.
     windows: tuple[WindowOrder, ...] | None = None
+    # None if the sender's release is older than 0.7.
+    peering: Peering | None = None
     mutes: tuple[Mute, ...] = ()
     restarts: tuple[OrderedRestart, ...] = ()

@@ -155,5 +155,5 @@ def test_every_check_has_a_mutant() -> None:
 
 def test_schedules_have_every_code_of_the_product() -> None:
     # The simulated nodes claim no addresses and report no waiting time, and a fan's speed has no default threshold.
-    left_out = {"refused-address", "io-stall", "stolen-cpu", "high-fan-speed"}
+    left_out = {"refused-address", "left-out", "io-stall", "stolen-cpu", "high-fan-speed"}
     assert {kind.code for kind in schedule.KINDS.values()} == checks.BY_CODE.keys() - left_out

@@ -105,7 +105,7 @@ def create_app(
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),
-                    joining_routes(enrolment or DisabledEnrolment()),
+                    joining_routes(enrolment or DisabledEnrolment(), operator),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http)),
                 ),
             ),

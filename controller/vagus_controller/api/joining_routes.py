@@ -1,4 +1,4 @@
-"""Routes under /api/v1/joining for adding and removing nodes. A new node runs a one-line command, the "join line"."""
+"""Routes for adding and removing nodes, and for choosing their peers. A new node runs one command, the "join line"."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from msgspec import Meta
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
-from vagus_controller.models.records import Refused
-from vagus_controller.models.views import Enrolment, JoiningView, LineView
+from vagus_controller.models.records import LedgerEntry, Refused
+from vagus_controller.models.views import Enrolment, JoiningView, LineView, Operator
 from vagus_protocol.messages import Name
 
 
@@ -30,6 +30,12 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     again: bool = False
 
 
+class PeersAsk(RequestModel, frozen=True, kw_only=True):
+    """Whether the monitored nodes of a large fleet probe every other node, or only a few."""
+
+    every_pair: bool
+
+
 class DisabledEnrolment:
     """Refuses all requests to add or remove nodes. Used when the settings file alone defines the fleet's nodes."""
 
@@ -43,7 +49,7 @@ class DisabledEnrolment:
         raise KeyError(name)
 
 
-def joining_routes(enrolment: Enrolment) -> tuple[HTTPRouteHandler, ...]:
+def joining_routes(enrolment: Enrolment, operator: Operator) -> tuple[HTTPRouteHandler, ...]:
     @get("/joining", sync_to_thread=False, summary="Nodes added with a join line, and unused join lines")
     def joining() -> JoiningView:
         return enrolment.joining()
@@ -62,4 +68,8 @@ def joining_routes(enrolment: Enrolment) -> tuple[HTTPRouteHandler, ...]:
                 detail=f"no node {name} was added with a join line; joined nodes: {joined_names}"
             ) from None
 
-    return joining, add, remove
+    @post("/peers", sync_to_thread=False, summary="Choose how many peers the monitored nodes of a large fleet probe")
+    def peers(request: ApiRequest, data: RequestBody[PeersAsk]) -> LedgerEntry:
+        return operator.choose_peers(every_pair=data.every_pair, who=request.state.who)
+
+    return joining, add, remove, peers

@@ -115,6 +115,9 @@ class LiveOperator:
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
         return self._commands.pause(scope, target, monotonic(), who=who, reason=reason, for_s=for_s)
 
+    def choose_peers(self, *, every_pair: bool, who: str) -> LedgerEntry:
+        return self._commands.choose_peers(monotonic(), every_pair=every_pair, who=who)
+
     def resume(self, pause_id: int, *, who: str) -> None:
         self._commands.resume(pause_id, monotonic(), who=who)
 

@@ -295,6 +295,15 @@ class Commands:
 
     # --- Preconditions -----------------------------------------------------------------------------------------------
 
+    def choose_peers(self, now: float, *, every_pair: bool, who: str) -> LedgerEntry:
+        """Choose whether the monitored nodes of a large fleet probe every other node, or only a few."""
+        self._require_leader()
+        engine = self._engine
+        engine.rosters.peers.set_every_pair(every_pair=every_pair)
+        engine.handover.publish_orders(now)
+        engine.outbox.save()
+        return engine.outbox.decision(who, "settings", "fleet", text.peers_chosen(every_pair=every_pair))
+
     def _require_leader(self) -> None:
         if not self._engine.leadership.leads:
             raise Refused(text.not_leading(self._engine.leadership.reason))

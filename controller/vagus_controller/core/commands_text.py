@@ -9,6 +9,7 @@ from vagus_controller.core.failover.decision import Candidate, Decision, PlanSum
 from vagus_controller.core.failover.guards_text import describe_plan
 from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S, StepState
 from vagus_controller.models.phrases import limit_lines, path_name
 from vagus_controller.models.records import PlanRequest, Refused
@@ -106,3 +107,9 @@ def stops(silent: Sequence[str], refusal: Refused | None) -> tuple[str, ...]:
         "if a node cannot verify a move, its stage is rolled back and later stages do not start",
         *(f"{node} is not reporting, so the move would not wait for it" for node in silent),
     )
+
+
+def peers_chosen(*, every_pair: bool) -> str:
+    if every_pair:
+        return "monitored nodes probe every other node"
+    return f"monitored nodes probe only a few peers while the fleet has more than {SMALL_FLEET_NODES} nodes"

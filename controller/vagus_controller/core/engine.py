@@ -44,6 +44,7 @@ from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.machine.detector import MachineDetector, store_verdict
 from vagus_controller.core.detect.machine.observation import Surroundings
@@ -57,6 +58,7 @@ from vagus_controller.core.fleet.cards import public_ports
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
+from vagus_controller.core.fleet.peering import PeerEvidence
 from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.core.incidents.grace import GracePeriods
 from vagus_controller.core.incidents.lifecycle import Incidents
@@ -221,6 +223,8 @@ class Engine:
         )
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self._disk_verdict: Verdict | None = None
+        # The share of `history.max_mb` that the chart data uses. The caller keeps it up to date.
+        self.history_used = 0.0
         self._predecessor = Predecessor()
         # The nodes whose path assignments must be published again. On the broker, an older or invalid message has
         # overwritten the retained `Desired` message of each of these nodes.
@@ -411,6 +415,7 @@ class Engine:
             stalls=self.load.stalls(node),
             spike_reports_thrashing=self.load.reports_thrashing(node),
             is_kubernetes_node=node in cluster.nodes,
+            is_left_out=self.rosters.peers.is_left_out(node),
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
@@ -706,11 +711,12 @@ class Engine:
                 self.announce()
             self.plans.tick(now)
             self.drills.tick(now)
-            members = self.rosters.members
+            members, peering = self.rosters.members, self.rosters.peers.state
             for node, reason in self.rosters.process_cards():
                 self.outbox.warn(node, f"{node}: {reason}")
             self.fleet.set_refusals("", self.rosters.refusals)
-            if self.rosters.members != members:
+            self.rosters.peers.review(self.rosters.members, self.fleet, self._peer_evidence(), now)
+            if self.rosters.members is not members or self.rosters.peers.state is not peering:
                 # Save the list of nodes, so that backups include the list. Without the list, a restored controller
                 # would know only the first nodes that reconnect. Those nodes would then get peer lists without all
                 # their other peers.
@@ -739,6 +745,17 @@ class Engine:
         self.outbox.verdicts(self._grace.filter(verdicts, now))
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
+
+    def _peer_evidence(self) -> PeerEvidence:
+        def is_down(node: str) -> bool:
+            verdict = self.liveness.verdicts.get(node)
+            return verdict is not None and (verdict.state, verdict.severity) == (LivenessState.DOWN, Severity.CRITICAL)
+
+        def is_healthy(pair: Pair) -> bool:
+            verdicts = [self.links.verdicts.get((pair, path)) for path in self.fleet.paths_of(pair)]
+            return bool(verdicts) and all(each is not None and each.severity is Severity.OK for each in verdicts)
+
+        return PeerEvidence(self.observer.state == "connected", self.members(), is_down, is_healthy)
 
     def renew_permits(self, now: float) -> None:
         """Recompute which pairs have permission to leave a dead path without asking the controller first."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json as codec
+from enum import StrEnum
 from typing import Annotated
 from urllib.parse import quote
 
@@ -11,6 +12,7 @@ import typer
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.output import Json, show
+from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
 
 # The `vagusctl nodes` command group. Without a subcommand it lists the nodes.
@@ -72,6 +74,25 @@ def nodes_remove(
     """
     _client(context).request("DELETE", f"/joining/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
+
+
+class PeerChoice(StrEnum):
+    FEW = "few"
+    ALL = "all"
+
+
+@nodes.command("peers")
+def nodes_peers(
+    context: typer.Context,
+    choice: Annotated[PeerChoice, typer.Argument(metavar="few|all", help="How many peers a monitored node probes.")],
+) -> None:
+    """Choose whether monitored nodes probe a few peers, or all.
+
+    This applies to fleets of more than 20 nodes. A new fleet starts with few, and an upgraded one with all. Nodes that
+    fail over always probe each other.
+    """
+    data = _client(context).request("POST", "/peers", {"every_pair": choice is PeerChoice.ALL})
+    typer.echo(decode(data, LedgerEntry).reason)
 
 
 @nodes.command("export")

@@ -169,6 +169,8 @@ class Archive:
         # The fraction of the configured retention time for which rows are kept. It drops below 1 when the database
         # reaches its size limit.
         self._retention_share = 1.0
+        # The share of the size limit that the data used when it was last pruned. It is 1 while rows are deleted early.
+        self.used_share = 0.0
         self._lost = 0
         self._problem = ""
         self._writer: threading.Thread | None = None
@@ -473,6 +475,7 @@ class Archive:
         while self._used_bytes() > self._max_bytes and self._retention_share > 0.001:
             self._retention_share *= _SHRINK_FACTOR
             self._delete_old(wall)
+        self.used_share = 1.0 if self._retention_share < 1.0 else self._used_bytes() / self._max_bytes
         if not self._database.is_sqlite and self._retention_share < 1.0:
             assert self._engine is not None
             with self._engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:

@@ -24,6 +24,7 @@ from vagus_controller.views import faults_text as text
 from vagus_controller.views.etcd_faults import with_etcd
 from vagus_controller.views.fault_draft import FaultDraft, gone_nodes, members
 from vagus_controller.views.link_faults import LinkFaults
+from vagus_controller.views.size_faults import size_faults
 
 _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
@@ -49,7 +50,7 @@ def find_faults(
     ]
     drafts += _cluster_faults(engine)
     # Problems with access rules can last for months, so they come after any other fault of the same severity.
-    drafts = [*with_etcd(engine, _worst_first(drafts), now), *_access_faults(engine)]
+    drafts = [*with_etcd(engine, _worst_first(drafts), now), *_access_faults(engine), *size_faults(engine, now)]
     return tuple(_view(engine, draft, now) for draft in _worst_first(_with_incidents(engine, drafts, incidents, now)))
 
 

@@ -24,7 +24,7 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.traffic import PairImpact, measure_pair
 from vagus_controller.core.detect.link.status import UNUSABLE, Condition
-from vagus_controller.core.detect.liveness.detector import is_restarting
+from vagus_controller.core.detect.liveness.detector import is_restarting, unwitnessed_since
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -189,3 +189,9 @@ def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
             problems[outage.key] = replace(outage, since=min(starts))
         if (kubelet := problems.get(("kubelet", node))) is not None:
             problems[kubelet.key] = replace(kubelet, cause=last.key)
+    # If a node's witnesses failed with it, no link dates the outage. Its first missing report does.
+    for key, problem in problems.items():
+        is_down = key[0] == "liveness" and problem.is_outage and problem.verdict.state == LivenessState.DOWN
+        if is_down and (missed_at := unwitnessed_since(fleet, key[1])) is not None:
+            earliest = max(missed_at, problem.verdict.since - _NOTICED_WITHIN_S)
+            problems[key] = replace(problem, since=min(problem.since, earliest))

@@ -3,15 +3,15 @@
 An address or a key can be written in several ways. Normalising gives each value one spelling, so that values can be
 compared as strings.
 
-The controller combines the cards of all nodes into the roster, the member list that every agent receives. Agents of
-release 0.2 do not validate the roster, so the roster must never contain malformed data.
+The controller combines the cards of all nodes into rosters, the lists of peers that the agents receive. Agents of
+release 0.2 do not validate a roster, so it must never contain malformed data.
 """
 
 from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
@@ -74,26 +74,23 @@ def validate(member: Member) -> CheckedCard:
 
 
 def find_false_claim(
-    member: Member, members: Sequence[Member], records: Mapping[str, JoinRecord]
+    member: Member, earlier: Member | None, record: JoinRecord | None, owners: Mapping[str, str]
 ) -> RefusedClaim | None:
     """Return the first address in a valid card that the node may not use, or None.
 
-    `members` is the current roster, and `records` holds the nodes that joined with a join line.
+    `earlier` is the node's current entry in the roster. `record` is None unless the node joined with a join line.
+    `owners` maps each address that is in use to its node.
 
     A node that joined with its Tailscale addresses may not claim any others. It keeps those that it already has in the
     roster, because earlier releases allowed any change. The agents check all other addresses against Tailscale's list.
     """
-    name, record = member.name, records.get(member.name)
-    owners = {
-        address: node for node, each in records.items() for address in (*each.addresses, *each.backup_addresses)
-    } | {address: each.name for each in members for address in addresses_of(each)}
+    name = member.name
     for address in addresses_of(member):
         if (owner := owners.get(address, name)) != name:
             return RefusedClaim(peer=name, code=ClaimCode.OTHER_NODE.value, network=address, owner=owner)
     if record is None or not any(map(_is_tailscale_address, record.addresses)):
         return None
-    allowed = {*record.addresses, *record.backup_addresses}
-    allowed.update(address for each in members if each.name == name for address in _on_backup(each))
+    allowed = {*record.addresses, *record.backup_addresses, *(_on_backup(earlier) if earlier is not None else ())}
     for address in _on_backup(member):
         if address not in allowed and _is_tailscale_address(address):
             return RefusedClaim(peer=name, code=ClaimCode.NOT_JOINED.value, network=address)

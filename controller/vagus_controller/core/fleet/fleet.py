@@ -213,8 +213,9 @@ class Fleet:
         peers: dict[str, tuple[str, ...]] = {}
         for link in report.links:
             peers[link.peer] = (*peers.get(link.peer, ()), link.path)
-        if not peers.items() <= state.known_peers.items():
-            state.known_peers = {**state.known_peers, **peers}
+        known_peers = {**_still_listed(state), **peers}
+        if known_peers != state.known_peers:
+            state.known_peers = known_peers
             self._update_topology(state)
         self._mark_dirty(state.name)
         return tuple(notices)
@@ -240,6 +241,7 @@ class Fleet:
             state.started_at = now
         if presence.online or previous is None:
             state.presence = presence
+            state.known_peers = _still_listed(state)
             refusals = (ClaimRefusal(each, state.name, each.code == ClaimCode.ADDRESS) for each in presence.refused)
             self.set_refusals(state.name, tuple(refusals))
             self._update_topology(state)
@@ -665,3 +667,11 @@ class Fleet:
         if first is None or second is None:
             return list(first or second or ())
         return [path for path in first if path in second]
+
+
+def _still_listed(state: NodeState) -> dict[str, tuple[str, ...]]:
+    """Return the peers from the node's earlier reports, without those that its roster has since taken away."""
+    if state.presence is None or not state.presence.card:
+        return state.known_peers
+    listed = {offer.name for offer in state.presence.peers}
+    return {peer: paths for peer, paths in state.known_peers.items() if peer in listed}

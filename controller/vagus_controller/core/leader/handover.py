@@ -140,7 +140,8 @@ class Handover:
     def _content(self) -> OrdersContent:
         drill = self._drills.order or (self._inherited or _NO_WORK).drill
         pauses, restarts = tuple(self._pauses.active), self._restarts.attempts
-        return OrdersContent(pauses, self.plan, drill, self._rosters.members, self.windows, self.mutes, restarts)
+        members, peering = self._rosters.members, self._rosters.peers.state
+        return OrdersContent(pauses, self.plan, drill, members, self.windows, self.mutes, restarts, peering)
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
         """Return the previous leader's name and maintenance windows once. Later calls return None."""
@@ -194,7 +195,7 @@ class Handover:
         self._pauses.restore(orders.pauses, now)
         self._restarts.adopt(from_orders(orders.restarts, now))
         if orders.members:  # release 0.1 does not publish the member list
-            self._rosters.adopt(orders.members)
+            self._rosters.adopt(orders.members, orders.peering)
         if orders.windows is not None:
             self._inherited_windows = (orders.controller, orders.windows)
         self._inherited = InheritedWork(plan=orders.plan, drill=orders.drill)

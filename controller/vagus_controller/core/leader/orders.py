@@ -32,7 +32,7 @@ from vagus_controller.core.leader import text
 from vagus_controller.core.moves.assignments import Term
 from vagus_controller.core.repair.attempts import Attempt, to_orders
 from vagus_protocol.codec import MAX_ORDERS, Rejected
-from vagus_protocol.messages import DrillOrder, Member, Mute, Orders, PlanOrder, WindowOrder
+from vagus_protocol.messages import DrillOrder, Member, Mute, Orders, Peering, PlanOrder, WindowOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders
 
 REFRESH_S: Final = 30.0
@@ -49,6 +49,7 @@ class OrdersContent(NamedTuple):
     windows: tuple[WindowOrder, ...] = ()
     mutes: tuple[Mute, ...] = ()
     restarts: tuple[Attempt, ...] = ()
+    peering: Peering = Peering()
 
     def has_removals_since(self, previous: OrdersContent) -> bool:
         """Return whether a plan, drill, maintenance window, mute or pause in `previous` has ended."""
@@ -126,6 +127,7 @@ class OrderLog:
             plan=content.plan,
             drill=content.drill,
             members=content.members,
+            peering=content.peering,
             windows=content.windows,
             mutes=content.mutes,
             restarts=to_orders(content.restarts, now),

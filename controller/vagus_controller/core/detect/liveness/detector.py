@@ -122,7 +122,25 @@ def expects_ping_replies(fleet: Fleet, witness: str, node: str) -> bool:
     presence, state = fleet.nodes[witness].presence, fleet.nodes.get(node)
     if presence is not None and presence.version.startswith(_RELEASES_WITHOUT_PINGS):
         return False
-    return state is None or not any(seen.link.refuses_probes for seen in state.links_to(witness))
+    if state is None:
+        return True
+    if _is_new_witness(state, witness) and state.report is not None:
+        # The node has not said what its rules allow this witness, so assume the worst that they allow any peer.
+        return not any(link.refuses_probes for link in state.report.links)
+    return not any(seen.link.refuses_probes for seen in state.links_to(witness))
+
+
+def _is_new_witness(state: NodeState, witness: str) -> bool:
+    """Return whether the witness became the node's peer only after the node had gone silent."""
+    return state.presence is not None and bool(state.presence.card) and state.offers(witness) is None
+
+
+def unwitnessed_since(fleet: Fleet, node: str) -> float | None:
+    """Return when a silent node missed its first report, if it got a witness only afterwards. Otherwise None."""
+    state = fleet.nodes[node]
+    if state.stopped_cleanly or not any(_is_new_witness(state, name) for name in fleet.watchers(node)):
+        return None
+    return _missed_at(state)
 
 
 def is_restarting(state: NodeState, now: float) -> bool:
@@ -485,4 +503,7 @@ def _classify_overdue(
     elif reached and all(path.answered_s is None for path in paths):
         booting = was_down and max(path.pinged_s or 0.0 for path in paths) < _BOOT_S
         status = LivenessState.DOWN if booting else LivenessState.OFFLINE
-    return status, overdue._replace(lost_connection=state.lost_connection, witnesses=observations)
+    only_new = bool(observations) and all(_is_new_witness(state, peer.name) for peer in observations)
+    return status, overdue._replace(
+        lost_connection=state.lost_connection, witnesses=observations, has_only_new_witnesses=only_new
+    )

@@ -89,6 +89,8 @@ class Overdue(NamedTuple):
     waiting: Literal["agent", "session", "controller"] | None = None
     lost_connection: bool = False
     witnesses: tuple[PeerObservation, ...] = ()
+    # True if the node knows none of its witnesses. Even a running agent then ignores their probes.
+    has_only_new_witnesses: bool = False
 
     @property
     def answers_pings(self) -> bool:

@@ -55,6 +55,8 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
             return "the node may be fine, because it is the controller that has lost contact with the fleet"
         case LivenessState.CUT_OFF, _:
             return f"its peers still reach it, but {last}{lost}"
+        case LivenessState.OFFLINE, _ if overdue.has_only_new_witnesses:
+            return f"the machine answers pings, but its agent has stopped or cannot reach the broker; {last}"
         case LivenessState.OFFLINE, _:
             return f"the machine answers pings, but its agent has crashed, hangs or was removed; {last}"
         case LivenessState.DOWN, _ if overdue.answers_pings:

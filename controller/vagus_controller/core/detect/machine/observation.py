@@ -31,6 +31,8 @@ class Surroundings(NamedTuple):
     stalls: Mapping[str, float] = {}
     spike_reports_thrashing: bool = False
     is_kubernetes_node: bool = False
+    # Whether the node should fail over, but the fleet has no room for it.
+    is_left_out: bool = False
 
 
 class Observation(Struct, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
 from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited
 from vagus_protocol import claims_text
@@ -23,6 +24,12 @@ class FalseClaim(NamedTuple):
 
     claim: RefusedClaim
     refused_by: tuple[str, ...]
+
+
+class LeftOut(NamedTuple):
+    """The nodes that have no backup, because the older nodes cannot take more links."""
+
+    nodes: tuple[str, ...]
 
 
 class FullConntrack(NamedTuple):
@@ -71,6 +78,11 @@ def _refused(seen: Observation) -> Iterator[tuple[str, FalseClaim]]:
     if seen.refusals:
         claim = seen.refusals[0].claim
         yield "address", FalseClaim(claim, tuple(each.node for each in seen.refusals if each.claim == claim))
+
+
+def _left_out(seen: Observation) -> Iterator[tuple[str, LeftOut]]:
+    if nodes := nodes_without(seen, "left-out", "fleet-size", is_lost=seen.around.is_left_out):
+        yield "fleet-size", LeftOut(nodes)
 
 
 def _conntrack(seen: Observation) -> Iterator[tuple[str, FullConntrack]]:
@@ -131,6 +143,26 @@ REFUSED_ADDRESS: Final = Check(
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
     REFUSED_ADDRESS,
+    Check(
+        code="left-out",
+        find=_left_out,
+        facts=LeftOut,
+        fixed_subject="fleet-size",
+        is_hidden=never,
+        timing=WHILE_REPORTED,
+        title="no room for {node} among the nodes that fail over",
+        recovery="{node} has its peers",
+        detail=lambda left_out: "; ".join(
+            filter(None, (f"at most {MAX_FAILOVER_NODES} nodes can fail over", other_nodes(left_out.nodes)))
+        ),
+        impact="its traffic does not fail over",
+        remedy=lambda _: (
+            "Let this node only monitor, or remove another node. If monitored nodes still probe every pair, run "
+            "`vagusctl nodes peers few`"
+        ),
+        is_remedy_local=False,
+        has_reminders=False,
+    ),
     Check(
         code="full-conntrack-table",
         find=_conntrack,

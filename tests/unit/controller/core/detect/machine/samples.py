@@ -70,6 +70,10 @@ def _refuse(harness: HealthHarness) -> None:
     harness.engine.fleet.refusals = lambda: {"a": [ClaimRefusal(claim, "b", excludes=False)]}
 
 
+def _leave_out(harness: HealthHarness) -> None:
+    harness.engine.rosters.peers.is_left_out = lambda node: node == "a"
+
+
 _VOLUME = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/db/mount"
 _PRESSURE = {"kubernetes": cluster(pressures=("MemoryPressure",))}
 
@@ -120,6 +124,7 @@ SAMPLES = (
         prepare=lambda harness: harness.set_thresholds(Threshold(scope="node", target="a", fan_speed_rpm=7000.0)),
     ),
     Sample("refused-address", "FalseClaim", "address", prepare=_refuse),
+    Sample("left-out", "LeftOut", "fleet-size", prepare=_leave_out),
     Sample("full-conntrack-table", "FullConntrack", "conntrack", {"conntrack_used": 0.95}),
     Sample("dns-failure", "DnsFailure", "dns", {"dns": False}),
     Sample(

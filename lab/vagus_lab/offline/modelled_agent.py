@@ -1,0 +1,215 @@
+"""A cheap model of an agent, for fleets of hundreds of nodes in virtual time.
+
+The model loads the settings that a join line writes. It uses the agent's own code to choose its peers from the roster,
+to announce them, and to time, shorten and compress its reports. The machine's metrics and the probes are made up: a
+link works if both ends list each other, and a failure is noticed after `NOTICE_S`.
+"""
+
+from __future__ import annotations
+
+import random
+from base64 import b64encode
+from hashlib import sha256
+from typing import Final, Protocol
+
+from vagus_agent.config import Config
+from vagus_agent.uplink import report, roster
+from vagus_agent.uplink.batching import ReportBatcher
+from vagus_agent.wireguard.peers import offers_relay
+from vagus_protocol import __version__, compression, topics
+from vagus_protocol import messages as m
+from vagus_protocol.codec import decode, encode
+from vagus_protocol.signing import open_roster, seal_card
+
+# Seconds after which an idle link that gets no replies is down.
+NOTICE_S: Final = 8.0
+_PROBE_INTERVAL_S: Final = 4.0
+_REPORT_S: Final = 2.0
+_GB: Final = 2**30
+
+
+class AgentWorld(Protocol):
+    now: float
+    agents: dict[str, ModelledAgent]
+
+    @property
+    def wall(self) -> float: ...
+    def after(self, delay_s: float, call: object, *arguments: object) -> None: ...
+    def from_agent(self, topic: str, payload: bytes, *, retain: bool = False) -> None: ...
+    def hides(self, a: str, b: str) -> bool: ...
+
+
+class _ModelledLink:
+    def __init__(self, now: float) -> None:
+        self.state, self.since, self.added_at = m.LinkState.UNKNOWN, now, now
+        self.replied_at: float | None = None
+        self.pinged_since: float | None = None
+        self.is_hidden = False
+
+
+class ModelledAgent:
+    """Set `has_power` to False for a dead machine, `is_running` for a crashed agent, `has_overlay` for Tailscale."""
+
+    def __init__(self, world: AgentWorld, config: Config, key: bytes) -> None:
+        self.has_power = self.is_running = self.has_overlay = True
+        self.config = self._file_config = config
+        self.name = config.node
+        self.roster: m.Roster | None = None
+        self.refused: dict[str, str] = {}
+        self._world, self._key = world, key
+        self._random = random.Random(self.name)
+        self._id = sha256(self.name.encode())
+        self._links: dict[tuple[str, str], _ModelledLink] = {}
+        self._batcher = ReportBatcher()
+        self._calm_load: float | None = None
+        self._seq = self._event_seq = 0
+
+    @property
+    def peers(self) -> set[str]:
+        return {peer.name for peer in self.config.peers}
+
+    def start(self) -> None:
+        self._announce()
+        self._world.after(self._random.uniform(0, _REPORT_S), self._tick)
+
+    def stop(self) -> None:
+        """Shut the agent down cleanly."""
+        self.is_running = False
+        self._publish("presence", encode(report.stopped_presence(self.config, self.name)), retain=True)
+
+    def resume(self, retained_roster: bytes) -> None:
+        self.has_power = self.is_running = True
+        self._links.clear()
+        self.on_roster(retained_roster)
+        self._announce()
+
+    def on_controller(self, payload: bytes) -> None:
+        if isinstance(presence := decode(payload, m.ControllerPresence), m.ControllerPresence):
+            self._calm_load = presence.calm_load
+
+    def on_roster(self, payload: bytes) -> None:
+        if not (self.has_power and self.is_running):
+            return
+        received = open_roster(payload, self._key, self.config.fleet, self.name)
+        assert isinstance(received, m.Roster), received
+        before, self.roster = self.config, received
+        self.config, self.refused = roster.merge(self._file_config, received)
+        if self.config != before:
+            self._announce()
+
+    def _publish(self, leaf: topics.NodeLeaf, payload: bytes, *, retain: bool = False) -> None:
+        self._world.from_agent(topics.node(self.config.fleet, self.name, leaf), payload, retain=retain)
+
+    def _announce(self) -> None:
+        config, key = self.config, b64encode(self._id.digest()).decode()
+        member = m.Member(
+            name=self.name,
+            addresses=tuple(map(str, config.addresses)),
+            paths={path.name: tuple(map(str, path.tunnel.addresses)) if path.tunnel else () for path in config.paths},
+            tunnels={
+                path.name: m.Tunnel(key=key, endpoint=path.endpoint, port=path.tunnel.port, relay=offers_relay(path))
+                for path in config.paths
+                if path.tunnel is not None
+            },
+            tailscale=m.TailscaleLogin(id=f"n{self._id.hexdigest()[:10]}CNTRL", name=self.name),
+        )
+        card = seal_card(m.Card(v=1, fleet=config.fleet, member=member), self._key)
+        machine = self._id.hexdigest()[:32]
+        presence = report.online_presence(config, self.name, machine, __version__, machine[:16], card)
+        self._publish("presence", encode(presence), retain=True)
+
+    def _tick(self) -> None:
+        self._world.after(_REPORT_S, self._tick)
+        if not (self.has_power and self.is_running):
+            return
+        now = self._world.now
+        keys = [(peer.name, path.name) for peer in self.config.peers for path in self.config.paths_to(peer)]
+        self._links = {key: self._links.get(key) or _ModelledLink(now) for key in keys}
+        for peer, path in [key for key, link in self._links.items() if self._probe(*key, link)]:
+            self._event_seq += 1
+            links = tuple(self._describe(*key) for key in keys if key[0] == peer)
+            event = m.Event(
+                v=1, node=self.name, session=self.name, seq=self._event_seq, kind=m.EventKind.LINK,
+                text=f"{path} to {peer} has changed", peer=peer, path=path, links=links,
+            )  # fmt: skip
+            self._publish("event", encode(event))
+        states = [(key, link.state, link.is_hidden, link.pinged_since) for key, link in self._links.items()]
+        self._batcher.observe(self._calm_load, (), None, states, now)
+        system = self._system()
+        if self._batcher.is_holding(now) and self._batcher.hold(system, now):
+            return
+        if timing := self._batcher.plan(_REPORT_S, system, None, now):
+            self._seq += 1
+            message = m.Report(
+                v=1, node=self.name, session=self.name, seq=self._seq, boot_id=self._id.hexdigest()[:32], system=system,
+                links=tuple(self._describe(*key) for key in keys), event_seq=self._event_seq, unprotected=(), dns=True,
+                tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
+                clock=round(self._world.wall), **timing._asdict(),
+            )  # fmt: skip
+            self._send_report(report.encode_report(message), system)
+
+    def _send_report(self, payload: bytes, system: m.System) -> None:
+        now = self._world.now
+        if self._batcher.is_calm(now) or len(self._links) > report.FEW_LINKS:
+            self._world.from_agent(topics.compressed(self.config.fleet, self.name), compression.compress(payload))
+        else:
+            self._publish("report", payload)
+        self._batcher.record_sent(len(payload), system, None, now)
+
+    def _probe(self, peer: str, path: str, link: _ModelledLink) -> bool:
+        """Update the link, and return whether its state has changed."""
+        now, other, before = self._world.now, self._world.agents[peer], link.state
+        link.is_hidden = self._world.hides(self.name, peer)
+        has_path = path != self.config.paths[0].name or (self.has_overlay and other.has_overlay)
+        is_reachable = other.has_power and has_path and not link.is_hidden
+        answers = is_reachable and other.is_running and (self.name, path) in other._links
+        if answers:
+            link.state, link.replied_at = m.LinkState.UP, now
+        elif now - (link.replied_at or link.added_at) >= NOTICE_S and not link.is_hidden:
+            link.state = m.LinkState.DOWN
+        is_pinged = is_reachable and link.state is m.LinkState.DOWN
+        link.pinged_since = (link.pinged_since or now) if is_pinged else None
+        if link.state is not before:
+            link.since = now
+        return link.state is not before
+
+    def _describe(self, peer: str, path: str) -> m.Link:
+        now, link = self._world.now, self._links[peer, path]
+        is_up, is_primary = link.state is m.LinkState.UP, path == self.config.paths[0].name
+        return m.Link(
+            peer=peer,
+            path=path,
+            state=m.LinkState.UNKNOWN if link.is_hidden else link.state,
+            since_s=round(now - link.since, 3),
+            rtt_s=round(0.04 + self._random.expovariate(1000), 6) if is_up else None,
+            jitter_s=round(self._random.expovariate(2000), 6) if is_up else None,
+            loss_10s=0.0 if is_up else None,
+            loss_60s=0.0 if is_up else None,
+            proven_s=None if link.replied_at is None else round(now - link.replied_at, 3),
+            peer_state=m.LinkState.UP if is_up else None,
+            relay=m.Relay.DIRECT if is_up and is_primary else None,
+            transport=m.Transport.DIRECT if is_up else "",
+            current=is_primary,
+            every_s=_PROBE_INTERVAL_S,
+            unlisted=link.is_hidden,
+            pinged_s=None if link.pinged_since is None else round(now - link.pinged_since, 3),
+        )
+
+    def _system(self) -> m.System:
+        def between(low: float, high: float, digits: int = 3) -> float:
+            return round(self._random.uniform(low, high), digits)
+
+        user, kernel = between(0.01, 0.04), between(0.005, 0.02)
+        return m.System(
+            cores=4, load1=between(0.1, 0.3, 2), load5=between(0.15, 0.2, 2), load15=0.17,
+            uptime_s=round(86_400 + self._world.now), runnable=1, blocked=0, active_mean=between(0, 0.3, 2),
+            cpu_user=user, cpu_system=kernel, cpu_iowait=0.0, cpu_steal=0.0, cpu_idle=round(1 - user - kernel, 3),
+            memory_bytes=4 * _GB, memory_available_bytes=3 * _GB + 4096 * self._random.randrange(999), oom_kills=0,
+            disks=(m.Disk(mount="/", used=0.31, free_bytes=20 * _GB, inodes_used=0.08, errors=0),),
+            disk_io=(m.DiskIo(device="mmcblk0", busy=between(0, 0.01), write_bps=between(0, 9000, 0)),),
+            net_io=tuple(
+                m.NetIo(interface=name, received_bps=between(300, 2000, 0), sent_bps=between(300, 2000, 0))
+                for name in ("eth0", *(path.interface for path in self.config.paths))
+            ),
+            temperature_c=between(47, 49, 1), throttling=m.Throttling(), omitted_mounts=0,
+        )  # fmt: skip
