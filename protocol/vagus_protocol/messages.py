@@ -758,11 +758,13 @@ class UnprotectedCode(StrEnum):
     SUBNET_ROUTE = "subnet-route"
     # This node reaches the internet through an exit node. `peer` is set if it is that exit node.
     EXIT_NODE = "exit-node"
-    # Only tailscaled resolves the peers' MagicDNS names.
+    # Only tailscaled resolves the peers' MagicDNS names. `ports` has port 53 if the node's DNS server is the reason.
+    # `networks` lists short names if only those are affected, because the LAN's search domain comes first.
     NAMES_UNPROTECTED = "names-unprotected"
     # The peers' MagicDNS names lead to Tailscale addresses that are not their service addresses.
     NAMES_ELSEWHERE = "names-elsewhere"
-    # Tailscale manages this node's DNS, so lookups that /etc/hosts does not answer can fail with it.
+    # Tailscale manages this node's DNS, so lookups that /etc/hosts does not answer can fail with it. `networks`
+    # lists the short names that lead to LAN addresses while Tailscale is stopped.
     TAILSCALE_DNS = "tailscale-dns"
 
 
