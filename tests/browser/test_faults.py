@@ -94,7 +94,7 @@ def test_each_fault_has_its_time_advice_and_ignore_button(home: GallerySite, pho
     expect(phone.locator("#standing code")).to_contain_text(["du -xh"])
 
     phone.goto(f"{home.url}/nodes/berlin-1")
-    expect(rows.locator("code")).to_have_text(["sudo journalctl -eu pihole-FTL.service"])
+    expect(rows.locator("code")).to_have_text(["sudo journalctl -eu pihole-FTL.service --no-pager"])
     assert NODE not in phone.inner_text("#standing")
 
 

@@ -128,7 +128,9 @@ def test_faults_at_joining_wait_for_each_other_and_later_ones_do_not() -> None:
 def test_each_node_gets_its_own_advice(harness: HealthHarness) -> None:
     harness.live(150, lambda node, _: {"units": failed(f"{node}-job.service")})
     advice = {fault.nodes: fault.advice for fault in harness.view.faults}
-    assert advice == {(node,): f"On {node}, run `sudo journalctl -eu {node}-job.service` to see why." for node in "abc"}
+    assert advice == {
+        (node,): f"On {node}, run `sudo journalctl -eu {node}-job.service --no-pager` to see why." for node in "abc"
+    }
 
 
 def test_name_with_control_characters_stays_on_its_line(harness: HealthHarness) -> None:

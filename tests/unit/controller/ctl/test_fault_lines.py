@@ -51,7 +51,7 @@ def test_node_has_one_paragraph_for_each_of_its_own_faults(fleet: SimulatedFleet
     shown = paragraphs(print_faults, node_faults(view, node_of(view, "tokyo-1")))
     for job, paragraph in zip(JOBS, shown, strict=True):
         assert paragraph.startswith(f"{job} failed on tokyo-1.")
-        assert f"`sudo journalctl -eu {job}`" in paragraph
+        assert f"`sudo journalctl -eu {job} --no-pager`" in paragraph
         assert "It began 2 min ago." in paragraph
         assert f"`vagusctl health ignore {job} --node tokyo-1`" in paragraph
         assert "berlin-1" not in paragraph

@@ -185,7 +185,9 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         can_be_harmless=True,
         has_reminders=False,
         impact="so many have failed that a new failure may go unnoticed",
-        remedy=lambda _: "run `systemctl --failed`, and clear the old failures with `sudo systemctl reset-failed`",
+        remedy=lambda _: (
+            "run `systemctl --failed --no-pager`, and clear the old failures with `sudo systemctl reset-failed`"
+        ),
     ),
     Check(
         code=_CODE,

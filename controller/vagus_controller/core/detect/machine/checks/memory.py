@@ -98,7 +98,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="no more processes were killed on {node}",
         detail=_describe_kills,
         remedy=lambda oom: (
-            "run `sudo journalctl -k -g oom` to see what was killed, and free memory or raise its limit"
+            "run `sudo journalctl -k -g oom --no-pager` to see what was killed, and free memory or raise its limit"
             + ". Make sure that it came back" * bool(oom.victims)
         ),
         blocks_upgrade=True,

@@ -167,8 +167,15 @@ def _hanging(seen: Observation) -> Iterator[tuple[str, Unread]]:
             yield entry.what, entry
 
 
+def _advise_hanging(entry: Unread) -> str:
+    """The kernel logs nothing about a hanging FUSE mount. With -C, findmnt does not touch the mount, so cannot hang."""
+    if entry.what.startswith(("/proc/", "/sys/", "/etc/")):
+        return "check `sudo dmesg`, and the device's cable"
+    return f"run `findmnt -CM {quote(entry.what)}` and `sudo dmesg`, and check that device's cable or that server"
+
+
 def _write_error(file: Unwritten) -> tuple[str, str]:
-    return _WRITE_ERRORS.get(file.cause, (f"of {file.cause}", "see `sudo journalctl -eu vagus-agent`"))
+    return _WRITE_ERRORS.get(file.cause, (f"of {file.cause}", "see `sudo journalctl -eu vagus-agent --no-pager`"))
 
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
@@ -283,7 +290,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} is not responding on {node}",
         recovery="{subject} on {node} responds again",
         impact="programs that use it hang",
-        remedy=lambda _: "check `sudo dmesg`, and the device's cable or server",
+        remedy=_advise_hanging,
     ),
     Check(
         code="unwritable-disk",

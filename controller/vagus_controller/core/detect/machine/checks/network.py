@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
@@ -15,8 +16,11 @@ from vagus_protocol.messages import LinkState, RefusedClaim
 
 # The used shares of the conntrack table at which the fault begins and ends.
 _CONNTRACK: Final = 0.9, 0.8
+_CONNTRACK_MAX: Final = "net.netfilter.nf_conntrack_max"
 # Existing connections work without the coordination server, so an outage of fewer seconds needs no attention.
 _COORDINATION_S: Final = 1800.0
+# With systemd-resolved, /etc/resolv.conf lists only a local address, and the second file has the real servers.
+_LIST_NAME_SERVERS: Final = "grep -s ^nameserver /etc/resolv.conf /run/systemd/resolve/resolv.conf"
 
 
 class FalseClaim(NamedTuple):
@@ -173,7 +177,11 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="the conntrack table on {node} has room again",
         detail=lambda table: f"it is {table.used:.0%} full",
         impact="new connections may time out",
-        remedy=lambda _: "run `sudo conntrack -L` to find their source, or raise `net.netfilter.nf_conntrack_max`",
+        # Debian lacks the conntrack tool, and apt may be unable to connect until the table has room.
+        remedy=lambda _: (
+            f"run `sudo sysctl {_CONNTRACK_MAX}=$((2 * $(sudo sysctl -n {_CONNTRACK_MAX})))` to double the table until "
+            "the next boot. Then `sudo apt-get install -y conntrack && sudo conntrack -L | tail` shows what fills it"
+        ),
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "dns-failure"), always),
     ),
     Check(
@@ -188,7 +196,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda dns: (
             "run `sudo systemctl restart tailscaled`, because tailscaled does not answer either"
             if dns.tailscaled_silent
-            else "run `tailscale dns status` and `cat /etc/resolv.conf`, and check the name servers that they list"
+            else f"run `sudo tailscale dns status` and `{_LIST_NAME_SERVERS}`, and check the name servers that they list"
         ),
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),
     ),
@@ -221,7 +229,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             "without loss"
         ),
         remedy=lambda stalls: (
-            f"Wi-Fi is the likely cause, so use a cable, or try `sudo iw dev {stalls.wifi} set power_save off`"
+            f"Wi-Fi is the likely cause, so use a cable, or try `sudo iw dev {quote(stalls.wifi)} set power_save off`"
             if stalls.wifi
             else "check both ends for Wi-Fi, or for an upload that saturates the uplink"
         ),

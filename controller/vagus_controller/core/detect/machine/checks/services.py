@@ -111,7 +111,7 @@ def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
 
 def _explain_unknown(unit: UnknownUnit) -> str:
     if is_watched(unit.name):
-        return "upgrade the agent if it is older than 0.6, and check `systemctl status dbus`"
+        return "upgrade the agent if it is older than 0.6, and check `sudo systemctl status dbus --no-pager`"
     return (
         "this unit belongs to one login, command or container, and cannot be watched. Remove the rule that requires it"
     )
@@ -144,7 +144,7 @@ def _is_checked_by(unit: str, check: str) -> bool:
 
 
 def _read_log(unit: FailedUnit | RestartingUnit) -> str:
-    return f"run `sudo journalctl -eu {quote(unit.name)}` to see why"
+    return f"run `sudo journalctl -eu {quote(unit.name)} --no-pager` to see why"
 
 
 _CONSEQUENCES: Final = {
