@@ -6,7 +6,6 @@ The agent runs under the shipped unit, in a fleet that only monitors. All waitin
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Callable
 
@@ -102,12 +101,3 @@ def test_recovery_is_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
     wait_for(vps, "/mnt/data on austin has room again", "/mnt/card on austin is writable again")
     until(lambda: not vps.ctl_json("nodes")[0]["health"], "all faults to end", timeout_s=TIMEOUT_S, every_s=10)
-
-
-def test_disk_in_a_private_home_is_a_blind_spot_until_its_command_is_run(vps: JoinedFleet) -> None:
-    vps.run_on("austin", "mkdir -p /home/pi/data; chmod 700 /home/pi; mount -t tmpfs -o size=4m tmpfs /home/pi/data")
-    vps.run_on("austin", "echo 'tmpfs /home/pi/data tmpfs size=4m 0 0' >> /etc/fstab")
-    wait_for(vps, "vagus cannot watch /home/pi/data on austin")
-    [command] = set(re.findall(r"`([^`]*setfacl[^`]*)`", notifications(vps)))
-    vps.run_on("austin", f"apt-get install -y -qq --no-install-recommends sudo </dev/null; {command} </dev/null")
-    wait_for(vps, "vagus can watch /home/pi/data on austin again")

@@ -117,7 +117,7 @@ REAL_FAULT_TESTS = {
     "CPU": "tailscale/test_slow_faults.py::test_busy_cpu_and_filling_disk",
     "Kubernetes": "kubernetes/test_node_health.py::test_pressure_not_ready_and_a_hung_api_server",
     "network": "tailscale/test_health.py::test_full_conntrack_table",
-    "blind spots": "ansible/test_health.py::test_disk_in_a_private_home_is_a_blind_spot_until_its_command_is_run",
+    "blind spots": "ansible/test_advice.py::test_first_advice_ends_the_fault",
     "clock": "tailscale/test_health.py::test_wrong_clock",
     "hardware": "kernel/test_health.py::test_hanging_network_disk",
     "etcd": "kubernetes/test_node_health.py::test_lost_quorum_and_a_dead_link",

@@ -1,0 +1,224 @@
+"""For each row of the table of checks: how to cause its fault, and what its advice must achieve. `owner.py` runs them.
+
+Mount points and units have names that the shell would split or change, so that a missing quote fails.
+"""
+
+from __future__ import annotations
+
+from shlex import quote
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import Check
+
+
+class Fault(NamedTuple):
+    """`cause` and `undo` are scripts for root. `title` is a part of the notification's title.
+
+    The commands in the advice must print something that matches `shows`, or lead to a notification with `ends`.
+    """
+
+    row: str
+    cause: str
+    title: str
+    shows: str = ""
+    ends: str = ""
+    undo: str = ""
+
+
+def row_name(check: Check[Any]) -> str:
+    return f"{check.code}/{check.facts.__name__}"
+
+
+def _fstab(source: str, mount: str, kind: str, options: str) -> str:
+    line = " ".join((source, mount.replace(" ", r"\040"), kind, options))
+    return f"mkdir -p {quote(mount)}; printf '%s\\n' {quote(line)} >>/etc/fstab; mount {quote(mount)}"
+
+
+def _disk(mount: str, *, used_kib: int = 0, files: int = 0) -> str:
+    """Mount a disk of 1000 KiB and 100 inodes. The folder `culprit` holds its data, and takes 3 inodes besides."""
+    fill = f"mkdir culprit; head -c {used_kib}K /dev/zero >culprit/0; seq {files} | (cd culprit; xargs -r touch)"
+    return f"{_fstab('tmpfs', mount, 'tmpfs', 'size=1000k,nr_inodes=100')}; cd {quote(mount)}; {fill}"
+
+
+def _empty(mount: str) -> str:
+    return f"rm -r {quote(mount)}/culprit"
+
+
+def _service(name: str, *settings: str) -> str:
+    lines = " ".join(map(quote, ("[Service]", *settings)))
+    file = quote(f"/etc/systemd/system/{name}")
+    return f"printf '%s\\n' {lines} >{file}; systemctl daemon-reload; systemctl start {quote(name)}"
+
+
+_CRASH: Final = "ExecStart=/bin/sh -c 'echo Cannot open {}; exit 1'"
+# Long names fill a report with few entries.
+_LONG: Final = "x" * 200
+
+# These faults are caused together. None is a consequence of another, because that would get no advice.
+FIRST_ROUND: Final = (
+    Fault(
+        "failed-service/RestartingUnit",
+        _service(r"sync@my\x2dnotes.service", _CRASH.format("notes.db"), "Restart=always", "RestartSec=5"),
+        r"sync@my\x2dnotes.service keeps restarting",
+        shows="Cannot open notes.db",
+    ),
+    Fault(
+        "failed-service/FailedUnit",
+        _service(r"backup-my\x2dphotos.service", _CRASH.format("photos.db")),
+        r"backup-my\x2dphotos.service failed",
+        shows="Cannot open photos.db",
+    ),
+    Fault(
+        "failed-service/StoppedUnit",
+        _service("web.service", "ExecStart=sleep infinity")
+        + "; vagusctl health require web.service; systemctl stop web",
+        "web.service is not running",
+        ends="web.service on austin has recovered",
+    ),
+    Fault(
+        "failing-check/FailingCheck",
+        _service("site.service", "ExecStart=python3 -m http.server -b 127.0.0.1 -d /srv 8001")
+        + """; printf '[[checks]]\\nname = "site"\\ntcp = "127.0.0.1:8000"\\n' >>/etc/vagus/agent.toml"""
+        + "; systemctl reload vagus-agent",
+        "the check site fails",
+        shows=r"127\.0\.0\.1:8001 .*python3",
+    ),
+    Fault(
+        "full-disk/LowSpace",
+        _disk("/mnt/Anna's photos", used_kib=1000),
+        "/mnt/Anna's photos is full",
+        shows="1000K.*/culprit",
+        undo=_empty("/mnt/Anna's photos"),
+    ),
+    Fault(
+        "full-disk/LowInodes",
+        _disk("/mnt/mail box", files=97),
+        "/mnt/mail box is out of inodes",
+        shows="99.*/culprit",
+    ),
+    Fault(
+        "low-disk-space/LowSpace",
+        _disk("/mnt/old backups", used_kib=920),
+        "/mnt/old backups is filling up",
+        shows="920K.*/culprit",
+        undo=_empty("/mnt/old backups"),
+    ),
+    Fault(
+        "low-disk-space/LowInodes",
+        _disk("/mnt/$cache", files=90),
+        "/mnt/$cache is running out of inodes",
+        shows="92.*/culprit",
+    ),
+    Fault(
+        "low-disk-space/NearEviction",
+        _service("kubelet.service", "ExecStart=sleep infinity") + "; " + _disk("/var/lib/kubelet", used_kib=840),
+        "/var/lib/kubelet is filling up",
+        shows="840K.*/culprit",
+        undo=_empty("/var/lib/kubelet"),
+    ),
+    Fault(
+        "missing-mount/MissingMount",
+        _disk("/mnt/usb disk") + "; cd /; umount '/mnt/usb disk'",
+        "/mnt/usb disk is not mounted",
+        ends="/mnt/usb disk on austin is no longer missing",
+    ),
+    Fault(
+        "blind-spot/Unread",
+        "install -d -m 700 '/home/anna b'; " + _disk("/home/anna b/data"),
+        "cannot watch /home/anna b/data",
+        ends="can watch /home/anna b/data on austin again",
+    ),
+    Fault(
+        "blind-spot/OmittedMounts",
+        f"for n in $(seq 50); do d=/srv/{_LONG}$n; mkdir $d; mount -t tmpfs -o size=100k tmpfs $d; "
+        "head -c 60K /dev/zero >$d/data; done",
+        "cannot watch all file systems",
+        shows="60% /srv/x+50",
+        undo=f"umount /srv/{_LONG}*",
+    ),
+    Fault(
+        "blind-spot/OmittedUnits",
+        f"vagusctl health ignore 'job-*.service'; for n in $(seq 25); do systemd-run -u job-$n-{_LONG} false; done",
+        "cannot list all failed units",
+        shows="job-25-x",
+        ends="can watch systemd on austin again",
+    ),
+)
+
+# These faults would hide or change some of the first round.
+SECOND_ROUND: Final = (
+    Fault(
+        "dns-failure/DnsFailure",
+        "nft 'table inet no_dns { chain out { type filter hook output priority 0; th dport 53 reject; }; }'",
+        "DNS lookups fail",
+        shows=r"(?s)Tailscale DNS.*nameserver \d",
+        undo="nft delete table inet no_dns",
+    ),
+    Fault(
+        "full-disk/FullDisk",
+        _disk("/mnt/tv shows", used_kib=760) + "; vagusctl thresholds change --disk 75",
+        "/mnt/tv shows is above its threshold",
+        shows="760K.*/culprit",
+    ),
+    Fault(
+        "blind-spot/Unread",
+        "chmod 600 /etc/fstab",
+        "cannot watch /etc/fstab",
+        ends="can watch /etc/fstab on austin again",
+    ),
+    Fault(
+        "unwritable-disk/Unwritten",
+        "chown -R root /var/lib/vagus-agent",
+        "cannot save its state",
+        ends="can save its state again",
+    ),
+    Fault(
+        "blind-spot/NoSystemd",
+        "systemctl stop dbus.socket dbus.service",
+        "cannot watch the services",
+        ends="can watch systemd on austin again",
+    ),
+)
+
+_NO_SENSOR: Final = "no test host has this hardware, and the advice has no command"
+_NEEDS_CLUSTER: Final = "it needs a running Kubernetes, which these hosts do not have"
+_STALLS_TEST_MACHINE: Final = "the machine that runs the tests would have to stall for 20 minutes or more"
+_NO_KERNEL_LOG: Final = "a container has no block devices, and may not read the kernel's log"
+_NO_DISKS: Final = "a container has no block devices"
+_NO_FUSE: Final = "a container has no FUSE device"
+_SHARED_MEMORY: Final = "a container reports the memory of the machine that runs the tests, and has no kernel log"
+
+# The rows whose advice no test pastes, with the reason.
+NOT_CAUSED: Final = {
+    "read-only-disk/ReadOnlyDisk": _NO_KERNEL_LOG,
+    "read-only-disk/ReadOnlyVolume": _NO_KERNEL_LOG,
+    "disk-errors/DiskErrors": _NO_KERNEL_LOG,
+    "disk-errors/BtrfsErrors": _NO_DISKS,
+    "degraded-raid/DegradedRaid": _NO_DISKS,
+    "degraded-raid/InactiveRaid": _NO_DISKS,
+    "degraded-raid/DegradedPool": _NO_DISKS,
+    "disk-errors/CrashedMount": _NO_FUSE,
+    "unresponsive-device/Unread": _NO_FUSE,
+    "out-of-memory/OutOfMemory": _SHARED_MEMORY,
+    "low-memory/LowMemory": _SHARED_MEMORY,
+    "full-conntrack-table/FullConntrack": "the advice changes a limit that a container may only read",
+    "unknown-service-state/UnknownUnit": "it takes 15 minutes, and is otherwise a consequence of blind-spot/NoSystemd",
+    "undervoltage/Undervoltage": _NO_SENSOR,
+    "thermal-throttling/Throttled": _NO_SENSOR,
+    "high-temperature/HighReading": _NO_SENSOR,
+    "high-nvme-temperature/HighReading": _NO_SENSOR,
+    "high-fan-speed/HighReading": _NO_SENSOR,
+    "worn-disk/WornDisk": _NO_SENSOR,
+    "kubernetes-api-failure/ApiServerDown": _NEEDS_CLUSTER,
+    "kubernetes-pressure/DiskPressure": _NEEDS_CLUSTER,
+    "kubernetes-pressure/NodePressure": _NEEDS_CLUSTER,
+    "io-stall/Thrashing": _STALLS_TEST_MACHINE,
+    "io-stall/SlowDisk": _STALLS_TEST_MACHINE,
+    "busy-cpu/BusyCpu": "all cores of the machine that runs the tests would have to be busy for an hour",
+    "stolen-cpu/StolenCpu": "only a hypervisor can take CPU time away, and the advice has no command",
+    "wrong-clock/WrongClock": "a host shares its clock with its controller, and a container cannot set it",
+    "no-coordination-server/NoCoordination": "it takes 30 minutes",
+    "network-stalls/Stalled": "it needs peers, and the advice has a command only for a host with Wi-Fi",
+    "refused-address/FalseClaim": "it needs a second node in a fleet with failover",
+    "blind-spot/OldAgent": "it needs a second node that has run a release before 0.6 for 30 minutes",
+}

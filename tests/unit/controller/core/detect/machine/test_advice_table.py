@@ -1,0 +1,18 @@
+"""Keeps the tests that paste each check's advice on a booted host complete."""
+
+from __future__ import annotations
+
+from advice_table import FIRST_ROUND, NOT_CAUSED, SECOND_ROUND, row_name
+from vagus_controller.core.detect.machine.checks import CHECKS
+
+FAULTS = (*FIRST_ROUND, *SECOND_ROUND)
+
+
+def test_every_check_is_either_pasted_or_excluded_with_a_reason() -> None:
+    pasted = {fault.row for fault in FAULTS}
+    assert sorted((*pasted, *NOT_CAUSED)) == sorted(map(row_name, CHECKS))
+    assert all(NOT_CAUSED.values())
+
+
+def test_every_pasted_command_must_show_the_cause_or_end_the_fault() -> None:
+    assert [fault.row for fault in FAULTS if not (fault.shows or fault.ends)] == []
