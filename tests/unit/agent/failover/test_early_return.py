@@ -6,8 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG, REPORT_S, SelectorHarness
-from unit.agent.failover.test_lost_peer_agent import pinged
-from vagus_agent.failover.reflex import decide
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.unprotected import dropping
 from vagus_protocol.drops import NodeFindings
@@ -84,16 +82,6 @@ def test_agent_returns_after_an_outage_if_the_leading_controller_does_not_act(as
     assert agent.paths["b"] == "backup"
     agent.run(5)
     assert agent.paths["b"] == "overlay"
-
-
-@pytest.mark.parametrize(
-    ("drops", "blocked", "path"), [(True, (), "overlay"), (False, (80,), "overlay"), (False, (), None)]
-)
-def test_pair_without_the_peers_agent_does_not_wait_on_a_backup_that_drops_traffic(drops, blocked, path):
-    links = pinged("overlay", "--++"), pinged("backup", "++++")
-    links[1].blocked_ports = blocked
-    move = decide("orphaned", False, "b", links, "backup", None, drops=drops)
-    assert (move and move.path) == path
 
 
 def test_agent_finds_the_peers_for_which_a_backup_drops_traffic():

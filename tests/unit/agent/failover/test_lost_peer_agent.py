@@ -71,3 +71,13 @@ def test_repeated_assignment_does_not_send_traffic_back_into_the_dead_backup():
     links = {"b": (pinged("overlay", "++++"), pinged("backup", "----"))}
     assert remaining_moves({"b": "backup"}, {"b": "overlay"}, links) == {"b": "overlay"}
     assert remaining_moves({"b": "overlay"}, {"b": "overlay"}, links) == {}
+
+
+@pytest.mark.parametrize(
+    ("drops", "blocked", "path"), [(True, (), "overlay"), (False, (80,), "overlay"), (False, (), None)]
+)
+def test_pair_without_the_peers_agent_does_not_wait_on_a_backup_that_drops_traffic(drops, blocked, path):
+    links = pinged("overlay", "--++"), pinged("backup", "++++")
+    links[1].blocked_ports = blocked
+    move = decide("orphaned", False, "b", links, "backup", None, drops=drops)
+    assert (move and move.path) == path
