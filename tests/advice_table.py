@@ -220,5 +220,6 @@ NOT_CAUSED: Final = {
     "no-coordination-server/NoCoordination": "it takes 30 minutes",
     "network-stalls/Stalled": "it needs peers, and the advice has a command only for a host with Wi-Fi",
     "refused-address/FalseClaim": "it needs a second node in a fleet with failover",
+    "left-out/LeftOut": "it needs a fleet of more than 80 nodes",
     "blind-spot/OldAgent": "it needs a second node that has run a release before 0.6 for 30 minutes",
 }

@@ -162,7 +162,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="its traffic does not fail over",
         remedy=lambda _: (
             "Let this node only monitor, or remove another node. If monitored nodes still probe every pair, run "
-            "`vagusctl nodes peers few`"
+            "`sudo vagusctl nodes peers few`"
         ),
         is_remedy_local=False,
         has_reminders=False,
@@ -196,7 +196,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda dns: (
             "run `sudo systemctl restart tailscaled`, because tailscaled does not answer either"
             if dns.tailscaled_silent
-            else f"run `sudo tailscale dns status` and `{_LIST_NAME_SERVERS}`, and check the name servers that they list"
+            else f"run `sudo tailscale dns status` and `{_LIST_NAME_SERVERS}`, and check those name servers"
         ),
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),
     ),

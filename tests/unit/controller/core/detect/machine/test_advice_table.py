@@ -9,6 +9,7 @@ FAULTS = (*FIRST_ROUND, *SECOND_ROUND)
 
 
 def test_every_check_is_either_pasted_or_excluded_with_a_reason() -> None:
+    """A new row of the table of checks needs an entry in tests/advice_table.py."""
     pasted = {fault.row for fault in FAULTS}
     assert sorted((*pasted, *NOT_CAUSED)) == sorted(map(row_name, CHECKS))
     assert all(NOT_CAUSED.values())
