@@ -106,7 +106,7 @@ def blocked(current: LinkStatus, waiting: Decision) -> SummaryView:
     return SummaryView(
         state="blocked",
         text=f"{_situation(current)} It cannot move to {target}, because {waiting.brief}.",
-        advice=f"To move it now, run `vagusctl {command}`." if must_act else "",
+        advice=f"To move it now, run `sudo vagusctl {command}`." if must_act else "",
         next=f"Traffic moves to {target} {when}.",
         brief=brief,
     )
