@@ -27,7 +27,7 @@ _RESOLVER: Final = "198.51.100.253"
 DOMAIN: Final = "tail0000.ts.net"
 _OWN_ETC: Final = f"""cp -a /etc /run/own-etc
 cd /run/own-etc
-rm -f resolv.conf hosts
+rm -rf resolv.conf hosts dnsmasq.conf pihole
 echo nameserver {_RESOLVER} > resolv.conf
 echo 127.0.0.1 localhost > hosts
 mount --bind /run/own-etc /etc"""
