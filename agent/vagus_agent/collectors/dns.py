@@ -41,7 +41,7 @@ class DnsProbe:
 
     def look_up(self) -> bool | None:
         """Return the new value of `works`. This call blocks, for up to a minute if no name server answers."""
-        answered = self._gets_answer()
+        answered = self.gets_answer()
         if self.works is None:
             with suppress(OSError):
                 if self._has_worked.exists():
@@ -51,7 +51,11 @@ class DnsProbe:
             return answered or None
         return answered
 
-    def _gets_answer(self) -> bool:
+    def has_worked(self) -> bool:
+        """Return whether an agent has ever looked up a name on this node."""
+        return os.path.exists(self._has_worked)
+
+    def gets_answer(self) -> bool:
         try:
             socket.getaddrinfo(_NAME.encode(), None, socket.AF_INET)
         except OSError as error:

@@ -112,6 +112,8 @@ class SystemProbe:
         fstab: str = "/etc/fstab",
     ) -> None:
         """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones."""
+        # The result of the last call of `collect`.
+        self.latest: System | None = None
         self._report = report
         self._paths = frozenset(interfaces)
         self._proc = proc
@@ -225,7 +227,8 @@ class SystemProbe:
 
     async def collect(self, now: float) -> System:
         """Run `read` in a worker thread and return its result."""
-        return await self._hang_guard.run(partial(self.read, now))
+        self.latest = await self._hang_guard.run(partial(self.read, now))
+        return self.latest
 
     def read(self, now: float) -> System:
         """Return the machine's metrics at `now` (monotonic seconds). Never raises; unreadable values are omitted."""

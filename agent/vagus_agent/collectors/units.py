@@ -49,7 +49,7 @@ class UnitProbe:
         self._root = root
         self._aliases = AliasFinder(root)
         # This is the test of sd_booted(3).
-        self._has_systemd = os.path.isdir("/run/systemd/system")
+        self.has_systemd = os.path.isdir("/run/systemd/system")
         self._polls = 0
         self._known = Units()
         self._failed: set[str] = set()
@@ -62,7 +62,7 @@ class UnitProbe:
         self._sent_at = -inf
 
     async def run(self) -> None:
-        while self._has_systemd:
+        while self.has_systemd:
             await threads.run("units", partial(self.poll, monotonic()))
             await ticks.sleep(periods.UNITS_S)
         await asyncio.Event().wait()

@@ -9,11 +9,12 @@ from time import monotonic
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.copies.service import CopyService
-from vagus_agent.diagnostics.model import AgentStatus
+from vagus_agent.diagnostics.model import AgentStatus, MachineState
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.ports.service import PortService
 from vagus_agent.repair.service import RepairService
+from vagus_agent.shell.reporter import ReportSources
 from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_protocol.messages import Etcd
 
@@ -28,6 +29,7 @@ async def collect_status(
     repair: RepairService,
     traffic: TrafficWatch,
     etcd: Callable[[], Etcd | None],
+    sources: ReportSources,
 ) -> AgentStatus:
     """Return the agent's status for `vagus-agent doctor`.
 
@@ -46,4 +48,18 @@ async def collect_status(
         repair=repair.update(monotonic()),
         etcd=etcd(),
         etcd_peers=traffic.members,
+        machine=_machine_state(sources),
+    )
+
+
+def _machine_state(sources: ReportSources) -> MachineState:
+    """Return the collectors' latest results. A new reading could hang, and would distort the next report's rates."""
+    kubernetes, tailscale = sources.kubernetes.latest, sources.tailscale.status
+    return MachineState(
+        system=sources.system.latest,
+        units=sources.units.latest,
+        unwritten=sources.saver.write_problem(monotonic()),
+        failing_checks=tuple(check for check in sources.checks.latest() if not check.ok),
+        kubernetes_error=kubernetes.error if kubernetes is not None else "",
+        lacks_coordination=tailscale is not None and tailscale.offline,
     )

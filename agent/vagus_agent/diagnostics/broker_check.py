@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 import socket
 import ssl
@@ -11,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from vagus_agent.config import BrokerConfig, Config
+from vagus_agent.diagnostics.finding import STOPS_PROGRAMS
 from vagus_agent.uplink import client
 from vagus_runtime import threads, tls
 from vagus_runtime.mqtt import BrokerUnreachable
@@ -30,6 +32,8 @@ class LoginFailure:
     cause: str
     remedy: str
     permanent: bool = True
+    # The codes of this machine's own faults that can cause the failure.
+    explained_by: tuple[str, ...] = ()
 
 
 async def check(config: Config) -> dict[BrokerConfig, LoginFailure | None]:
@@ -58,22 +62,38 @@ async def _check_broker(config: Config, broker: BrokerConfig) -> LoginFailure | 
 
 def _connection_failure(broker: BrokerConfig, error: OSError) -> LoginFailure:
     label = f"broker {broker.host}:{broker.port}"
+    causes: tuple[str, ...]
     match error:
         case socket.gaierror():
             remedy = "check the name and this node's DNS, or list the broker's address in mqtt.brokers"
-            return LoginFailure("broker-dns", f"cannot resolve {label}: {error.strerror}", remedy, permanent=False)
+            text, causes = f"cannot resolve {label}: {error.strerror}", ("full-conntrack-table", "dns-failure")
+            return LoginFailure("broker-dns", text, remedy, permanent=False, explained_by=causes)
         case ssl.SSLCertVerificationError():
             remedy = tls.clock_hint(error) or "set mqtt.ca_file to the CA that signed the broker's certificate"
             if error.verify_code in _NAME_MISMATCH_CODES:
                 remedy = f"issue the broker a certificate for {broker.host}, or use a name that its certificate covers"
-            return LoginFailure(
-                "broker-certificate", f"the certificate of {label} is rejected: {tls.reason(error)}", remedy
-            )
+            text = f"the certificate of {label} is rejected: {tls.reason(error)}"
+            causes = ("wrong-clock",) if tls.clock_hint(error) else ()
+            return LoginFailure("broker-certificate", text, remedy, explained_by=causes)
         case ssl.SSLError() | ConnectionResetError() if broker.tls:
             reason = tls.reason(error) if isinstance(error, ssl.SSLError) else error.strerror
             remedy = "check that this port uses TLS, and whether it requires mqtt.cert_file"
             return LoginFailure("broker-tls", f"the TLS handshake with {label} failed: {reason}", remedy)
         case _:
-            reason = error.strerror or "timed out"
+            text = f"cannot connect to {label}: {error.strerror or 'timed out'}"
             remedy = f"check that the broker is running, and that its firewall allows TCP port {broker.port}"
-            return LoginFailure("broker-unreachable", f"cannot connect to {label}: {reason}", remedy, permanent=False)
+            causes = _own_causes(broker, error)
+            return LoginFailure("broker-unreachable", text, remedy, permanent=False, explained_by=causes)
+
+
+def _own_causes(broker: BrokerConfig, error: OSError) -> tuple[str, ...]:
+    """Return the faults of this machine that can keep it from connecting. A refusal shows that packets arrive."""
+    causes: list[str] = []
+    if isinstance(error, TimeoutError | PermissionError):
+        causes += ["full-conntrack-table", "io-stall", "stolen-cpu"]
+        if re.search("[a-z]", broker.host) and ":" not in broker.host and broker.host != "localhost":
+            # The time may have run out during the lookup of the broker's name.
+            causes.append("dns-failure")
+    if broker.host in ("localhost", "127.0.0.1", "::1"):
+        causes += STOPS_PROGRAMS
+    return tuple(causes)

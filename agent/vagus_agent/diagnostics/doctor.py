@@ -1,4 +1,4 @@
-"""`vagus-agent doctor` checks whether this node can fail over. It prints each finding, with remedies for problems."""
+"""`vagus-agent doctor` checks whether this node can fail over, and is healthy. It prints each finding and remedy."""
 
 from __future__ import annotations
 
@@ -36,12 +36,13 @@ from vagus_agent.diagnostics.checks.host import (
     check_address_placement,
     conntrack_obstacle,
 )
-from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, RESTART_TAILSCALED
+from vagus_agent.diagnostics.checks.remedies import RESTART_AGENT, RESTART_TAILSCALED
 from vagus_agent.diagnostics.checks.table import check_link, check_path, check_peer
 from vagus_agent.diagnostics.checks.tailscale import (
     any_in_cgnat,
 )
-from vagus_agent.diagnostics.finding import Finding
+from vagus_agent.diagnostics.finding import STOPS_PROGRAMS, Finding
+from vagus_agent.diagnostics.machine import blind_spots, causes, faults, reading
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
 from vagus_agent.diagnostics.wrapping import terminal_width
@@ -69,26 +70,30 @@ _CAP_NET_ADMIN: Final = 12
 # Right after the agent starts, it does not know yet whether its links are up or down. The doctor asks the agent once
 # per second, for at most this number of seconds, until all link states are known.
 _SETTLE_S: Final = 10
-# A restarted agent reads its settings again, and repairs its rules and routes.
-_RESTART_AGENT: Final = f"run `sudo systemctl restart vagus-agent`. If that does not help, read {AGENT_LOG}"
 
 
 def run(config: Config, *, json: bool = False, verbose: bool = False) -> int:
     """Print the findings. Return 1 if any of them is a problem, otherwise 0."""
-    findings = asyncio.run(run_checks(config))
+    findings = asyncio.run(_diagnose(config))
     fit = not any(finding.state == "problem" for finding in findings)
     if json:
-        sys.stdout.write(msgspec.json.encode({"node": config.node, "fit": fit, "findings": findings}).decode() + "\n")
+        result = {"node": config.node, "fit": fit, "findings": [finding.to_json() for finding in findings]}
+        sys.stdout.write(msgspec.json.encode(result).decode() + "\n")
     else:
         sys.stdout.write(doctor_text.render(config, findings, terminal_width(), verbose=verbose))
     return 0 if fit else 1
 
 
-async def run_checks(config: Config) -> list[Finding]:
-    """Run all checks and return the findings without printing them."""
+async def _diagnose(config: Config) -> list[Finding]:
     if unprivileged := list(_check_privilege()):
         # The other checks would blame the node for everything that this user may not read.
         return unprivileged
+    failover, machine = await asyncio.gather(run_checks(config), reading.read(config))
+    return causes.combine(failover, [*faults.find(config, machine), *blind_spots.find(machine)])
+
+
+async def run_checks(config: Config) -> list[Finding]:
+    """Check whether the node can fail over, and return the findings without printing them."""
     if not config.steering.enabled:
         # A node that only monitors has no routes over its other paths, so they cannot work.
         config = msgspec.structs.replace(config, paths=config.paths[:1])
@@ -194,6 +199,7 @@ async def check_brokers(config: Config) -> list[Finding]:
             login_failure.cause,
             login_failure.remedy,
             login_failure.code,
+            explained_by=login_failure.explained_by,
         )
         for broker, login_failure in results.items()
     ]
@@ -247,7 +253,7 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
     """Check that each peer answers probes over at least two paths: the one in use, and one to fail over to."""
     if agent is None:
         text = "the agent is not responding, so the backup is not proven"
-        yield Finding("problem", "agent", text, _RESTART_AGENT, "agent-silent")
+        yield Finding("problem", "agent", text, RESTART_AGENT, "agent-silent", explained_by=STOPS_PROGRAMS)
         return
     peers = {peer.name: peer for peer in config.peers}
     for name in sorted({link.peer for link in agent.links} - peers.keys()):
@@ -256,7 +262,7 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
             f"run `sudo systemctl reload vagus-agent`. If that does not help, check that {config.state_dir} is "
             "writable and has free space"
         )
-        yield Finding("problem", f"peer {name}", text, remedy)
+        yield Finding("problem", f"peer {name}", text, remedy, explained_by=("full-disk", "read-only-disk"))
     if not peers:
         remedy = "add a node on the controller's web page, or with `sudo vagusctl nodes add NAME` there"
         yield Finding("note", "standby", "this node has no peers yet", remedy)
@@ -278,7 +284,7 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
     problem = partial(Finding, "problem", f"peer {peer.name}", code="standby-unproven")
     if any(link not in agent.links for link in links):
         return problem(
-            f"the agent runs with older settings, and does not probe every path to {peer.name}", _RESTART_AGENT
+            f"the agent runs with older settings, and does not probe every path to {peer.name}", RESTART_AGENT
         )
     if len(links) < 2:
         return problem(f"there is only one path to {peer.name}", "add a second network to [[paths]] on both nodes")
@@ -401,10 +407,10 @@ def check_etcd(config: Config, settings: EtcdConfig) -> list[Finding]:
     if not observation.answering:
         text = f"this node's etcd member cannot be monitored, and is reported as unknown: {observation.reason}"
         remedy = f"check that etcd listens at {settings.endpoint}, and that [etcd] in agent.toml is correct"
-        return [Finding("note", "etcd", text, remedy)]
+        return [Finding("note", "etcd", text, remedy, explained_by=STOPS_PROGRAMS)]
     if observation.reason or observation.read_error:
         text = f"this node's etcd member answers, but {observation.reason or f'reads fail: {observation.read_error}'}"
-        return [Finding("note", "etcd", text)]
+        return [Finding("note", "etcd", text, explained_by=STOPS_PROGRAMS)]
     own_member = next(
         (member for member in observation.members if member.id == observation.member_id), EtcdMember(id="", name="")
     )
@@ -456,7 +462,7 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
         if rule in rules:
             yield Finding("ok", "rule", f"a rule is in place: {rule}")
         else:
-            yield Finding("problem", "rule", f"a rule is missing: {rule}", _RESTART_AGENT)
+            yield Finding("problem", "rule", f"a rule is missing: {rule}", RESTART_AGENT)
     ahead = await rules_ahead(kernel, config, rules)
     for rule in sorted(ahead & rules, key=str):
         yield Finding("ok", "rule", f"a rule is in place before those of a full-tunnel VPN: {rule}")
@@ -471,9 +477,9 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
         yield Finding("problem", "ladder", f"a route is left over: {stray}", clear_remedy)
     add, remove = layout.diff(wanted.routes, table.own)
     for route in add:
-        yield Finding("problem", "ladder", f"a route is missing: {route}", _RESTART_AGENT)
+        yield Finding("problem", "ladder", f"a route is missing: {route}", RESTART_AGENT)
     for route in remove:
-        yield Finding("problem", "ladder", f"a route is unexpected: {route}", _RESTART_AGENT)
+        yield Finding("problem", "ladder", f"a route is unexpected: {route}", RESTART_AGENT)
     wanted_keys = {route.key for route in wanted.routes}
     for route in sorted(table.foreign, key=str):
         if route.key in wanted_keys:
@@ -505,7 +511,7 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
             elif not misrouted:
                 text = f"the route to {peer.name} ({address}) uses none of vagus's paths"
                 text += f": {lookup.error}" if lookup.error else ""
-                yield Finding("problem", f"peer {peer.name}", text, _RESTART_AGENT)
+                yield Finding("problem", f"peer {peer.name}", text, RESTART_AGENT)
 
 
 def _check_traffic(config: Config, facts: HostFacts) -> list[Finding]:
@@ -578,7 +584,7 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
         is_down = any(
             link.path == config.tailscale.path and link.state not in ANSWERING_STATES for link in facts.agent.links
         )
-        yield Finding("note", "tailscale", text, remedy, implied=is_down)
+        yield Finding("note", "tailscale", text, remedy, implied=is_down, explained_by=STOPS_PROGRAMS)
         return
     problems = _as_problems(
         obstacle for path in config.paths for obstacle in check_path("tailscale", config, path, facts)
@@ -619,7 +625,7 @@ def _check_cgnat(config: Config, facts: HostFacts) -> Iterator[Finding]:
             yield Finding("problem", "cgnat", text, "run `sudo apt install nftables`")
         else:
             remedy = "try again when the node is less busy. If that does not help, check `sudo nft list ruleset`"
-            yield Finding("note", "cgnat", f"{text}: nft took too long, or failed", remedy)
+            yield Finding("note", "cgnat", f"{text}: nft took too long, or failed", remedy, explained_by=STOPS_PROGRAMS)
         return
     found = [
         obstacle

@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 from vagus_agent.links.obstacle import Obstacle
+
+# The subjects of the notes about the machine's health.
+FAULT: Final = "machine"
+BLIND_SPOT: Final = "blind spot"
+UNCHECKED: Final = "not checked"
+# The codes of the machine's faults that can keep a program from starting, or from answering in time.
+STOPS_PROGRAMS: Final = ("full-disk", "read-only-disk", "low-memory", "io-stall", "stolen-cpu")
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +34,13 @@ class Finding:
     evidence: tuple[str, ...] = ()
     # True if another finding already covers this one. It is then printed only with --verbose.
     implied: bool = False
+    # The codes of the machine's faults that can cause this finding, and whether this fault is bad enough to cause any.
+    explained_by: tuple[str, ...] = ()
+    is_cause: bool = False
+
+    def to_json(self) -> dict[str, object]:
+        fields = ("state", "subject", "text", "remedy", "code", "evidence", "implied")
+        return {field: getattr(self, field) for field in fields}
 
     @classmethod
     def of(cls, state: Literal["problem", "note"], obstacle: Obstacle) -> Finding:

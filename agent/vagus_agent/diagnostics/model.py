@@ -61,6 +61,29 @@ class TunnelState:
 
 
 @dataclass(frozen=True, kw_only=True)
+class MachineState:
+    """A reading of the machine's health. Only the running agent knows the fields after `units`."""
+
+    system: messages.System | None = None
+    units: messages.Units | None = None
+    unwritten: messages.Unwritten | None = None
+    failing_checks: tuple[messages.Service, ...] = ()
+    kubernetes_error: str = ""
+    lacks_coordination: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class MachineFacts:
+    """The doctor's `own` reading of the machine, and that of the running `agent`. A missing reading is None."""
+
+    own: MachineState | None
+    agent: MachineState | None
+    # None if the doctor made no lookup.
+    dns_works: bool | None = None
+    is_clock_synchronized: bool = True
+
+
+@dataclass(frozen=True, kw_only=True)
 class AgentStatus:
     """The state that only the running agent knows, such as its links. The doctor gets it over the status socket."""
 
@@ -84,6 +107,8 @@ class AgentStatus:
     # This node's etcd member, and the peers that run the other members.
     etcd: messages.Etcd | None = None
     etcd_peers: frozenset[str] = frozenset()
+    # None if the running agent is older than release 0.7.
+    machine: MachineState | None = None
 
     @property
     def answering(self) -> frozenset[str]:

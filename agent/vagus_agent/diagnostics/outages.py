@@ -94,7 +94,7 @@ def _unreachable(config: Config, peers: Sequence[Peer], facts: HostFacts, tailsc
     if cause := next((each for each in obstacles if each.code == "tailscale-address-differs"), None):
         evidence = (f"Other nodes may refuse this node, because {cause.text}.", *evidence)
         remedy = cause.remedy
-    return Finding("problem", "peers", text, remedy, "peer-unreachable", evidence)
+    return Finding("problem", "peers", text, remedy, "peer-unreachable", evidence, explained_by=_own_causes(cause))
 
 
 def _path_down(
@@ -124,7 +124,14 @@ def _path_down(
         remedy = _tailscale_remedy(config, peers, tailscale)
     else:
         remedy = _tunnel_remedy(config, symptom, peers)
-    return Finding("problem", f"path {path.name}", text, remedy, "path-down", tuple(evidence))
+    return Finding(
+        "problem", f"path {path.name}", text, remedy, "path-down", tuple(evidence), explained_by=_own_causes(cause)
+    )
+
+
+def _own_causes(known: Obstacle | None) -> tuple[str, ...]:
+    """Return the faults of this machine that can silence a link, unless the cause is already known."""
+    return ("full-conntrack-table",) if known is None else ()
 
 
 def _tunnel_remedy(config: Config, symptom: _Symptom, peers: Sequence[Peer]) -> str:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from vagus_controller.config import Config, Threshold
-from vagus_controller.core.detect.machine.checks.hardware import DEFAULT_LIMIT_C
-from vagus_controller.core.detect.machine.checks.space import DEFAULT_DISK_USED
 from vagus_controller.models.names import name_key
 from vagus_controller.models.views import LimitView, NodeView
+from vagus_protocol.health import DEFAULT_DISK_USED, DEFAULT_LIMIT_C
 from vagus_protocol.metrics import LIMITS, SENSORS
 
 

@@ -224,7 +224,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("subprocess",),
         "an overloaded node must be able to fail over without starting a process",
-        within(AGENT, "kernel.host wireguard.interface upgrade repair.root.unit"),
+        within(AGENT, "kernel.host wireguard.interface diagnostics.machine.reading upgrade repair.root.unit"),
     ),
     (
         AGENT,
@@ -356,7 +356,8 @@ PURE_MODULES = (
     *within(f"{AGENT}.repair", "attempts decision symptom"),
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
     *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
-    *within(f"{AGENT}.diagnostics", "model checks schedule silence volume"),
+    *within(f"{AGENT}.diagnostics", "finding model checks schedule silence volume"),
+    *within(f"{AGENT}.diagnostics.machine", "faults blind_spots causes"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),
     *within(f"{CONTROLLER}.settings", "additions toml_export reload"),

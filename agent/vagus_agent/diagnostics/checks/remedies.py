@@ -22,6 +22,8 @@ RESTART_TAILSCALED: Final = "run `sudo systemctl restart tailscaled`"
 # If Tailscale has any non-default setting, a bare `tailscale up` only prints the full command.
 TAILSCALE_LOGIN: Final = "run `sudo tailscale up`, then open the link or run the command that it prints"
 AGENT_LOG: Final = "`sudo journalctl -u vagus-agent -n 50`"
+# A restarted agent reads its settings again, and repairs its rules and routes.
+RESTART_AGENT: Final = f"run `sudo systemctl restart vagus-agent`. If that does not help, read {AGENT_LOG}"
 
 
 def start_command(path: PathConfig, facts: HostFacts) -> str:

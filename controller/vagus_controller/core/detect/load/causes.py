@@ -12,8 +12,9 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.load.facts import SpikeCause
-from vagus_controller.core.detect.load.stall import busiest_disk, is_thrashing
+from vagus_controller.core.detect.load.stall import busiest_disk
 from vagus_controller.core.fleet.connection import RELAYED
+from vagus_protocol.health import is_thrashing
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
 # A load spike is blamed on disks, memory or CPU steal when these thresholds are reached. `_MIN_MEMORY_AVAILABLE` is a

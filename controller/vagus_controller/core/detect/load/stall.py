@@ -12,16 +12,11 @@ from collections.abc import Callable, Mapping
 from typing import Final, Literal
 
 from vagus_controller.core.detect.load.facts import SpikeKind
+from vagus_protocol.health import LOST_SHARE, is_thrashing, is_waiting_for_disk
 from vagus_protocol.messages import DiskIo, System
 
 StallKind = Literal["memory", "io", "steal"]
 
-# A machine is waiting if it loses this share of its time.
-_LOST_SHARE: Final = 0.5
-# A machine thrashes if all its tasks wait for memory for this share of the time.
-_MEMORY_PRESSURE: Final = 0.25
-# Without pressure statistics, it thrashes if it is waiting with less than this share and these bytes available.
-_SCARCE_SHARE, _SCARCE_BYTES = 0.1, 400 << 20
 # A disk hangs if it is busy for this share of the time, and a request takes this many seconds.
 _BUSY_SHARE, _HANGING_AWAIT_S = 0.9, 10.0
 # A disk that moves this many bytes per second is doing a job, such as a backup.
@@ -39,16 +34,6 @@ _STOLEN_S: Final = 2 * 3600.0
 _PAUSE_S: Final = 180.0
 
 
-def is_thrashing(system: System) -> bool:
-    if system.psi_memory is not None and system.psi_memory.full is not None:
-        return system.psi_memory.full >= _MEMORY_PRESSURE
-    available = system.memory_available_bytes
-    if available is None or available >= min(_SCARCE_SHARE * (system.memory_bytes or 0), _SCARCE_BYTES):
-        return False
-    # Reclaiming pages and swapping to zram count as system time.
-    return (system.cpu_iowait or 0.0) + (system.cpu_system or 0.0) >= _LOST_SHARE
-
-
 def busiest_disk(system: System) -> DiskIo | None:
     return max(system.disk_io, key=lambda disk: (disk.busy or 0.0, disk.await_s or 0.0), default=None)
 
@@ -58,8 +43,7 @@ def _memory_limit_s(system: System) -> float | None:
 
 
 def _disk_limit_s(system: System) -> float | None:
-    pressure = system.psi_io.full if system.psi_io is not None else None
-    if max(system.cpu_iowait or 0.0, pressure or 0.0) < _LOST_SHARE:
+    if not is_waiting_for_disk(system):
         return None
     if (disk := busiest_disk(system)) is None:
         return _SLOW_DISK_S
@@ -71,7 +55,7 @@ def _disk_limit_s(system: System) -> float | None:
 
 
 def _steal_limit_s(system: System) -> float | None:
-    if (share := system.cpu_steal or 0.0) < _LOST_SHARE:
+    if (share := system.cpu_steal or 0.0) < LOST_SHARE:
         return None
     return _STARVED_S if share >= _STARVED_SHARE else _STOLEN_S
 

@@ -8,15 +8,8 @@ from typing import Final
 
 from vagus_controller.config import HealthRule
 from vagus_controller.models.names import name_key
+from vagus_protocol.health import is_harmless_unit
 
-# These units fail on healthy machines: a port has no cable, a download fails, or optional hardware is absent. A failed
-# upgrade of vagus is reported by the upgrade itself.
-_HARMLESS_UNITS: Final = (
-    "*-wait-online*.service",
-    *("fwupd-refresh.service", "motd-news.service", "apt-daily.service", "man-db.service"),
-    *("hciuart.service", "bthelper@*.service", "openipmi.service", "nvmf-autoconnect.service"),
-    "vagus-upgrade.service",
-)
 _SCOPES: Final = ("fleet", "site", "node")
 
 
@@ -31,8 +24,8 @@ class NodeRules:
         self.required = tuple(name for name, action in actions.items() if action == "require")
 
     def ignores(self, name: str) -> bool:
-        patterns = (*self.ignored, *_HARMLESS_UNITS)
-        return name not in self.required and any(_matches(name, pattern) for pattern in patterns)
+        is_listed = is_harmless_unit(name) or any(_matches(name, pattern) for pattern in self.ignored)
+        return is_listed and name not in self.required
 
 
 def _matches(name: str, pattern: str) -> bool:

@@ -8,13 +8,11 @@ from typing import Any, Final, NamedTuple
 from vagus_controller.core.detect.machine.check import Check, Timing
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.thresholds import Limits
+from vagus_protocol.health import DEFAULT_LIMIT_C
 from vagus_protocol.messages import System, Throttling
 from vagus_protocol.metrics import SENSORS, Sensor
 
 HEAT: Final = ("thermal-throttling", "high-temperature")
-# Temperature limit in °C if none is configured. A Raspberry Pi's firmware starts to throttle the CPU at this
-# temperature. The temperature itself must be checked, because a Pi 5 does not report throttling.
-DEFAULT_LIMIT_C: Final = 80.0
 # Seconds for which a sensor must stay above a threshold.
 _WARM_S: Final = 60.0
 # Any long job heats a Pi, but heat that lasts for minutes means poor cooling.

@@ -18,18 +18,17 @@ from vagus_controller.core.detect.machine.check import (
     same_subject,
 )
 from vagus_controller.core.detect.machine.checks import blind_spots
-from vagus_controller.core.detect.machine.checks.blind_spots import BROKEN, CRASHED, NOT_MOUNTED
 from vagus_controller.core.detect.machine.checks.services import runs_kubernetes
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.verdict import UNKNOWN_S
 from vagus_controller.models.phrases import count
+from vagus_protocol.health import BROKEN, CRASHED, NOT_MOUNTED, mount_point
 from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten, WornDisk
 
 # With these causes, the agent cannot measure the space, but sees whether the file system is mounted and healthy.
 _SPACE_ONLY: Final = ("EACCES", UnreadCause.PRIVATE_TMP, UnreadCause.BAD_NAME)
 # A USB disk that drops out looks like a broken one, but its cable or power is the usual cause.
 _CHECK_DISK: Final = "run `sudo dmesg`. Check a USB disk's cable and power first. A failing SD card must be replaced"
-_ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
 # Maps the cause of a failed write to its description and its remedy.
 _WRITE_ERRORS: Final = {
     "EROFS": ("its file system is read-only", _CHECK_DISK),
@@ -142,14 +141,8 @@ def _missing(seen: Observation) -> Iterator[tuple[str, MissingMount]]:
     units = seen.report.units
     failed = units.failed + units.more_failed if units is not None else ()
     mounts = [entry.what for entry in seen.unread if entry.cause in NOT_MOUNTED]
-    mounts += [_mount_point(unit) for unit in failed if unit.endswith(".mount")]
+    mounts += [mount_point(unit) for unit in failed if unit.endswith(".mount")]
     return ((mount, MissingMount(mount)) for mount in mounts)
-
-
-def _mount_point(unit: str) -> str:
-    """Return the path that a mount unit is named after; see systemd-escape(1)."""
-    path = "/" + unit.removesuffix(".mount").replace("-", "/").strip("/")
-    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), path.encode()).decode(errors="replace")
 
 
 def _may_still_be_missing(seen: Observation, mount: str) -> bool:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks.blind_spots import cannot_read, is_before_0_6, is_before_0_7
 from vagus_controller.core.detect.machine.observation import Observation
+from vagus_protocol.health import raid_remedy
 from vagus_protocol.messages import DegradedPool, DegradedRaid
 
 _AT_RISK: Final = "data may be lost if another disk fails"
@@ -28,17 +29,10 @@ def _pools(seen: Observation) -> Iterator[tuple[str, DegradedPool]]:
         yield (f"zfs:{pool.name}" if pool.type == "zfs" else pool.name), pool
 
 
-def _advise(command: str, *, is_rebuilding: bool) -> str:
-    """Older agents and ZFS do not show a rebuild, during which removing the wrong disk loses all data."""
-    if is_rebuilding:
-        return f"leave all disks connected until the rebuild ends. `{command}` shows its progress"
-    return f"run `{command}`. Unless it shows a rebuild, check the lost disk's cable and power, or replace that disk"
-
-
 def _advise_pool(pool: DegradedPool) -> str:
     if pool.type == "zfs":
-        return _advise(f"sudo zpool status {quote(pool.name)}", is_rebuilding=pool.rebuilding)
-    return _advise(f"sudo btrfs filesystem show {quote(pool.name)}", is_rebuilding=pool.rebuilding)
+        return raid_remedy(f"sudo zpool status {quote(pool.name)}", is_rebuilding=pool.rebuilding)
+    return raid_remedy(f"sudo btrfs filesystem show {quote(pool.name)}", is_rebuilding=pool.rebuilding)
 
 
 def _describe_pool(pool: DegradedPool) -> str:
@@ -59,7 +53,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             f"it runs on {raid.working} of {raid.disks} disks" + ", and is rebuilding" * raid.rebuilding
         ),
         impact=_AT_RISK,
-        remedy=lambda raid: _advise(f"sudo mdadm --detail {quote(raid.device)}", is_rebuilding=raid.rebuilding),
+        remedy=lambda raid: raid_remedy(f"sudo mdadm --detail {quote(raid.device)}", is_rebuilding=raid.rebuilding),
     ),
     Check(
         code="degraded-raid",

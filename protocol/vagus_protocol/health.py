@@ -1,0 +1,116 @@
+"""The limits, terms and advice with which both the controller and `vagus-agent doctor` judge a machine's health."""
+
+from __future__ import annotations
+
+import re
+from fnmatch import fnmatchcase
+from shlex import quote
+from typing import Final
+
+from vagus_protocol.messages import System, Unread, UnreadCause
+
+DEFAULT_DISK_USED: Final = 0.9
+# A disk is nearly full, or full, from this used share, unless it still has this many bytes free.
+LOW_DISK: Final = DEFAULT_DISK_USED, 20 << 30
+FULL_DISK: Final = 0.99, 256 << 20
+# A disk is out of inodes from this used share.
+NO_INODES: Final = 0.999
+# The conntrack table is nearly full from this used share.
+CONNTRACK_USED: Final = 0.9
+# Temperature limit in °C if none is configured. A Raspberry Pi's firmware starts to throttle the CPU at this
+# temperature. The temperature itself must be checked, because a Pi 5 does not report throttling.
+DEFAULT_LIMIT_C: Final = 80.0
+# A machine is waiting if it loses this share of its time.
+LOST_SHARE: Final = 0.5
+# A machine thrashes if all its tasks wait for memory for this share of the time.
+_MEMORY_PRESSURE: Final = 0.25
+# Without pressure statistics, it thrashes if it is waiting with less than this share and these bytes available.
+_SCARCE_SHARE, _SCARCE_BYTES = 0.1, 400 << 20
+
+# These units fail on healthy machines: a port has no cable, a download fails, or optional hardware is absent. A failed
+# upgrade of vagus is reported by the upgrade itself.
+_HARMLESS_UNITS: Final = (
+    "*-wait-online*.service",
+    *("fwupd-refresh.service", "motd-news.service", "apt-daily.service", "man-db.service"),
+    *("hciuart.service", "bthelper@*.service", "openipmi.service", "nvmf-autoconnect.service"),
+    "vagus-upgrade.service",
+)
+
+# The reasons for an unread mount point that show that nothing is mounted there, or that the file system is broken.
+NOT_MOUNTED: Final = (UnreadCause.NOT_MOUNTED, "ENOENT")
+BROKEN: Final = ("EIO", "ESTALE", "EUCLEAN")
+CRASHED: Final = "ENOTCONN"
+_NOT_BLIND: Final = (*NOT_MOUNTED, *BROKEN, CRASHED, UnreadCause.HANGS, UnreadCause.UNUSED)
+_ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
+
+SYSTEMD_REMEDY: Final = "run `sudo apt-get install -y dbus && sudo systemctl start dbus`"
+# Debian lacks the conntrack tool, and apt may be unable to connect until the table has room.
+CONNTRACK_REMEDY: Final = (
+    "run `sudo sysctl net.nf_conntrack_max=$((2 * $(sudo sysctl -n net.nf_conntrack_max)))` to double the table until "
+    "the next boot. Then `sudo apt-get install -y conntrack && sudo conntrack -L | tail` shows what fills it"
+)
+
+
+def is_harmless_unit(name: str) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in _HARMLESS_UNITS)
+
+
+def is_blind_spot(entry: Unread) -> bool:
+    return entry.cause not in _NOT_BLIND
+
+
+def is_thrashing(system: System) -> bool:
+    if system.psi_memory is not None and system.psi_memory.full is not None:
+        return system.psi_memory.full >= _MEMORY_PRESSURE
+    available = system.memory_available_bytes
+    if available is None or available >= min(_SCARCE_SHARE * (system.memory_bytes or 0), _SCARCE_BYTES):
+        return False
+    # Reclaiming pages and swapping to zram count as system time.
+    return (system.cpu_iowait or 0.0) + (system.cpu_system or 0.0) >= LOST_SHARE
+
+
+def is_waiting_for_disk(system: System) -> bool:
+    pressure = system.psi_io.full if system.psi_io is not None else None
+    return max(system.cpu_iowait or 0.0, pressure or 0.0) >= LOST_SHARE
+
+
+def mount_point(unit: str) -> str:
+    """Return the path that a mount unit is named after; see systemd-escape(1)."""
+    path = "/" + unit.removesuffix(".mount").replace("-", "/").strip("/")
+    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), path.encode()).decode(errors="replace")
+
+
+def raid_remedy(command: str, *, is_rebuilding: bool) -> str:
+    """Older agents and ZFS do not show a rebuild, during which removing the wrong disk loses all data."""
+    if is_rebuilding:
+        return f"leave all disks connected until the rebuild ends. `{command}` shows its progress"
+    return f"run `{command}`. Unless it shows a rebuild, check the lost disk's cable and power, or replace that disk"
+
+
+def explain_blind_spot(entry: Unread) -> tuple[str, str]:
+    """Return why the agent cannot read a mount or a file, and the remedy."""
+    if directory := entry.closed_directory:
+        return (
+            f"the agent may not enter {directory}",
+            f"run `sudo apt-get install -y acl && sudo setfacl -m u:vagus-agent:x {quote(directory)}`",
+        )
+    match entry.cause:
+        case "EACCES":
+            return "the agent may not read it", "mount it elsewhere too, or add `allow_other` if it is a FUSE mount"
+        case UnreadCause.PRIVATE_TMP:
+            return (
+                "the agent has private temporary directories",
+                "mount it elsewhere, or set `PrivateTmp=no` with `sudo systemctl edit vagus-agent`",
+            )
+        case UnreadCause.BAD_NAME:
+            return "its name is too long, or is not UTF-8", "rename the mount point"
+        case UnreadCause.NO_VALUE:
+            return "the agent gets no value from it", f"run `sudo -u vagus-agent cat {quote(entry.what)}` to see why"
+        case UnreadCause.UNMATCHED:
+            return (
+                "a btrfs mount matches no disk there, so its errors and missing disks are unknown",
+                "run `findmnt -t btrfs`, and mount each file system by its UUID or its device's real name",
+            )
+        case UnreadCause.UNREADABLE:
+            return "the agent cannot read this file", f"run `sudo chmod a+r {quote(entry.what)}`"
+    return f"reading it fails with {entry.cause}", f"run `sudo -u vagus-agent df {quote(entry.what)}` to see why"
