@@ -136,7 +136,7 @@ def _build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--version", action="store_true", help="print the version")
     commands = parser.add_subparsers(dest="command", title="commands", metavar="COMMAND")
 
-    doctor = _add_command(commands, "doctor", "check whether this node is ready to fail over", json_option)
+    doctor = _add_command(commands, "doctor", "check this node's health, and whether it can fail over", json_option)
     doctor.add_argument("-v", "--verbose", action="store_true", help="show every finding, and the checks that passed")
     routes = _add_command(commands, "routes", "show or remove this agent's routes and rules")
     actions = routes.add_subparsers(dest="action", title="commands", required=True)

@@ -19,7 +19,7 @@ _MAX_PER_REMEDY: Final = 3
 # The labels of the notes about the machine's health, by subject and in the order in which they are printed.
 _HEALTH_LABELS: Final = {FAULT: "Fault", BLIND_SPOT: "Blind spot", UNCHECKED: "Not checked"}
 _IGNORED_FAULTS: Final = (
-    "This list includes faults that you have ignored, because only the controller knows your rules."
+    "Faults that you have ignored on the controller are still listed here."
 )
 
 

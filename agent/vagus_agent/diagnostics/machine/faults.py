@@ -84,7 +84,10 @@ def _disks(config: Config, system: System, seen_by_agent: System | None) -> Iter
 
 
 def _file_systems(*systems: System | None) -> list[Disk | DamagedMount]:
-    return [each for system in systems if system is not None for each in (*system.disks, *system.damaged_mounts)]
+    found: list[Disk | DamagedMount] = []
+    for system in filter(None, systems):
+        found += system.disks + system.damaged_mounts
+    return found
 
 
 def _mount_of(directory: str, mounts: Iterable[str]) -> str:
