@@ -109,6 +109,7 @@ class Agent:
     _copies: CopyService
     _tailscale: TailscaleWatch
     _link_reporter: LinkReporter
+    _sources: ReportSources
     _obstacles: ObstacleWatch
 
     def __init__(self, file: Path, config: Config, keys: AgentKeys) -> None:
@@ -263,6 +264,7 @@ class Agent:
                     self._repair,
                     self._traffic,
                     self._etcd_state,
+                    self._sources,
                 ),
             ),
             self._poller.run(),
@@ -470,7 +472,7 @@ class Agent:
             # Without vagus's routes, probes fail on a backup that works, so they say nothing about the broker.
             on_down=self._uplink.path_down if config.steering.enabled else lambda _peer, _path: None,
         )
-        sources = ReportSources(
+        self._sources = ReportSources(
             system=self._system,
             etcd=self._etcd,
             kubernetes=self._kubernetes,
@@ -494,7 +496,7 @@ class Agent:
         self._reporter = Reporter(
             self._core,
             self._session,
-            sources,
+            self._sources,
             settings=self._settings,
             uplink=self._uplink,
             events=self._events,

@@ -18,9 +18,7 @@ from vagus_protocol.phrases import count, join_and
 _MAX_PER_REMEDY: Final = 3
 # The labels of the notes about the machine's health, by subject and in the order in which they are printed.
 _HEALTH_LABELS: Final = {FAULT: "Fault", BLIND_SPOT: "Blind spot", UNCHECKED: "Not checked"}
-_IGNORED_FAULTS: Final = (
-    "Faults that you have ignored on the controller are still listed here."
-)
+_IGNORED_FAULTS: Final = "Faults that you have ignored on the controller are still listed here."
 
 
 def render(config: Config, findings: Sequence[Finding], width: int, *, verbose: bool) -> str:
