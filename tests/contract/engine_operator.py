@@ -72,5 +72,8 @@ class EngineOperator(MemoryOperator):
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
         return self.commands.pause(scope, target, self.harness.now, who=who, reason=reason, for_s=for_s)
 
+    def choose_peers(self, *, every_pair: bool, who: str) -> LedgerEntry:
+        return self.commands.choose_peers(self.harness.now, every_pair=every_pair, who=who)
+
     def resume(self, pause_id: int, *, who: str) -> None:
         self.commands.resume(pause_id, self.harness.now, who=who)
