@@ -10,7 +10,9 @@ from browser.samples import OSAKA, VPS
 from browser.site_harness import SiteHarness
 
 
-def test_operator_restarts_tailscaled_from_the_incident_and_sees_the_result(page: Page, site: SiteHarness) -> None:
+def test_operator_restarts_tailscaled_from_the_incident_and_sees_the_result(
+    page: Page, site: SiteHarness, browser_errors: list[str]
+) -> None:
     incident = osaka_overlay_incident()
     site.open(page, f"/incidents/{incident.id}")
     button, dialog = page.get_by_role("button", name="Restart tailscaled"), page.get_by_role("dialog")
@@ -34,3 +36,5 @@ def test_operator_restarts_tailscaled_from_the_incident_and_sees_the_result(page
     dialog.get_by_role("button", name="Restart").click()
     expect(dialog).to_be_hidden()
     assert [call[:2] for call in site.operator.calls] == [("restart", OSAKA), ("restart", VPS)]
+    # Chromium logs the refused request as an error.
+    browser_errors.clear()

@@ -16,7 +16,7 @@ from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockouts_of
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockouts_of, stuck_tailscaled
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import machine_text, spikes
 from vagus_controller.core.incidents.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
@@ -345,7 +345,8 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     # What blocks a failover comes first, because ending that restores the traffic.
     held = (item for item in own if item.kind == "stuck" and item.subject not in view.awaiting)
     blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
-    known = list(dict.fromkeys(item.facts.remedy for item in own if item.facts.remedy and item.kind != "stuck"))
+    diagnosed = (item for item in _without_repeated_restarts(own) if item.kind != "stuck")
+    known = list(dict.fromkeys(item.facts.remedy for item in diagnosed if item.facts.remedy))
     known = [each for each in known if each not in fixes]
     # The remedy for a machine's heat does not replace the advice about the load that causes it.
     is_diagnosed = any(
@@ -372,6 +373,13 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
         *limit_lines(known, 3),
         advice.KEEP_MEMBERS * (not explained and (view.quorum_lost or view.cause.kind == "quorum" or at_risk)),
     )
+
+
+def _without_repeated_restarts(faults: Sequence[IncidentFault]) -> Iterator[IncidentFault]:
+    """Skip a link between two stuck tailscaled daemons if other links already have the advice for both nodes."""
+    stuck = [stuck_tailscaled(fault.facts) for fault in faults]
+    covered = {nodes[0] for nodes in stuck if len(nodes) == 1}
+    return (fault for fault, nodes in zip(faults, stuck, strict=True) if len(nodes) < 2 or not covered >= set(nodes))
 
 
 def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:

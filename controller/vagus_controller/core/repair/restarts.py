@@ -149,7 +149,9 @@ class Restarts:
         if self._running is not None and self._running.node == node:
             return RepairNote(text.RESTARTING)
         if hindrance is None:
-            return RepairNote(text.planned(node, STUCK_S))
+            states = [each.state for each in self.attempts if each.node == node]
+            is_retry = bool(states) and states[-1] is not RestartState.HELPED
+            return RepairNote(text.planned(node, STUCK_S, is_retry=is_retry))
         is_allowed = hindrance is not RestartOutcome.NOT_ALLOWED
         return RepairNote(text.not_planned(node, hindrance), is_held_back=is_allowed)
 

@@ -64,8 +64,10 @@ def _explain(node: str, hindrance: Hindrance | None) -> tuple[str, str]:
     return because.format(node=node), step.format(node=node)
 
 
-def planned(node: str, wait_s: float) -> str:
-    return f"vagus restarts it once the fault has lasted {seconds(wait_s)}, or now with `vagusctl repair {node}`"
+def planned(node: str, wait_s: float, *, is_retry: bool) -> str:
+    if is_retry:
+        return f"Otherwise vagus tries again after {seconds(wait_s)}"
+    return f"Otherwise vagus does that after {seconds(wait_s)}, or at once if you run `vagusctl repair {node}`"
 
 
 def not_planned(node: str, hindrance: Hindrance) -> str:
@@ -109,7 +111,7 @@ def outcome(attempt: Attempt) -> str:
         case RestartState.DID_NOT_HELP:
             return "did not help: Tailscale still carries no traffic"
         case RestartState.REFUSED:
-            return f"refused: {attempt.detail or _explain(attempt.node, attempt.answer)[0]}"
+            return ": ".join(filter(None, ("refused", _explain(attempt.node, attempt.answer)[0], attempt.detail)))
         case RestartState.FAILED:
             return f"failed: {attempt.detail or _explain(attempt.node, attempt.answer)[0]}"
         case RestartState.WITHDRAWN:

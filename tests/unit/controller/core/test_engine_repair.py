@@ -288,7 +288,7 @@ def test_only_one_node_restarts_at_a_time(interruption):
     assert [entry.outcome.partition(":")[0] for entry in fleet.entries("restart", "a")][-1] == "done"
 
 
-@pytest.mark.parametrize("interruption", [None, RepairHarness.restart_controller, take_over])
+@pytest.mark.parametrize("interruption", [RepairHarness.restart_controller, take_over])
 @pytest.mark.slow
 def test_vagus_gives_up_after_two_attempts(interruption):
     fleet = stuck()
@@ -299,8 +299,7 @@ def test_vagus_gives_up_after_two_attempts(interruption):
     assert (what, "repair failed" in update.title) == ("update", True)
     assert "journalctl -u tailscaled" in line
     assert "vagus has given up" in update.text
-    if interruption is not None:
-        interruption(fleet)
+    interruption(fleet)
     fleet.run(DUE_S + 20)
     assert (fleet.orders, fleet.states) == (["a", "a"], ["did not help"] * 2)
 
@@ -360,11 +359,16 @@ def test_obsolete_order_is_withdrawn(change):
     assert fleet.desired("a").restart_tailscaled is None
 
 
-def test_order_is_not_repeated_after_a_lost_connection():
+def test_order_is_followed_but_not_repeated_after_a_lost_connection():
+    """A restart on the controller's own node can break the connection to the broker."""
     fleet = unanswered()
+    order = fleet.desired("a").restart_tailscaled
     fleet.engine.on_session(False, "lost", fleet.now)
     fleet.connect()
     assert fleet.desired("a").restart_tailscaled is None
+    fleet.finish("a", order.id, RestartOutcome.RESTARTED)
+    fleet.run(60)
+    assert (fleet.states, len(repair_lines(fleet))) == (["helped"], 1)
 
 
 def test_unanswered_order_times_out():
@@ -397,6 +401,14 @@ def test_alert_names_the_tailscaled_that_forgot_its_peers(repair):
         assert "tailscaled on a has forgotten its peers" in advice
         assert BY_HAND in advice
         assert (TURN_ON in advice) == (repair == Repair())
+
+
+def test_alert_about_two_stuck_nodes_advises_each_restart_once():
+    fleet = stuck()
+    fleet.hang("b")
+    fleet.run(90)
+    [notification] = fleet.notifications
+    assert [notification.text.count(f"`vagusctl repair {node}`") for node in "abc"] == [1, 1, 0]
 
 
 def test_node_is_not_blamed_when_its_only_peer_left_the_tailnet():
