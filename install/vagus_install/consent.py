@@ -5,9 +5,10 @@ Each change is printed, and is recorded so that uninstalling can undo it. Risky 
 
 from __future__ import annotations
 
-import select
+import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from vagus_install import record
@@ -62,12 +63,34 @@ def _read_answer(prompt: str, timeout_s: float | None = None) -> str | None:
         with open("/dev/tty", encoding="utf-8", errors="replace") as terminal:
             sys.stdout.write(prompt)
             sys.stdout.flush()
-            line = terminal.readline() if select.select([terminal], [], [], timeout_s)[0] else ""
+            with _time_limit(timeout_s) if timeout_s else nullcontext():
+                line = terminal.readline()
+    except TimeoutError:
+        line = ""
     except OSError:
         return None
     if not line:
         sys.stdout.write("\n")
     return line.strip().lower() if line else None
+
+
+@contextmanager
+def _time_limit(timeout_s: float) -> Iterator[None]:
+    """Interrupt the block with TimeoutError after `timeout_s`.
+
+    `select` cannot wait for an answer: in a pipeline, sudo passes on the user's input only once the command reads it.
+    """
+
+    def interrupt(*_: object) -> None:
+        raise TimeoutError
+
+    previous = signal.signal(signal.SIGALRM, interrupt)
+    signal.setitimer(signal.ITIMER_REAL, timeout_s)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, previous)
 
 
 def run_steps(run: InstallRun, steps: Iterable[ExternalStep], confirm: Confirm) -> Iterator[str]:

@@ -21,6 +21,7 @@ import etcd_cluster
 from alarms import past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
+from user_scripts import TERMINAL_SCRIPT, WEBHOOK_SCRIPT
 from vagus_lab.chromium import chromium
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
@@ -32,32 +33,6 @@ NODES = ("austin", *HOMES)
 # A busy test machine must not cause elections or slow disk writes, which vagus would rightly report.
 ETCD_OPTIONS = ("--heartbeat-interval=1000", "--election-timeout=10000", "--unsafe-no-fsync")
 SET_UP, UPGRADE_VPS, UPGRADE_NODE = doc_commands.steps("../README.md", "Install", ("the vps", "other node"))
-
-# Runs a shell command at a terminal, and accepts the default answer to each question.
-TERMINAL_SCRIPT = """
-import os, pty, sys
-def read(terminal):
-    output = os.read(terminal, 65536)
-    if b"[y/n]" in output.lower():
-        os.write(terminal, b"\\n")
-    return output
-sys.exit(os.waitstatus_to_exitcode(pty.spawn(["bash", "-ec", sys.argv[1]], read)))
-"""
-
-# Accepts heartbeats, and appends each notification to a file.
-WEBHOOK_SCRIPT = """
-import http.server, sys
-class Hook(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.send_header("content-length", "0")
-        self.end_headers()
-    def do_POST(self):
-        with open(sys.argv[1], "ab") as file:
-            file.write(self.rfile.read(int(self.headers["content-length"])) + b"\\n")
-        self.do_GET()
-http.server.HTTPServer(("", 8090), Hook).serve_forever()
-"""
 
 
 class NewUser(JoinedFleet):
