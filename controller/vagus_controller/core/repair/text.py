@@ -45,7 +45,7 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
         "if that was a mistake, run `sudo systemctl start tailscaled` on {node}",
     ),
     RestartOutcome.SWITCHED_OFF: (
-        "Tailscale was turned off with `tailscale down`",
+        "Tailscale was turned off with `sudo tailscale down`",
         "if that was a mistake, run `sudo tailscale up` on {node}",
     ),
     RestartOutcome.LOGGED_OUT: ("{node} is not logged in to Tailscale", "log in with `sudo tailscale up` on {node}"),
@@ -67,7 +67,7 @@ def _explain(node: str, hindrance: Hindrance | None) -> tuple[str, str]:
 def planned(node: str, wait_s: float, *, is_retry: bool) -> str:
     if is_retry:
         return f"Otherwise vagus tries again after {seconds(wait_s)}"
-    return f"Otherwise vagus does that after {seconds(wait_s)}, or at once if you run `vagusctl repair {node}`"
+    return f"Otherwise vagus does that after {seconds(wait_s)}, or at once if you run `sudo vagusctl repair {node}`"
 
 
 def not_planned(node: str, hindrance: Hindrance) -> str:
