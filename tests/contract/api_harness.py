@@ -103,6 +103,10 @@ class MemoryOperator:
         self._record_call("approve", pair, who, reason)
         return samples.ledger_entry(len(self.calls), "failover", pair, reason, "on trial at both ends", who=who)
 
+    def choose_peers(self, *, every_pair: bool, who: str) -> LedgerEntry:
+        self._record_call("choose_peers", every_pair, who)
+        return samples.ledger_entry(len(self.calls), "settings", "fleet", "peers chosen", "done", who=who)
+
     def plan(self, ask: PlanRequest, *, who: str) -> PlanView:
         self._record_call("plan", ask, who)
         plan = samples.plan(ask.path, self.view.pairs[0].name, self.view.pairs[1].name)

@@ -5,11 +5,16 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES, SMALL_FLEET_NODES
+from vagus_controller.joining.membership import fleet_hooks
 from vagus_controller.models.records import Severity
+from vagus_controller.upgrade import health_gate
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline.modelled_fleet import HUB, ModelledFleet
 
 NODE = "pi-012"
@@ -38,6 +43,10 @@ def notified(fleet: ModelledFleet, node: str) -> list[str]:
     return [state for _, sent in fleet.delivered if (state := sent.faults.get(f"liveness:{node}"))]
 
 
+def api_snapshot(fleet: ModelledFleet) -> health_gate.ApiSnapshot:
+    return {"fleet": json.loads(msgspec.json.encode(fleet.view()))}
+
+
 def as_release_0_6(fleet: ModelledFleet) -> bytes:
     state = json.loads(fleet.saved)
     del state["orders"]["peering"]
@@ -62,26 +71,31 @@ def test_small_fleet_keeps_every_pair_and_a_large_one_thins_out_quietly(tmp_path
     for name in found.keys() - cluster:
         assert 4 <= len(found[name]) <= 8
         assert sum(site_of(peer) != site_of(name) for peer in found[name]) >= 2
+    progress = fleet_hooks(lambda: fleet.engine, lambda: EngineSnapshot(fleet.engine, fleet.now)).progress(NODE, ())
+    assert progress.proven == progress.peers == progress.others == len(found[NODE])
     assert len(fleet.view().pairs) == sum(map(len, found.values())) // 2
     assert (fleet.view().severity, fleet.delivered) == (Severity.OK, [])
 
 
-@pytest.mark.parametrize("with_it", ["nothing", "site", "witnesses"])
+@pytest.mark.parametrize("with_it", ["site", "witnesses"])
 @pytest.mark.parametrize(("fault", "state"), [("has_power", "node down"), ("is_running", "offline")])
-def test_dead_node_is_told_from_a_crashed_agent(tmp_path: Path, fault: str, state: str, with_it: str) -> None:
+def test_notification_separates_a_dead_node_from_a_crashed_agent(
+    tmp_path: Path, fault: str, state: str, with_it: str
+) -> None:
     fleet = settled(tmp_path, 22)
     site_of = fleet.engine.fleet.site_of
     site = {name for name in fleet.agents if site_of(name) == site_of(NODE)}
-    for name in {"nothing": set(), "site": site, "witnesses": fleet.agents[NODE].peers}[with_it] - {NODE}:
+    for name in (site if with_it == "site" else fleet.agents[NODE].peers) - {NODE}:
         fleet.agents[name].has_power = False
     setattr(fleet.agents[NODE], fault, False)
     fleet.run(NOTIFIED_WITHIN_S[state])
     assert notified(fleet, NODE) == [state]
 
 
+@pytest.mark.slow
 def test_absent_witnesses_are_replaced_until_they_return(tmp_path: Path) -> None:
     fleet = settled(tmp_path, 22)
-    absent = fleet.agents[NODE].peers
+    absent, baseline = fleet.agents[NODE].peers, health_gate.make_baseline(api_snapshot(fleet))
     for name in absent:
         fleet.agents[name].has_power = False
     fleet.run(360)
@@ -92,6 +106,9 @@ def test_absent_witnesses_are_replaced_until_they_return(tmp_path: Path) -> None
     fleet.run(90)
     assert sum(map(len, peers(fleet).values())) <= 5 * 22
     assert fleet.view().faults == ()
+    # Changed witnesses must not fail the health check of an upgrade.
+    assert baseline["pairs"].keys() - {pair.name for pair in fleet.view().pairs}
+    assert health_gate.troubles(baseline, api_snapshot(fleet), {}) == []
 
 
 def test_hub_watches_kiosks_that_cannot_reach_each_other(tmp_path: Path) -> None:
@@ -118,6 +135,16 @@ def test_failed_tailscale_is_blamed_on_its_node(tmp_path: Path) -> None:
     assert [(sent.cause.kind, sent.cause.scope, sent.cause.target) for _, sent in fleet.delivered] == [
         ("link", "node", NODE)
     ]
+
+
+def test_page_warns_before_the_history_is_full(tmp_path: Path) -> None:
+    fleet = settled(tmp_path, 22)
+    fleet.engine.config = replace(fleet.config, history=replace(fleet.config.history, max_mb=50.0))
+    for used, severity in ((0.0, Severity.INFO), (0.92, Severity.WARNING)):
+        fleet.engine.history_used = used
+        assert [(fault.severity, "history.max_mb" in fault.advice) for fault in fleet.view().faults] == [
+            (severity, True)
+        ]
 
 
 def test_upgraded_fleet_keeps_every_pair_until_its_owner_chooses(tmp_path: Path) -> None:

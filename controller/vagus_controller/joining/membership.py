@@ -7,7 +7,7 @@ from time import monotonic
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.joining.joiner import FleetHooks, Joiner
-from vagus_controller.joining.progress import JoinProgress, measure
+from vagus_controller.joining.progress import LEFT_OUT, JoinProgress, measure
 from vagus_controller.joining.replica import RegistryReplica, has_standby
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import JoiningView, LineView
@@ -96,10 +96,13 @@ def _join_progress(
     engine: Engine, take_snapshot: Callable[[], EngineSnapshot], node: str, joined_by_line: Collection[str]
 ) -> JoinProgress:
     state = engine.fleet.nodes.get(node)
-    members = {member.name: member for member in engine.rosters.members}
+    members = {member.name: member for member in engine.rosters.listed_for(node)}
     if state is None or state.report_at is None or node not in members:
         return JoinProgress()
     snapshot = take_snapshot()
     pairs = [snapshot.pair(pair) for pair in engine.fleet.pairs_of(node)]
     versions = {name: other.presence.version for name, other in engine.fleet.nodes.items() if other.presence}
-    return measure(node, pairs, members, versions, joined_by_line)
+    progress = measure(node, pairs, members, versions, joined_by_line)
+    if engine.rosters.peers.is_left_out(node):
+        return progress._replace(problems=(LEFT_OUT, *progress.problems))
+    return progress

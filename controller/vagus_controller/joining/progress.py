@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.link.status import Condition
+from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.models.phrases import path_name
 from vagus_controller.models.views import PairView
 from vagus_controller.upgrade import advice
 from vagus_protocol.messages import Member
 
+LEFT_OUT: Final = (
+    f"This node has no backup, because the fleet is full: at most {MAX_FAILOVER_NODES} nodes can fail over."
+)
+
 
 class JoinProgress(NamedTuple):
     """The progress of a joining node.
 
-    `heard` is true once the node sends reports and is a member of the fleet. `others` is the number of other members.
-    `peers` is the number of members that already share a path with the node. `paths` is the number of paths to these
+    `heard` is true once the node sends reports and is a member of the fleet. `others` counts its roster's peers.
+    `peers` is the number of those that already share a path with the node. `paths` is the number of paths to these
     peers. `proven` is the number of paths that are known to carry traffic, and `impossible` the number that cannot work
     until the peer is upgraded or the access rules change. `problems` explains each path that is not proven.
     """
@@ -37,7 +42,7 @@ def measure(
     versions: Mapping[str, str],
     joined_by_line: Collection[str],
 ) -> JoinProgress:
-    """Return the progress of `node`, which is reporting and is one of `members`."""
+    """Return the progress of `node`, which is reporting and is one of `members`, the nodes in its roster."""
     impossible, problems = 0, []
     for pair in pairs:
         peer = next(name for name in pair.nodes if name != node)

@@ -23,6 +23,9 @@ UNRELATED_WARNINGS = (
     *("failed-service", "failing-check", "unknown-service-state", "kubernetes-pressure", "busy-cpu", "wrong-clock"),
     *("no-coordination-server", "dns-failure"),
 )
+# In a fleet of more nodes than this, the controller changes the peers of monitored nodes by itself. This repeats
+# `mesh.SMALL_FLEET_NODES`, which this file cannot import.
+_SMALL_FLEET_NODES = 20
 # A baseline records the fleet's state before an upgrade. Use this empty baseline if no state was recorded. The health
 # check then looks only at the upgraded nodes.
 EMPTY_BASELINE: ApiSnapshot = {"sessions": {}, "versions": {}, "there": [], "incidents": None, "pairs": {}}
@@ -169,7 +172,10 @@ def troubles(
             problems.append(
                 _absence_reason(nodes_by_name[name]) if name in nodes_by_name else f"{name} is gone from the fleet"
             )
-    problems += _worse_pairs(baseline["pairs"], {pair["name"]: pair for pair in fleet["pairs"]})
+    pairs, expected = {pair["name"]: pair for pair in fleet["pairs"]}, baseline["pairs"]
+    if len(nodes_by_name) > _SMALL_FLEET_NODES:
+        expected = {name: before for name, before in expected.items() if name in pairs or len(before["proven"]) > 1}
+    problems += _worse_pairs(expected, pairs)
     for incident in _disturbances(fleet):
         # Ignore an incident whose problems have all ended. Such an incident stays open for a while, but only to avoid a
         # second notification if a problem returns.

@@ -223,7 +223,7 @@ class Rosters:
             waiting, self._is_failover_sent = sorted(self._recipients), failover
         for node in waiting:
             self._generation += 1
-            members = self._listed_for(node)
+            members = self.listed_for(node)
             roster = Roster(
                 v=1,
                 fleet=self._fleet,
@@ -250,14 +250,14 @@ class Rosters:
             outdated |= self._recipients - self._members.keys()
         return outdated
 
-    def _listed_for(self, node: str) -> tuple[Member, ...]:
+    def listed_for(self, node: str) -> tuple[Member, ...]:
         """Return the node itself and its peers, sorted by name."""
         mesh = self.peers.mesh.spare_links
         # A node whose card was refused gets the mesh, because it may need one of those peers to reach the broker.
         names = mesh if node in mesh or node not in self._members else (node,)
         witnesses = (self._members[name] for name in self.peers.witnesses_of(node) if name in self._members)
         listed = {each.name: _on_primary_path(each) for each in witnesses} | {
-            name: self._members[name] for name in names
+            name: self._members[name] for name in names if name in self._members
         }
         return tuple(member for _, member in sorted(listed.items()))
 

@@ -6,8 +6,8 @@ fleet touches only a few rosters:
 - A reporting node needs `_WANTED` witnesses, `_WANTED_OUTSIDE` of them in other sites. A witness that stays away is
   replaced, but keeps its own witnesses.
 - A silent node needs `_WANTED_WHILE_SILENT` reporting witnesses at once, to show whether its machine still answers.
-- A pair that the tailnet's access rules hide is dropped. A node that cannot reach its like gets a *server* as its
-  witness: a node of the mesh, or the broker's host.
+- A pair that the tailnet's access rules hide is dropped. A node that reaches no other monitored node gets a *server*
+  as its witness: a node of the mesh, or the broker's host.
 - A healthy pair is dropped if neither of its nodes needs it.
 """
 
@@ -29,23 +29,24 @@ _WANTED_OUTSIDE: Final = 2
 _WANTED_WHILE_SILENT: Final = 2
 # A witness is replaced after this many seconds without a report. A reboot or an upgrade takes less time.
 _REPLACE_AFTER_S: Final = 300.0
-# A node counts as isolated from its like once the access rules have hidden this many of its pairs. After the second
-# number, it gets no further witnesses until the next retry.
-_ISOLATED_AFTER, _MAX_HIDDEN = 4, 12
+# A node counts as isolated once the access rules have hidden this many of its pairs. It then gets only servers.
+_ISOLATED_AFTER: Final = 4
+# A search for a witness gives up until the next retry once this many candidates have turned out to be hidden.
+_MAX_HIDDEN: Final = 12
 # Hidden pairs are tried again after this many seconds, in case the rules have changed. The wait doubles up to a day.
 _FIRST_RETRY_S, _LONGEST_RETRY_S = 600.0, 86_400.0
 
 
-class _Limit(NamedTuple):
+class _WitnessLimit(NamedTuple):
     """The most witnesses that a node takes on: those that report, and all including the silent ones."""
 
     reporting: int
     total: int
 
 
-_NODE_LIMIT: Final = _Limit(8, 16)
+_NODE_LIMIT: Final = _WitnessLimit(8, 16)
 # A server goes beyond `_NODE_LIMIT` only for nodes that have no other witness.
-_SERVER_LIMIT: Final = _Limit(32, 64)
+_SERVER_LIMIT: Final = _WitnessLimit(32, 64)
 
 
 class WitnessInput(NamedTuple):
@@ -210,12 +211,18 @@ class _Round:
         return self._add(node, avoid=covered | {sites[node]}) or self._add(node, avoid={sites[node]})
 
     def _add(
-        self, node: str, *, avoid: AbstractSet[str] = frozenset(), limit: _Limit = _NODE_LIMIT, server: bool = False
+        self,
+        node: str,
+        *,
+        avoid: AbstractSet[str] = frozenset(),
+        limit: _WitnessLimit = _NODE_LIMIT,
+        server: bool = False,
     ) -> bool:
         """Give `node` the least busy witness outside the sites in `avoid`. Return False if there is none."""
         fleet, is_silent = self._fleet, node in self._fleet.silent
         search = (frozenset(avoid), limit, server, is_silent, fleet.paths[node])
-        if search in self._in_vain or len(self._hidden[node]) >= _MAX_HIDDEN:
+        tried = self._hidden[node] & fleet.servers if server else self._hidden[node]
+        if search in self._in_vain or len(tried) >= _MAX_HIDDEN:
             return False
         if (self._is_isolated(node) and not server) or (server and node in fleet.spare_links):
             return False
@@ -246,14 +253,14 @@ class _Round:
             )
         return self._queues[servers]
 
-    def _capacity(self, node: str, limit: _Limit) -> int:
+    def _capacity(self, node: str, limit: _WitnessLimit) -> int:
         return min(limit.total, self._fleet.spare_links.get(node, limit.total))
 
-    def _has_room(self, node: str, limit: _Limit) -> bool:
+    def _has_room(self, node: str, limit: _WitnessLimit) -> bool:
         """A node that is known to be down does not count, because it stays down without a witness."""
         return len(self._peers[node] - self._fleet.down) < self._capacity(node, limit)
 
-    def _connect(self, node: str, other: str, limit: _Limit) -> None:
+    def _connect(self, node: str, other: str, limit: _WitnessLimit) -> None:
         own_limit = _SERVER_LIMIT if node in self._fleet.servers else _NODE_LIMIT
         for end, peer, capacity in (
             (node, other, self._capacity(node, own_limit)),

@@ -20,6 +20,7 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.fleet.pair import ordered
 from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
 from vagus_protocol.messages import Unprotected
@@ -199,12 +200,18 @@ def failures(evidence: Evidence) -> list[Failure]:
     """List the failures to simulate.
 
     These are the failure of each primary path, of each site, and of each node that runs a relay, the broker or a
-    controller. A node without a site also gets its own simulated failure.
+    controller. A node without a site also gets its own simulated failure, unless it is one of many that are
+    only monitored.
     """
     running = {name: node for name, node in evidence.nodes.items() if node.reports}
     primary = {connection.links[0].path for connection in evidence.pairs.values() if connection.links}
     central = {evidence.broker, *evidence.controllers}
-    hosts = [name for name, node in running.items() if node.relays or name in central or not node.site]
+    cluster = {name for pair, connection in evidence.pairs.items() if len(connection.links) > 1 for name in pair}
+    cluster.update(member.name for member in evidence.members)
+    notable = cluster if len(running) > SMALL_FLEET_NODES else running.keys()
+    hosts = [
+        name for name, node in running.items() if node.relays or name in central or (not node.site and name in notable)
+    ]
     sites: dict[str, set[str]] = {}
     for name, node in running.items():
         sites.setdefault(node.site, set()).add(name)

@@ -162,6 +162,7 @@ def test_oldest_rows_are_pruned_when_archive_exceeds_size_limit(
     harness.archive._max_bytes = 130_000
     harness.run(4 * 3600, every=5)
     assert harness.archive._used_bytes() <= 130_000
+    assert harness.archive.used_share == 1.0
     assert harness.database.size() < 300_000
     recent = harness.loads(harness.wall - 600 - harness.wall % 60, harness.wall - harness.wall % 60, 60)
     assert recent == [1.0] * 10, "what is new is kept"
