@@ -14,6 +14,8 @@ from typing import Any, Final
 from vagus_install.machine import CURRENT, InstallError, ShippedFiles
 
 _COMMAND_TIMEOUT_S: Final = 1800
+# Tailscale's commands wait forever for a tailscaled that hangs. They normally take less than a second.
+_TAILSCALE_TIMEOUT_S: Final = 30
 
 
 class LocalSystem:
@@ -41,7 +43,7 @@ class LocalSystem:
                 capture_output=True,
                 errors="replace",
                 env={**os.environ, "LC_ALL": "C.UTF-8", "PATH": _search_path()},
-                timeout=_COMMAND_TIMEOUT_S,
+                timeout=_TAILSCALE_TIMEOUT_S if command[0] == "tailscale" else _COMMAND_TIMEOUT_S,
                 check=False,
             )
         except (OSError, subprocess.TimeoutExpired) as error:

@@ -14,9 +14,10 @@ import pytest
 from unit.ansible.inventory_samples import valid_fleet
 from unit.install.system_harness import SITE_PACKAGES, FakeSystem
 from vagus_agent.settings.loader import load
-from vagus_install import cluster, commands, consent, monitoring, playbook, record, remove, repair, toml_text
+from vagus_install import cluster, commands, consent, monitoring, playbook, record, remove, repair, survey, toml_text
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, UNITS, InstallError
+from vagus_install.system import LocalSystem
 from vagus_inventory import descriptions, plan, secrets
 
 FILES = {repair.REPAIR_FILE, f"{UNITS}/{repair.SOCKET}", f"{UNITS}/{repair.SERVICE}"}
@@ -133,6 +134,15 @@ def test_uninstalling_removes_the_choice_the_units_and_their_state(machine):
     remove.remove(InstallRun(machine), ["node"], remove_shared=False)
     assert not FILES & machine.files().keys()
     assert (machine.path(repair.STATE_DIR).exists(), machine.active) == (False, set())
+
+
+def test_installer_does_not_wait_for_a_tailscaled_that_hangs(tmp_path, monkeypatch):
+    (tmp_path / "tailscale").write_text("#!/bin/sh\nexec sleep 600\n")
+    (tmp_path / "tailscale").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    monkeypatch.setattr("vagus_install.system._TAILSCALE_TIMEOUT_S", 0.1)
+    assert "timed out" in LocalSystem().call("tailscale", "status").stderr
+    assert survey.tailscale(LocalSystem()) is None
 
 
 def test_ansible_variable_is_off_by_default_and_a_second_run_changes_nothing(machine, tmp_path):
