@@ -44,6 +44,8 @@ class HostsContent(NamedTuple):
     own: tuple[str, ...] = ()
     # The names that the user has listed, among those that the reader asked for.
     taken: frozenset[str] = frozenset()
+    # vagus-names has entries in the file, and may not have got to the newest names yet.
+    is_catching_up: bool = False
 
     def has_note(self, code: str) -> bool:
         return f"# {code}" in self.own

@@ -30,6 +30,8 @@ _BLOCK_BYTES: Final = 1 << 16
 # How often to try while other programs use the file, and the seconds between attempts. One update takes three steps.
 _ATTEMPTS: Final = 40
 _RETRY_S: Final = 0.05
+# Seconds that vagus-names gets to list a new name: one poll of wait.sh and its second run, with a margin.
+_CATCH_UP_S: Final = 25.0
 
 Version = tuple[int, int, int]
 
@@ -64,13 +66,17 @@ class _Change(NamedTuple):
 class CachedReader:
     """Reads the file again only when it, or the names of interest, have changed."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, clock: Callable[[], float] = time.monotonic) -> None:
         self._file = file
+        self._clock = clock
+        self._names_changed_at = clock()
         self._key: tuple[Version, frozenset[str]] | None = None
         self._content = HostsContent()
 
     def read(self, names: Collection[str]) -> HostsContent:
         """Return what the file says about these full names and their short forms. An unreadable file is empty."""
+        if self._key is None or self._key[1] != frozenset(names):
+            self._names_changed_at = self._clock()
         try:
             if (key := (version(self._file), frozenset(names))) != self._key:
                 with self._file.open("rb") as stream:
@@ -78,7 +84,8 @@ class CachedReader:
                 self._key, self._content = key, HostsContent(tuple(slot.text for slot in scan.slots), scan.taken)
         except OSError:
             return HostsContent()
-        return self._content
+        is_new = self._clock() - self._names_changed_at < _CATCH_UP_S
+        return self._content._replace(is_catching_up=is_new and any(map(defined_names, self._content.own)))
 
 
 def version(file: Path | int) -> Version:

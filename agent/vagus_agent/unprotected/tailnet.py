@@ -54,7 +54,7 @@ def _names(config: Config, index: DeviceIndex, read_hosts: ReadHosts) -> Iterato
     named = [(peer, device) for peer in config.peers if (device := index.holder(peer.addresses)) and device.dns_name]
     movable = [device.dns_name for peer, device in named if any(map(index.owner, peer.addresses))]
     content = read_hosts(movable)
-    if not content.lists(movable):
+    if not (content.lists(movable) or content.is_catching_up):
         ports = (hosts.DNS_PORT,) if content.has_note(hosts.DNS_SERVER) else ()
         yield Unprotected(code=UnprotectedCode.NAMES_UNPROTECTED, ports=ports)
     elif left_out := content.noted_names(hosts.SEARCH_DOMAIN):

@@ -34,6 +34,7 @@ class Machine:
             (root / folder).mkdir(parents=True)
         self.file = root / "etc/hosts"
         self.file.write_bytes(USER_LINES)
+        self._reader = hosts_file.CachedReader(self.file, lambda: self.now)
         self.boot("first")
         self.search(DOMAIN, "lan")
         self.add_process("self")
@@ -106,6 +107,5 @@ class Machine:
     def findings(self):
         """Return the agent's findings for the forecast, by code."""
         devices = (ListedDevice(id="vps", addresses=(VPS,), dns_name=FULL),)
-        read = hosts_file.CachedReader(self.file).read
-        found = tailnet.findings(settings(), TailscaleServices(accepts_dns=True), devices, (), read)
+        found = tailnet.findings(settings(), TailscaleServices(accepts_dns=True), devices, (), self._reader.read)
         return {finding.code: finding for finding in found}

@@ -121,7 +121,7 @@ def test_full_disk_leaves_the_file_as_it_was(file, monkeypatch):
 def test_block_list_is_read_in_little_memory_and_only_when_it_changes(machine, monkeypatch):
     block_list = b"".join(b"0.0.0.0 ads-%d.tracker.example\n" % number for number in range(200_000))
     machine.file.write_bytes(block_list + b"203.0.113.7 vps\n")
-    reader = hosts_file.CachedReader(machine.file)
+    reader = hosts_file.CachedReader(machine.file, lambda: 0.0)
     assert machine.names_of_vps() == [FULL]
     tracemalloc.start()
     content = reader.read([FULL])

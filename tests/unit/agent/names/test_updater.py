@@ -77,6 +77,13 @@ def test_entry_that_the_user_adds_later_wins(listed, entry):
     assert listed.file.read_bytes().endswith(entry)
 
 
+def test_peer_that_is_not_listed_is_reported_only_after_the_updater_has_had_time(machine):
+    assert machine.names_of_vps(routed=()) == []
+    assert "names-unprotected" not in machine.findings()
+    machine.now += 30
+    assert "names-unprotected" in machine.findings()
+
+
 def test_names_that_the_user_has_listed_need_no_warning(machine):
     machine.file.write_text(f"# {VPS} {FULL}\n")
     assert "names-unprotected" in machine.findings()
