@@ -44,10 +44,13 @@ _NOT_BLIND: Final = (*NOT_MOUNTED, *BROKEN, CRASHED, UnreadCause.HANGS, UnreadCa
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
 
 SYSTEMD_REMEDY: Final = "run `sudo apt-get install -y dbus && sudo systemctl start dbus`"
+# With systemd-resolved, /etc/resolv.conf lists only a local address, and the second file has the real servers.
+LIST_NAME_SERVERS: Final = "grep -s ^nameserver /etc/resolv.conf /run/systemd/resolve/resolv.conf"
+_CONNTRACK_MAX: Final = "net.netfilter.nf_conntrack_max"
 # Debian lacks the conntrack tool, and apt may be unable to connect until the table has room.
 CONNTRACK_REMEDY: Final = (
-    "run `sudo sysctl net.nf_conntrack_max=$((2 * $(sudo sysctl -n net.nf_conntrack_max)))` to double the table until "
-    "the next boot. Then `sudo apt-get install -y conntrack && sudo conntrack -L | tail` shows what fills it"
+    f"run `sudo sysctl {_CONNTRACK_MAX}=$((2 * $(sudo sysctl -n {_CONNTRACK_MAX})))` to double the table until the "
+    "next boot. Then `sudo apt-get install -y conntrack && sudo conntrack -L | tail` shows what fills it"
 )
 
 

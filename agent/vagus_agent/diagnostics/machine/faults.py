@@ -183,7 +183,7 @@ def _hardware(system: System) -> Iterator[Finding]:
 
 def _dns_and_clock(facts: MachineFacts) -> Iterator[Finding]:
     if facts.dns_works is False:
-        remedy = "run `cat /etc/resolv.conf`, and check the name servers that it lists"
+        remedy = f"run `{health.LIST_NAME_SERVERS}`, and check those name servers"
         yield _fault("dns-failure", "DNS lookups fail", remedy, is_cause=True, explained_by=("full-conntrack-table",))
     if not facts.is_clock_synchronized:
         # Only the controller can compare the clock with others, and a virtual machine may get its time from its host.

@@ -109,6 +109,7 @@ SHOWN = [
 ]
 NOT_SHOWN = {
     "refused-address": "the failover checks report it, as claim-refused on each node that refuses the address",
+    "left-out": "only the controller knows that the fleet is full; the doctor notes that the node has no peers",
     "network-stalls": "only the reports of several nodes show which end delays the packets",
     "unknown-service-state": "only the controller knows which services are required",
     "kubernetes-pressure": "most agents do not read the Kubernetes Nodes; the disk or memory behind it is shown",

@@ -12,15 +12,13 @@ from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited
 from vagus_protocol import claims_text
+from vagus_protocol.health import CONNTRACK_REMEDY, CONNTRACK_USED, LIST_NAME_SERVERS
 from vagus_protocol.messages import LinkState, RefusedClaim
 
 # The used shares of the conntrack table at which the fault begins and ends.
-_CONNTRACK: Final = 0.9, 0.8
-_CONNTRACK_MAX: Final = "net.netfilter.nf_conntrack_max"
+_CONNTRACK: Final = CONNTRACK_USED, 0.8
 # Existing connections work without the coordination server, so an outage of fewer seconds needs no attention.
 _COORDINATION_S: Final = 1800.0
-# With systemd-resolved, /etc/resolv.conf lists only a local address, and the second file has the real servers.
-_LIST_NAME_SERVERS: Final = "grep -s ^nameserver /etc/resolv.conf /run/systemd/resolve/resolv.conf"
 
 
 class FalseClaim(NamedTuple):
@@ -177,11 +175,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="the conntrack table on {node} has room again",
         detail=lambda table: f"it is {table.used:.0%} full",
         impact="new connections may time out",
-        # Debian lacks the conntrack tool, and apt may be unable to connect until the table has room.
-        remedy=lambda _: (
-            f"run `sudo sysctl {_CONNTRACK_MAX}=$((2 * $(sudo sysctl -n {_CONNTRACK_MAX})))` to double the table until "
-            "the next boot. Then `sudo apt-get install -y conntrack && sudo conntrack -L | tail` shows what fills it"
-        ),
+        remedy=lambda _: CONNTRACK_REMEDY,
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "dns-failure"), always),
     ),
     Check(
@@ -196,7 +190,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda dns: (
             "run `sudo systemctl restart tailscaled`, because tailscaled does not answer either"
             if dns.tailscaled_silent
-            else f"run `sudo tailscale dns status` and `{_LIST_NAME_SERVERS}`, and check those name servers"
+            else f"run `sudo tailscale dns status` and `{LIST_NAME_SERVERS}`, and check those name servers"
         ),
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),
     ),
