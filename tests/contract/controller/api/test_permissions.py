@@ -22,7 +22,7 @@ MANAGERS = {"operator", "file"}
 EVERYBODY = {*PEOPLE, *OPERATORS, "viewer token"}
 COMMANDS = (
     *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows", "mutes"),
-    *("upgrades", "upgrades/rollout", "restarts"),
+    *("upgrades", "upgrades/rollout", "restarts", "peers"),
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
     *("notifications/test", "heartbeat/test", "settings/restore"),
 )
