@@ -82,7 +82,7 @@ class CoreDriver:
                     log.warning('on_stop = "clear": removed %s', line)
         elif overrides:
             names = ", ".join(f"{peer} by {path_label(path)}" for peer, path in overrides.items())
-            log.warning('keeping overrides (on_stop = "keep"): %s; sudo vagus-agent routes clear removes them', names)
+            log.warning('keeping overrides (on_stop = "keep"): %s; `sudo vagus-agent routes clear` removes them', names)
         await self.saver.finish()
 
     async def run_timer(self) -> None:
