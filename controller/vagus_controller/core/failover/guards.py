@@ -198,7 +198,7 @@ def move_limit(context: GuardContext) -> int:
     if limit == config.FailoverConfig().max_moves:
         # Raise the default limit in a large fleet. When the whole overlay fails once, every pair moves to the backup
         # and later moves back. One such outage must not use up the limit.
-        limit = max(limit, _MOVES_PER_PAIR * len(context.fleet.pairs()))
+        limit = max(limit, _MOVES_PER_PAIR * context.fleet.count_movable_pairs())
     return limit
 
 
@@ -208,7 +208,7 @@ def _check_move_limit(context: GuardContext, *, restores: bool = False) -> Guard
 
 
 def _check_degraded_share(context: GuardContext, proposal: Decision | None) -> Guard:
-    pairs = len(context.fleet.pairs())
+    pairs = context.fleet.count_movable_pairs()
     limit = max(int(pairs * context.settings.quality.most_share), 1)
     blocks = proposal is not None and proposal.degraded and not proposal.heavy_loss and context.degraded > limit
     return Guard(GuardName.SHARE, blocks, DegradedShare(context.degraded, limit, pairs))

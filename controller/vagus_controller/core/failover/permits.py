@@ -52,6 +52,6 @@ def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:
         return Permits()
     # All pairs may fail over at the same moment. The limit on automatic moves must therefore allow one more move for
     # every pair.
-    granted = context.moves + len(context.fleet.pairs()) <= move_limit(context)
+    granted = context.moves + context.fleet.count_movable_pairs() <= move_limit(context)
     held = frozenset(node for node in context.fleet.nodes if is_held(context, node))
     return Permits(granted, held, backing_off, automatic=True)

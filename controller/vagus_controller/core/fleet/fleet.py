@@ -94,6 +94,7 @@ class Fleet:
         self.topology = 0
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
+        self._movable_pairs: int | None = 0
         self._paths: dict[Pair, list[str]] = {}
         # The paths that each node offers to each of its peers, by node name and then by peer name.
         self._offered_paths: dict[str, dict[str, tuple[str, ...]]] = {}
@@ -425,6 +426,12 @@ class Fleet:
             self._sorted_pairs = sorted(self._pairs)
         return self._sorted_pairs
 
+    def count_movable_pairs(self) -> int:
+        """Count the pairs that have more than one path. The pairs of a node that only monitors have just one."""
+        if self._movable_pairs is None:
+            self._movable_pairs = sum(len(self.paths_of(pair)) > 1 for pair in self._pairs)
+        return self._movable_pairs
+
     def has(self, pair: Pair) -> bool:
         return pair in self._pairs
 
@@ -620,7 +627,7 @@ class Fleet:
         self._pairs.update(pairs := self.pairs_of(name))
         for pair in pairs:
             self._paths.pop(pair, None)
-        self._sorted_pairs = None
+        self._sorted_pairs = self._movable_pairs = None
 
     def _update_clones(self, before: Presence | None, after: Presence) -> None:
         """Update `clones` after a node has sent an online or offline message.

@@ -68,6 +68,16 @@ def test_agents_may_not_fail_over_in_recommend_mode_or_above_the_move_limit(sett
     assert not permits(harness)
 
 
+def test_pairs_that_cannot_move_do_not_count_towards_the_move_limit() -> None:
+    harness = ControllerHarness()
+    harness.engine.reconfigure(replace(harness.config, failover=replace(harness.config.failover, max_moves=2)))
+    presence = build.presence("c", "a", "b")
+    peers = tuple(replace(peer, paths=("overlay",)) for peer in presence.peers)
+    harness.receive("c", "presence", replace(presence, paths=presence.paths[:1], peers=peers))
+    harness.run(2)
+    assert permits(harness) >= {"ab", "ba"}
+
+
 def test_agents_may_not_fail_over_while_a_move_is_being_verified_or_soon_after_it_fails() -> None:
     harness = ControllerHarness()
     harness.trial_response["a"] = "failed"
