@@ -218,6 +218,7 @@ def test_doctor_suggests_the_same_fix_for_tailscales_drop_rule_as_the_controller
     status, output = _doctor(lab)
     assert f"{wording.CGNAT_PASSES} 100.64.0.0/10 on other interfaces" in output
     assert "WireGuard's AllowedIPs include every peer's addresses" in output
+    assert "because the agent has not reported them" not in output, "the agent must pass on its blind spots"
     assert status == 0, output
 
 
