@@ -107,7 +107,7 @@ def test_agent_waits_for_service_addresses_and_then_starts(host: Netns, agent: A
     agent.wait_for_status("READY=1")
     for _ in range(3):
         agent.wait_for_status("WATCHDOG=1")
-    agent.wait_for_log("to add it manually: ip addr add 10.99.0.1/32 dev lo; ip addr add fd99::1/128 dev lo")
+    agent.wait_for_log("to add it manually: sudo ip addr add 10.99.0.1/32 dev lo; sudo ip addr add fd99::1/128 dev lo")
     assert not agent.is_steering()
     host.ip("addr add 10.99.0.1/32 dev lo")
     agent.wait_for_status("STATUS=waiting for service address fd99::1, which")
