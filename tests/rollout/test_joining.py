@@ -7,6 +7,7 @@ join line exactly as the page or `vagusctl nodes add` shows it.
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from alarms import past_incidents, warnings_in_logs
 from contract.tls_server import issue_certificate
 from hosts import BootedHost, HostPlacement, Hosts, booted
 from playbook_fleet import transports
+from user_scripts import TERMINAL_SCRIPT
 from vagus_lab.chromium import chromium
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
@@ -211,10 +213,14 @@ def test_three_machines_join_with_commands_from_the_web_page(user: JoiningUser, 
         dialog.get_by_role("button", name="Create line").click()
         line = dialog.locator(".secret").inner_text()
         dialog.get_by_role("button", name="Copy and close").click()
-        code, output = user.paste(name, line)
+        # Only berlin has a terminal, at which the user presses Enter to allow restarts of tailscaled.
+        at_terminal = f"{shlex.join(['python3', '-c', TERMINAL_SCRIPT, line])} </dev/null"
+        code, output = user.paste(name, at_terminal if name == "berlin" else line)
         assert code == 0, output
         assert f"is node {name} of fleet home, with its Tailscale address {user.hosts[name].service}" in output
         assert "To do" not in output
+        has_socket = user.hosts[name].ssh("test -S /run/vagus-repair.sock", check=False).returncode == 0
+        assert has_socket == (name == "berlin")
         assert json.loads(user.hosts[name].ssh("tailscale debug prefs").stdout)["RouteAll"] is False
         if number:
             assert f"Proven: {2 * number} of {2 * number} paths" in output
@@ -321,6 +327,15 @@ def test_access_rules_are_turned_on_with_one_command_and_outlive_the_agent(user:
     berlin.ssh("systemctl restart tailscaled && systemctl start vagus-tunnel vagus-agent")
     user.until(reaches_ssh_over_backup)
     user.until(lambda: all(user.pairs().values()))
+
+
+def test_restarts_of_tailscaled_are_off_without_a_terminal_until_one_command_turns_them_on(user: JoiningUser) -> None:
+    tokyo, agent_pid = user.hosts["tokyo"], "systemctl show -p MainPID vagus-agent"
+    before = tokyo.ssh(f"test ! -e /run/vagus-repair.sock && {agent_pid}").stdout
+    tokyo.ssh("vagus-agent setup --repair-tailscale")
+    assert tokyo.ssh("stat -c '%U %a' /run/vagus-repair.sock").stdout == "vagus-agent 600\n"
+    tokyo.ssh("vagus-agent setup --no-repair-tailscale")
+    assert tokyo.ssh(f"test ! -e /run/vagus-repair.sock && {agent_pid}").stdout == before
 
 
 def test_node_whose_agent_is_stopped_on_the_backup_returns_to_tailscale(user: JoiningUser) -> None:
