@@ -72,7 +72,7 @@ def test_restart_loop_ends_only_when_the_agent_has_had_time_to_find_it_after_a_r
 
     harness = HealthHarness()
     [began] = harness.live(60, on_a(units=Units(restarting=("web.service",))))
-    assert not recovered(harness.live(800, rebooted))
+    assert not recovered(harness.live(2000, rebooted))
     assert recovered(harness.live(300, rebooted)) == list(began.faults)
 
 
