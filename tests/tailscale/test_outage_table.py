@@ -6,7 +6,7 @@ import pytest
 
 from access_samples import filter_rule
 from lab import outages
-from vagus_lab.fleet import until, until_settled
+from vagus_lab.fleet import both_ends_use, until, until_settled
 from vagus_lab.tailscale import flows
 from vagus_lab.tailscale.fleet import DOMAIN
 from vagus_lab.tailscale.policy import Attempt, answered, send_rules
@@ -17,10 +17,41 @@ def test_everything_works_in_the_outage_or_the_forecast_named_it(failure):
     outages.check_row(failure)
 
 
+@pytest.mark.parametrize("restart", outages.RESTARTS)
+def test_restart_does_no_more_harm_than_without_vagus(restart):
+    outages.check_restart_row(restart)
+
+
+def test_lan_that_the_backup_drops_stays_on_tailscale_until_the_firewall_is_fixed():
+    with outages.OutageLab() as lab:
+        lab.start()
+        router, backup = lab["a1"], lab.interfaces["backup"]
+        lab.until_lan_is_adopted(True)
+        lab.compare_with_twin()
+        chain = f"type filter hook forward priority 0; iifname {backup} drop; oifname {backup} drop;"
+        router.run(["nft", f"table inet closed {{ chain forward {{ {chain} }}; }}"])
+        lab.until_lan_is_adopted(False)
+        until(lambda: "forwarding-blocked" in lab.forecast(), lab.forecast, every_s=1.0)
+
+        def interrupt_tailscale():
+            lab.cut_tailscale()
+            until(lambda: both_ends_use(lab, "backup", outages.PAIRS), "the pairs fail over")
+            lab.restore_tailscale()
+            lab.comparison.until_both_reach_everything()
+
+        interrupt_tailscale()
+        lab["vps"].processes["controller"].stop()
+        interrupt_tailscale()
+        lab.comparison.assert_no_worse()
+
+        router.run(["nft", "delete table inet closed"])
+        lab.until_lan_is_adopted(True)
+
+
 def test_deleted_node_is_reported_as_refused_and_works_after_a_new_login():
     with outages.OutageLab() as lab:
         lab.start()
-        vps, a1, b1 = lab.hosts.values()
+        vps, a1, b1 = lab["vps"], lab["a1"], lab["b1"]
         attempt = Attempt("a1", "tcp", a1.service, vps.service, flows.PORT)
 
         def allow(*members):

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining import settings as joining
-from vagus_lab.fleet import LabMqttClient, until
+from vagus_lab.fleet import LabMqttClient, agents, until
 from vagus_lab.harness.hosts import LabHost
 from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.harness.services import FLEET, command
@@ -242,12 +242,12 @@ class ClusterLab(ReferenceLab):
                     report.node: report for report in (decode(message.payload, Report) for message in client.received)
                 }
 
-            until(lambda: latest_reports().keys() == self.hosts.keys(), "a report from every node")
+            until(lambda: latest_reports().keys() == set(agents(self)), "a report from every node")
             return latest_reports()
 
     def until_pods_are_proven(self) -> None:
         """Wait until each node reports that every pod network reaches every peer and would survive a failover."""
-        proven = {kind: ((), ["up"] * (len(self.hosts) - 1)) for kind in self.kinds}
+        proven = {kind: ((), ["up"] * (len(agents(self)) - 1)) for kind in self.kinds}
 
         def unproven() -> dict[str, object]:
             by_node = {
