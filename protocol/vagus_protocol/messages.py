@@ -1358,7 +1358,7 @@ class PeeringEntry(Message, frozen=True, kw_only=True):
 
 
 class Peering(Message, frozen=True, kw_only=True):
-    """Who is a peer of whom. With `every_pair`, monitored nodes belong to the mesh even in a large fleet."""
+    """The choice of peers. With `every_pair`, monitored nodes belong to the mesh even in a large fleet."""
 
     every_pair: bool = False
     nodes: tuple[PeeringEntry, ...] = ()

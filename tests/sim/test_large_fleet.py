@@ -1,4 +1,4 @@
-"""Who is a peer of whom in fleets that are too large for every pair, and what the owner learns about a failed node."""
+"""Tests the choice of peers in fleets that are too large for every pair, and the alerts about a failed node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps track of who is a peer of whom: the mesh (`mesh.py`) and the witnesses (`witness_pairs.py`).
+"""Keeps track of each node's peers: the mesh (`mesh.py`) and the witnesses (`witness_pairs.py`).
 
 `state` is saved and handed to the next leader, so that a restart changes neither a node's seniority nor its peers.
 """

@@ -112,7 +112,7 @@ UNREACHABLE = PeerEvidence(Listing.MISSING, None)
         pytest.param([], False, "", id="a fleet of one"),
     ],
 )
-def test_lost_peers_are_told_from_changes_in_the_tailnet(
+def test_lost_peers_are_distinguished_from_changes_in_the_tailnet(
     peers: list[PeerEvidence], lists_devices: bool, symptom: str
 ) -> None:
     assert find_symptom(0.0, "Running", peers, lists_devices=lists_devices, has_listed_devices=True) == symptom
