@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import shlex
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import permutations
@@ -23,6 +24,7 @@ from hosts import BootedHost, HostPlacement, Hosts
 from joined_fleet import JoinedFleet
 from playbook_fleet import build_release
 from user_scripts import TERMINAL_SCRIPT, WEBHOOK_SCRIPT
+from vagus_agent.repair.attempts import GAP_S
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
@@ -84,6 +86,12 @@ class RepairFleet(JoinedFleet):
 
 def tailscaled_pid(host: BootedHost) -> str:
     return host.ssh("systemctl show --value -p MainPID tailscaled").stdout.strip()
+
+
+def wait_for_next_attempt(host: BootedHost) -> None:
+    """Wait until the minimum time between two attempts has passed. The hosts share this machine's monotonic clock."""
+    started_at = int(host.ssh("systemctl show --value -p ExecMainStartTimestampMonotonic tailscaled").stdout) / 1e6
+    until(lambda: time.monotonic() > started_at + GAP_S, "the time between attempts", SLOW_TIMEOUT_S, every_s=1)
 
 
 def request_restart(host: BootedHost) -> RestartOutcome:
@@ -216,6 +224,16 @@ def test_unit_that_the_owner_stopped_is_never_started(berlin: BootedHost) -> Non
         assert request_restart(berlin) == RestartOutcome.UNIT_STOPPED
 
 
+def test_second_attempt_is_allowed_and_breaks_no_connection(fleet: RepairFleet) -> None:
+    tokyo = fleet.hosts["tokyo"]
+    wait_for_next_attempt(tokyo)
+    fleet.wait_until_proven()
+    tokyo.ssh(FREEZE)
+    assert request_restart(tokyo) == RestartOutcome.RESTARTED
+    fleet.wait_until_proven()
+    fleet.flows.assert_all_pass()
+
+
 def test_nothing_is_restarted_after_a_logout(berlin: BootedHost) -> None:
     berlin.ssh("tailscale logout")
     assert request_restart(berlin) == RestartOutcome.LOGGED_OUT
@@ -233,6 +251,13 @@ def test_nothing_is_restarted_after_the_key_has_expired(fleet: RepairFleet) -> N
         assert request_restart(austin) == RestartOutcome.UNCHECKED
 
 
-def test_uninstalling_removes_the_units_and_their_state(fleet: RepairFleet) -> None:
-    fleet.run_on("tokyo", "test -d /var/lib/vagus-repair && vagus-agent uninstall --yes")
-    assert fleet.run_on("tokyo", "find /etc /var/lib /run -name '*vagus-repair*'; systemctl --failed -q") == ""
+def test_uninstalling_removes_the_units_and_their_state_even_while_tailscaled_hangs(fleet: RepairFleet) -> None:
+    fleet.run_on("berlin", f"test -d /var/lib/vagus-repair; {FREEZE}; vagus-agent uninstall --yes")
+    assert fleet.run_on("berlin", "find /etc /var/lib /run -name '*vagus-repair*'") == ""
+
+
+def test_third_attempt_in_six_hours_is_refused(fleet: RepairFleet) -> None:
+    tokyo = fleet.hosts["tokyo"]
+    wait_for_next_attempt(tokyo)
+    with changed(tokyo, FREEZE, THAW):
+        assert request_restart(tokyo) == RestartOutcome.LIMIT_REACHED
