@@ -50,6 +50,17 @@ def _service(name: str, *settings: str) -> str:
     return f"printf '%s\\n' {lines} >{file}; systemctl daemon-reload; systemctl start {quote(name)}"
 
 
+def _image(name: str, variable: str = "disk", size_mib: int = 128) -> str:
+    return f"truncate -s {size_mib}M /root/{name}; {variable}=$(losetup --find --show /root/{name})"
+
+
+def _damaged_ext4(name: str, mount: str, on_error: str) -> str:
+    """Mount a new file system, and return once the agent has had the time to see it without errors."""
+    mounted = f"mkfs.ext4 -q $disk; mkdir -p {quote(mount)}; mount -o errors={on_error} $disk {quote(mount)}"
+    damage = f"echo {name}-damage >/sys/fs/ext4/${{disk#/dev/}}/trigger_fs_error"
+    return f'{_image(name)}; {mounted}; systemd-run sh -c "sleep 70; {damage}"'
+
+
 _CRASH: Final = "ExecStart=/bin/sh -c 'echo Cannot open {}; exit 1'"
 # Long names fill a report with few entries.
 _LONG: Final = "x" * 200
@@ -180,28 +191,106 @@ SECOND_ROUND: Final = (
     ),
 )
 
+_POD_VOLUME: Final = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/data/mount"
+_MIRROR: Final = "mdadm --create {} --run --assume-clean --level 1 --raid-devices 2 $one $two"
+
+# A container shares the kernel's log, memory and block devices with the machine that runs the tests. These faults are
+# therefore caused in a virtual machine, whose controller has `OWN_KERNEL_SETTINGS`.
+OWN_KERNEL: Final = (
+    Fault(
+        "full-conntrack-table/FullConntrack",
+        "nft 'table inet track { chain out { type filter hook output priority 0; ct state new accept; }; }'; "
+        "sysctl net.netfilter.nf_conntrack_max=400 net.netfilter.nf_conntrack_udp_timeout=9000; "
+        "bash -c 'for port in $(seq 370); do echo >/dev/udp/127.0.0.9/$port; done'",
+        "conntrack table is nearly full",
+        shows=r"dst=127\.0\.0\.9",
+        ends="the conntrack table on pi has room again",
+    ),
+    Fault(
+        "read-only-disk/ReadOnlyDisk",
+        _damaged_ext4("card", "/mnt/card", "remount-ro"),
+        "/mnt/card turned read-only",
+        shows="card-damage",
+    ),
+    Fault(
+        "read-only-disk/ReadOnlyVolume",
+        _damaged_ext4("volume", _POD_VOLUME, "remount-ro"),
+        "a pod's volume turned read-only",
+        shows="volume-damage",
+    ),
+    Fault(
+        "disk-errors/DiskErrors",
+        _damaged_ext4("usb", "/mnt/usb", "continue"),
+        "/mnt/usb has errors",
+        shows="usb-damage",
+    ),
+    Fault(
+        "disk-errors/BtrfsErrors",
+        f"{_image('photos', size_mib=256)}; mkfs.btrfs -q --data dup $disk; "
+        "mkdir '/mnt/my photos'; mount $disk '/mnt/my photos'; "
+        "echo holiday-photo | dd of='/mnt/my photos/1' bs=64k conv=sync,fsync; "
+        "echo damage | dd of=$disk conv=fsync bs=1 seek=$(grep -abom1 holiday-photo /root/photos | cut -d: -f1); "
+        "btrfs filesystem sync '/mnt/my photos'; btrfs scrub start -B -r '/mnt/my photos' || true",
+        "/mnt/my photos has errors",
+        ends="/mnt/my photos on pi reports no errors",
+    ),
+    Fault(
+        "disk-errors/CrashedMount",
+        f"mkdir /srv/a /srv/b; {_fstab('/srv/a:/srv/b', '/mnt/media pool', 'fuse.mergerfs', 'allow_other')}; "
+        "kill -KILL $(pidof mergerfs)",
+        "the program behind /mnt/media pool crashed",
+        ends="/mnt/media pool on pi reports no errors",
+    ),
+    Fault(
+        "degraded-raid/DegradedRaid",
+        f"{_image('a1', 'one')}; {_image('a2', 'two')}; {_MIRROR.format('/dev/md1')}; mdadm /dev/md1 --fail $two",
+        "RAID /dev/md1 is degraded",
+        shows="faulty +/dev/loop",
+    ),
+    Fault(
+        "degraded-raid/InactiveRaid",
+        f"{_image('b1', 'one')}; {_image('b2', 'two')}; {_MIRROR.format('/dev/md2')}; udevadm settle; "
+        "mdadm --stop /dev/md2; losetup --detach $two; mdadm --incremental $one",
+        "RAID /dev/md2 is not running",
+        shows="(?s)Total Devices : 1.*State : inactive",
+    ),
+    Fault(
+        "degraded-raid/DegradedPool",
+        f"{_image('c1', 'one')}; {_image('c2', 'two')}; mkfs.btrfs -q -d raid1 -m raid1 $one $two; udevadm settle; "
+        # An unplugged disk loses its device file too.
+        "losetup --detach $two; rm $two; mkdir '/mnt/my mirror'; mount -o degraded $one '/mnt/my mirror'",
+        "RAID /mnt/my mirror is degraded",
+        shows="(?i)missing",
+    ),
+    Fault(
+        "unresponsive-device/Unread",
+        "touch /run/nas-gone",
+        "/mnt/nas is not responding",
+        shows="nas:/export",
+    ),
+    Fault(
+        "out-of-memory/OutOfMemory",
+        "! systemd-run --wait --collect -p MemoryMax=32M python3 -c 'b\"x\" * 10**8'",
+        "out of memory",
+        shows="oom-kill.*task=python3",
+    ),
+    Fault(
+        "low-memory/LowMemory",
+        "systemd-run --unit hog sh -c 'dd if=/dev/zero bs=400M count=1 | sleep infinity'",
+        "low memory",
+        shows=r"(?s)COMMAND[^\n]*\n[^\n]* dd",
+        undo="systemctl stop hog",
+    ),
+)
+# The low threshold leaves memory for the other faults.
+OWN_KERNEL_SETTINGS: Final = "thresholds = [{ memory_used = 0.5 }]\n"
+
 _NO_SENSOR: Final = "no test host has this hardware, and the advice has no command"
 _NEEDS_CLUSTER: Final = "it needs a running Kubernetes, which these hosts do not have"
 _STALLS_TEST_MACHINE: Final = "the machine that runs the tests would have to stall for 20 minutes or more"
-_NO_KERNEL_LOG: Final = "a container has no block devices, and may not read the kernel's log"
-_NO_DISKS: Final = "a container has no block devices"
-_NO_FUSE: Final = "a container has no FUSE device"
-_SHARED_MEMORY: Final = "a container reports the memory of the machine that runs the tests, and has no kernel log"
 
 # The rows whose advice no test pastes, with the reason.
 NOT_CAUSED: Final = {
-    "read-only-disk/ReadOnlyDisk": _NO_KERNEL_LOG,
-    "read-only-disk/ReadOnlyVolume": _NO_KERNEL_LOG,
-    "disk-errors/DiskErrors": _NO_KERNEL_LOG,
-    "disk-errors/BtrfsErrors": _NO_DISKS,
-    "degraded-raid/DegradedRaid": _NO_DISKS,
-    "degraded-raid/InactiveRaid": _NO_DISKS,
-    "degraded-raid/DegradedPool": _NO_DISKS,
-    "disk-errors/CrashedMount": _NO_FUSE,
-    "unresponsive-device/Unread": _NO_FUSE,
-    "out-of-memory/OutOfMemory": _SHARED_MEMORY,
-    "low-memory/LowMemory": _SHARED_MEMORY,
-    "full-conntrack-table/FullConntrack": "the advice changes a limit that a container may only read",
     "unknown-service-state/UnknownUnit": "it takes 15 minutes, and is otherwise a consequence of blind-spot/NoSystemd",
     "undervoltage/Undervoltage": _NO_SENSOR,
     "thermal-throttling/Throttled": _NO_SENSOR,

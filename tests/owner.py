@@ -52,7 +52,9 @@ class Owner:
     def paste(self, command: str) -> str:
         """Run a command in that user's login shell on a terminal, and return the screen."""
         terminal = f"TERM=xterm script --quiet --command {quote(f'stty cols 300 rows 50; {command}')} /dev/null"
-        screen = self._run(f"true | timeout 120 runuser --login pi --command {quote(terminal)}")
+        # top runs until the user quits it, and discards keys that are pressed before it starts.
+        keyboard = "(sleep 10; echo q)" if command.startswith("top ") else "true"
+        screen = self._run(f"{keyboard} | timeout 120 runuser --login pi --command {quote(terminal)}")
         print(f"pi$ {command}\n{screen[-3000:]}")  # noqa: T201
         return re.sub(r"\x1b(\[[0-9;?]*[a-zA-Z]|\(B)|\r", "", screen)
 
