@@ -418,9 +418,9 @@ def test_probe_detects_quorum_even_without_valid_etcd_credentials(
     secured_cluster: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
 ) -> None:
     wrong = start_probe(secured_cluster.settings(username="vagus", password_file=str(tmp_path / "wrong")))
-    etcd = wrong.until(read_works, "a read")
+    # etcd hashes the password, so a login may time out on a busy machine. The probe then logs in again.
+    etcd = wrong.until(lambda e: read_works(e) and "invalid user ID or password" in e.reason, "a refused login")
     assert "etcd.username 'vagus'" in etcd.reason
-    assert "invalid user ID or password" in etcd.reason
     etcd = start_probe(secured_cluster.settings()).until(read_works, "a read without a user")
     assert etcd.answering
     for process in secured_cluster.processes[1:]:
