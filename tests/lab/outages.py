@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 
 from lab.twin import TwinComparison
 from vagus_controller.config import FailoverConfig
@@ -143,10 +144,13 @@ def tailscaled_stops(lab, _connections):
 
 
 def key_expires(lab, _connections):
-    for host in lab.twins:
-        (lab.dir / f"{host.name}.expiry").write_text("2019-01-01T00:00:00Z")
     for host in lab.hosts.values():
         lab.hide(host)
+    # Until `hide` takes effect, the lab's server sends maps that are dated 2020. A peer that gets the expiry in such a
+    # map can keep the expired node. Real servers send the right date.
+    time.sleep(3)
+    for host in lab.twins:
+        (lab.dir / f"{host.name}.expiry").write_text("2019-01-01T00:00:00Z")
     yield
     lab.until_notified("the Tailscale key of vps has expired")
 
