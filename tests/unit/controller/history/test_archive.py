@@ -159,9 +159,9 @@ def test_oldest_rows_are_pruned_when_archive_exceeds_size_limit(
 ) -> None:
     monkeypatch.setattr(archive_module, "_PRUNE_INTERVAL_S", 0.0)
     harness = make_harness("a", "b", max_mb=10.0)
-    harness.archive._max_bytes = 130_000
+    harness.archive._max_bytes = 75_000
     harness.run(4 * 3600, every=5)
-    assert harness.archive._used_bytes() <= 130_000
+    assert harness.archive._used_bytes() <= 75_000
     assert harness.archive.used_share == 1.0
     assert harness.database.size() < 300_000
     recent = harness.loads(harness.wall - 600 - harness.wall % 60, harness.wall - harness.wall % 60, 60)
