@@ -82,7 +82,7 @@ def main(parameters: Mapping[str, Any]) -> int:
         # Print the manual steps before waiting, because the node may not connect until they are done.
         for note in notes:
             echo(f"To do: {note}")
-        # This question comes last, so that the answers of a script for release 0.6 still reach the same questions.
+        # Ask this last, so that a script written for release 0.6 still answers the other questions in order.
         if is_new:
             repair.offer(run, consent.make_offer(yes="--yes" in options))
         show("4/4  Waiting up to 2 minutes for this node to report, and for its paths")

@@ -364,7 +364,7 @@ class UnreadCause(StrEnum):
     UNREADABLE = "unreadable"
     # The file should hold the CPU's times, the free memory or the temperature, but has no usable value.
     NO_VALUE = "no-value"
-    # A btrfs mount matches none of the file systems in /sys/fs/btrfs, which has their errors and missing disks.
+    # A btrfs mount matches no entry in /sys/fs/btrfs, so its errors and missing disks cannot be read.
     UNMATCHED = "unmatched"
 
 

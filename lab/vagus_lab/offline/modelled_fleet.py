@@ -43,7 +43,7 @@ _CHANNEL: Final = '\n[[notify.channel]]\nname = "owner"\nurl = "json://127.0.0.1
 
 
 class ModelledFleet:
-    """A fleet whose first node, `HUB`, hosts the controller. It is also the engine's outbox.
+    """A fleet whose first node, `HUB`, hosts the controller. The fleet also serves as the engine's outbox.
 
     `hides(a, b)` stands for the tailnet's access rules. `on_tick` runs after each of the engine's ticks. `cpu_s` and
     `profile` count only the controller's work. `traffic` counts the bytes of MQTT messages by direction.

@@ -58,7 +58,7 @@ NOT_ADVICE = {
 PROGRAMS = ("protocol", "runtime", "agent", "controller", "install", "demo", "ansible", "packaging")
 
 
-def mistakes(text: str) -> Iterator[str]:
+def find_errors(text: str) -> Iterator[str]:
     for match in (*WITHOUT_SUDO.finditer(text), *REDIRECTION.finditer(text)):
         yield text[max(0, match.start() - 20) : match.end() + 30]
 
@@ -74,7 +74,7 @@ def advice(file: Path) -> Iterator[str]:
 
 def test_commands_in_messages_have_sudo() -> None:
     files = [file for root in PROGRAMS for file in (REPOSITORY / root).rglob("*.py")]
-    found = [f"{file}: {mistake}" for file in files for text in advice(file) for mistake in mistakes(text)]
+    found = [f"{file}: {error}" for file in files for text in advice(file) for error in find_errors(text)]
     assert not found, "\n".join(found)
 
 
@@ -82,7 +82,7 @@ def test_commands_on_the_web_page_and_in_troubleshooting_have_sudo() -> None:
     page = REPOSITORY / "controller/vagus_controller/api"
     files = [*page.glob("static/*.js"), *page.glob("templates/*.html"), REPOSITORY / "docs/troubleshooting.md"]
     assert len(files) > 10
-    found = [f"{file}: {mistake}" for file in files for mistake in mistakes(COMMENT.sub("", file.read_text()))]
+    found = [f"{file}: {error}" for file in files for error in find_errors(COMMENT.sub("", file.read_text()))]
     assert not found, "\n".join(found)
 
 
@@ -105,4 +105,4 @@ def test_every_exception_is_still_needed() -> None:
     ],
 )
 def test_missing_sudo_is_found(text: str, count: int) -> None:
-    assert len(list(mistakes(text))) == count
+    assert len(list(find_errors(text))) == count

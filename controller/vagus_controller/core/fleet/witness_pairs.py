@@ -121,7 +121,7 @@ class _Round:
         self._changed: set[str] = set()
         # The possible witnesses, least busy first. The key is whether they are servers.
         self._queues: dict[bool, dict[str, None]] = {}
-        # The searches that found nobody. Repeating them for every node would take quadratic time.
+        # The searches that found no witness. Repeating them for every node would take quadratic time.
         self._in_vain: set[tuple[object, ...]] = set()
 
     def run(self, pairs: Collection[Pair]) -> set[str]:

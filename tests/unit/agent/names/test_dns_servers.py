@@ -23,7 +23,7 @@ def signals(monkeypatch):
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "192.168.1.127", "::", "fd00::53", "::ffff:192.168.1.2"])
-def test_server_gets_no_names_even_in_an_outage_and_the_forecast_says_so(machine, address):
+def test_server_gets_no_names_even_in_an_outage_and_the_forecast_reports_it(machine, address):
     machine.add_process(7, "named")
     machine.listen(7, address)
     assert machine.names_of_vps() == []

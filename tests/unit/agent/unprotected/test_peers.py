@@ -85,7 +85,7 @@ def test_forwarding_to_a_peers_lan_is_reported_as_unchecked_until_the_peer_answe
     assert forwarding.own_prefixes(2) == (), "a removed prefix is withdrawn"
 
 
-def test_answer_says_which_subnets_the_peer_forwards():
+def test_answer_shows_which_subnets_the_peer_forwards():
     exchange, subnet = PeerExchange(), str(LAN[0])
     exchange.on_answer(TrafficAnswer())
     exchange.next_query(LAN, NO_PORTS, 0)
