@@ -236,7 +236,7 @@ class Joiner:
             "digest": digest,
             "version": version,
             "keep": join.keep_addresses,
-            "monitor_only": join.monitor_only,
+            "monitor_only": join.monitor_only or entry.monitored,
             "networks": [*map(str, (*join.backup_networks, *(() if join.keep_addresses else join.service_networks)))],
             "asked": entry.line.asked if entry.line else (),
         }
@@ -284,7 +284,7 @@ class Joiner:
 
         files = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
         # The node on this machine needs an endpoint that is not known yet, so setup lets it join again instead.
-        if join.monitor_only and not entry.here:
+        if join.monitor_only and not (entry.here or entry.monitored):
             files["failover.toml"] = settings(replace(join, monitor_only=False))
         return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings(join))
 

@@ -75,6 +75,8 @@ class RegistryEntry(Struct, frozen=True, kw_only=True):
     here: bool = False
     # Whether `endpoint` was guessed from the source address of the join request. Release 0.2 does not record this.
     guessed: bool = False
+    # Whether the node is only monitored. It then keeps its Tailscale addresses, and has no `inner` and no `endpoint`.
+    monitored: bool = False
 
 
 class Registry(Struct, frozen=True, kw_only=True):
@@ -201,7 +203,7 @@ def claim(
     used = {*in_use, *(address for item in registry.nodes for address in (*item.addresses, *item.inner))}
     if not ipv6:
         service, backup = ([item for item in family if ":" not in item] for family in networks)
-        if not service or not backup:
+        if not service or not (backup or entry.monitored):
             raise Refused(
                 "this machine has no IPv6, which the fleet's networks need: turn it on, then run the line again"
             )
@@ -210,7 +212,10 @@ def claim(
             tuple(item for item in assigned if ":" not in item) for assigned in (entry.addresses, entry.inner)
         )
         entry = replace(entry, addresses=addresses, inner=inner)
-    if keep_addresses is not None:
+    if entry.monitored:
+        addresses = _pick_own_addresses(keep_addresses or (), networks[0], used - set(entry.addresses))
+        entry, endpoint = replace(entry, addresses=addresses, inner=(), endpoint=""), ""
+    elif keep_addresses is not None:
         # Pick the addresses on every join, because a machine with a replaced disk has new Tailscale addresses.
         addresses = _pick_own_addresses(keep_addresses, networks[0], used - set(entry.addresses))
         entry = replace(

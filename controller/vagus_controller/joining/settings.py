@@ -40,7 +40,8 @@ def agent_toml(
     WireGuard listen port, and applies only if the node has an endpoint. `used_ports` lists the UDP ports that other
     programs occupy.
     """
-    port = port if entry.endpoint else _free_port(nat_port(entry.inner[0]), used_ports)
+    only_monitors = join.monitor_only or entry.monitored
+    port = port if entry.endpoint or not entry.inner else _free_port(nat_port(entry.inner[0]), used_ports)
     overlay = {"name": settings.OVERLAY, "interface": "tailscale0", "networks": TAILSCALE_NETWORKS}
     backup = {
         "name": settings.BACKUP,
@@ -56,7 +57,8 @@ def agent_toml(
     if broker_node is not None and not entry.here:
         if join.monitor_only and first in broker_node.addresses:
             brokers[0] = settings.broker_entry(first, join.broker_port, broker_node.name, settings.OVERLAY)
-        brokers.insert(0, settings.broker_entry(broker_node.inner[0], join.broker_port, broker_node.name))
+        if broker_node.inner:
+            brokers.insert(0, settings.broker_entry(broker_node.inner[0], join.broker_port, broker_node.name))
     tables = settings.agent_tables(
         fleet,
         entry.name,
@@ -70,7 +72,7 @@ def agent_toml(
         containers=join.keep_addresses,
         enforce_access=True,
     )
-    return _HEADER + toml_text.dumps(monitoring.without_failover(tables) if join.monitor_only else tables, _COMMENTS)
+    return _HEADER + toml_text.dumps(monitoring.without_failover(tables) if only_monitors else tables, _COMMENTS)
 
 
 def tunnel_port(*, flannel_wireguard: bool, used_ports: Collection[int] = ()) -> int:
