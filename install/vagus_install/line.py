@@ -67,6 +67,8 @@ def main(parameters: Mapping[str, Any]) -> int:
         changes = line_text.node_changes(
             PARAMETERS["node"], monitor_only=PARAMETERS["monitor_only"], keep=PARAMETERS["keep"]
         )
+        if PARAMETERS["monitor_only"] and settings.tunnels(existing_settings(system) or {}):
+            changes[-1] = "remove the backup, and vagus' routes and nftables tables"
         show(line_text.listing("This line will:", [f"install {software} in /opt/vagus", *changes]))
         if is_installed(system):
             show(f"1/4  {software} is already installed")
@@ -250,7 +252,8 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     """
     system, existing = run.system, run.system.read(AGENT_TOML)
     current = existing_settings(system) or {}
-    gains_failover = monitoring.is_monitor_only(current) and bool(settings.tunnels(tomllib.loads(offered.settings)))
+    wanted = tomllib.loads(offered.settings)
+    gains_failover = monitoring.is_monitor_only(current) and bool(settings.tunnels(wanted))
     # On an existing node, the access rules could close a port that is in use, so only the user may turn them on.
     is_off = existing is not None and not gains_failover and not settings.enforces_access(current)
     # The controller may offer a release that is older than itself, and that rejects the setting.
@@ -261,6 +264,8 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     assert existing is not None
     if gains_failover:
         existing = monitoring.with_failover(existing, offered.settings)
+    elif monitoring.is_monitor_only(wanted) and settings.tunnels(current):
+        existing = monitoring.remove_failover(existing)
     try:
         return offered._replace(
             settings=settings.amend(existing, offered.settings, PARAMETERS["asked"]), edited=True

@@ -1,14 +1,16 @@
-"""Describes a node that only monitors, and how its settings change when failover is turned on. Does no I/O.
+"""Describes a node that only monitors, and how its settings change when failover is turned on or off. Does no I/O.
 
-Such a node receives its failover settings when it joins, and stores them in `FAILOVER_TOML`. When the controller's
-signed roster says that failover is on, the agent creates a file in its state directory. A systemd unit waits for that
-file, and applies the stored settings as root. The controller thus chooses the moment, but not what root does.
+In a fleet that only monitors, a node receives its failover settings when it joins, and stores them in `FAILOVER_TOML`.
+When the controller's signed roster says that failover is on, the agent creates a file in its state directory. A systemd
+unit waits for that file, and applies the stored settings as root. The controller thus chooses the moment, but not what
+root does. A single node changes in either direction with a new join line.
 """
 
 from __future__ import annotations
 
 import re
 import tomllib
+from collections.abc import Collection
 from typing import Any, Final
 
 from vagus_install import settings, toml_text
@@ -39,6 +41,8 @@ Restart=on-failure
 RestartSec=10min
 """
 _STEERING_OFF: Final = re.compile(r"\n\[steering\]\nenabled = false\n(?=\n*(\[|\Z))")
+# Matches in front of each table's header, except that of a path's tunnel.
+_TABLE_START: Final = re.compile(r"^(?=[ \t]*\[(?!\s*paths\s*\.)\[?\s*[\w.]+\s*\]\]?[ \t]*(?:#.*)?$)", re.MULTILINE)
 
 
 def is_monitor_only(config: settings.Table) -> bool:
@@ -77,6 +81,36 @@ def with_failover(current: str, offered: str) -> str:
             "`sudo vagusctl nodes add NAME --again`"
         ) from None
     return text
+
+
+def remove_failover(current: str) -> str:
+    """Remove the backup from the agent.toml `current`, turn steering off, and keep all other edits.
+
+    `[cluster]` stays, because it has no effect without steering. Raises InstallError.
+    """
+    try:
+        backups = {path["name"] for path in settings.tunnels(tomllib.loads(current))}
+        text = "".join(table for table in _TABLE_START.split(current) if not _is_for_paths(table, backups))
+        text = toml_text.set_values(text, "tailscale", {settings.ENFORCE_ACCESS: None})
+        text = toml_text.set_values(text, "steering", {"enabled": False, "flush_conntrack": None})
+        if is_monitor_only(tomllib.loads(text)):
+            return text
+    except (tomllib.TOMLDecodeError, KeyError):
+        pass
+    raise InstallError(
+        "cannot remove the backup from agent.toml: delete the [[paths]] entry that has a tunnel, set `enabled = false` "
+        "in [steering], and run the same line again"
+    )
+
+
+def _is_for_paths(table: str, names: Collection[str]) -> bool:
+    """Return whether the text of a table defines one of the named paths, or a broker that is reached through one."""
+    if not table.lstrip().startswith("[["):
+        return False
+    parsed = tomllib.loads(table)
+    used = [path.get("name") for path in parsed.get("paths", ())]
+    used += [broker.get("path") for broker in parsed.get("mqtt", {}).get("brokers", ())]
+    return any(name in names for name in used)
 
 
 def waiting_plan(failover_settings: str) -> InstallPlan:

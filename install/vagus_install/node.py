@@ -50,6 +50,8 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     config, facts = tomllib.loads(node.settings), _gather_facts(run, node)
     run.validate(AGENT, AGENT_TOML, node.settings)
     change = settings.tunnel_change(old, node.settings)
+    if change == "remove" and monitoring.is_monitor_only(config):
+        _clear_routes(run)
     if change in ("recreate", "remove"):
         # Stop the tunnel before replacing agent.toml, because `tunnel down` needs the old settings.
         run.stop(TUNNEL)
@@ -80,9 +82,18 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
         _record_kubeadm_drop_in(run, facts)
     if node.failover_settings:
         run.apply(monitoring.waiting_plan(node.failover_settings))
-    elif (tunnels or run.force) and system.path(monitoring.FAILOVER_TOML).exists():
+    elif (tunnels or run.force or node.keys) and system.path(monitoring.FAILOVER_TOML).exists():
         run.stop(f"{monitoring.UNIT}.path")
         run.apply(InstallPlan([], obsolete=monitoring.waiting_plan("").files))
+
+
+def _clear_routes(run: InstallRun) -> None:
+    """Hand the traffic back to Tailscale before the backup goes. This needs the old settings."""
+    if run.record_change(InstallChange("run", "vagus-agent routes clear")):
+        # A running agent would add the routes again. It stays enabled, so that it also returns after a power cut.
+        run.system.call("systemctl", "stop", AGENT)
+        # A failure must not leave the node without an agent. The new agent also removes routes that it does not want.
+        run.system.call(f"{CURRENT}/bin/{AGENT}", "routes", "clear")
 
 
 def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[str]:

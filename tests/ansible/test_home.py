@@ -19,6 +19,7 @@ from alarms import past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
 from vagus_lab.harness.hosts import INTERNET
+from vagus_lab.harness.measure import TcpStream
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.tailscale.fleet import DOMAIN
 
@@ -49,6 +50,10 @@ class Home(JoinedFleet):
     def follow(self, title: str) -> str:
         [step] = doc_commands.steps("install.md", title, ("controller",))
         return self.run_on(CONTROLLER, f"cd vagus\n{step.commands}")
+
+    def set_failover(self, name: str, choice: str) -> None:
+        output = self.run_on(CONTROLLER, f"vagusctl nodes failover {choice} {name}")
+        self.run_on(name, output.splitlines()[-1])
 
     def paths(self) -> list[dict]:
         return [path for pair in self.ctl_json("links") for path in pair["paths"]]
@@ -149,6 +154,27 @@ def test_node_with_a_backup_but_without_steering_causes_no_incident(home: Home) 
     home.wait_until_proven(6)
     assert past_incidents(home.hosts[CONTROLLER]) == []
     assert "Found no problems" in doctor
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_node_changes_to_monitoring_and_back_without_losing_a_connection(home: Home, name: str) -> None:
+    host, peer = home.hosts[name], home.hosts[CONTROLLER]
+    with TcpStream(home.hosts, CONTROLLER, name) as stream:
+        home.set_failover(name, "off")
+        home.wait_until_proven(4)
+        assert home.network()[name] == home.network_without_vagus[name]
+        assert "Found no problems" in home.run_on(name, "vagus-agent doctor")
+        assert "vagus" not in host.ssh("cat /etc/hosts").stdout
+        home.until(lambda: len(peer.ssh("wg show wg-vagus peers").stdout.split()) == 1)
+        assert [node["name"] for node in home.ctl_json("nodes") if node["monitored"]] == [name]
+        home.run_on(CONTROLLER, "vagusctl status; vagusctl nodes; vagusctl survival || true")
+        home.set_failover(name, "on")
+        home.wait_until_proven(6)
+        echoes = len(stream.receipts())
+        home.until(lambda: len(stream.receipts()) > echoes)
+        assert (stream.ended(), stream.connections()) == ("", 1)
+    assert ("# mine" in home.run_on(name, "cat /etc/vagus/agent.toml")) is (name == "pi3")
+    assert past_incidents(peer) == []
 
 
 def test_page_is_served_on_the_lan_only_after_the_user_agrees(home):

@@ -20,16 +20,25 @@ class FakeEnrolment:
     """A fake `views.Enrolment` that records which nodes are added and removed."""
 
     def __init__(self) -> None:
-        self.calls: list[tuple[str | bool, ...]] = []
+        self.calls: list[tuple[str | bool | None, ...]] = []
+        self.failover_refusal = ""
 
     def joining(self) -> JoiningView:
         lisbon = AddedView(name="pi-lisbon", site="", addresses=(), joined_at=1.0, line_ends_in_s=None, who="ines")
-        return JoiningView(possible=True, nodes=(lisbon,))
+        return JoiningView(possible=True, nodes=(lisbon,), can_monitor=True, failover_refusal=self.failover_refusal)
 
-    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
+    def add(
+        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
+    ) -> LineView:
         if name == "berlin":
             raise Refused("berlin already exists")
-        self.calls.append((name, site, endpoint, again))
+        if self.failover_refusal and not monitored:
+            raise Refused(self.failover_refusal)
+        self.calls.append((name, site, endpoint, again, monitored))
+        return LineView(name=name, line=LINE, ends_in_s=3600.0)
+
+    def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
+        self.calls.append((name, "failover", enabled))
         return LineView(name=name, line=LINE, ends_in_s=3600.0)
 
     def remove(self, name: str, *, who: str) -> None:
@@ -57,6 +66,7 @@ def test_add_node_dialog_shows_an_install_command_that_can_be_copied(
     dialog.get_by_label("Name").fill("berlin")
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog.get_by_role("alert")).to_have_text("berlin already exists")
+    expect(dialog.get_by_role("button", name="Monitor it instead")).to_be_hidden()
     # Ignore the console error from the request that was refused on purpose.
     browser_errors.clear()
     dialog.get_by_label("Name").fill("tokyo")
@@ -67,11 +77,42 @@ def test_add_node_dialog_shows_an_install_command_that_can_be_copied(
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog).to_contain_text("Run this on tokyo")
     expect(dialog.locator(".secret")).to_have_text(LINE)
-    assert enrolment.calls == [("tokyo", "Tokyo", "tokyo.example.org:51820", True)]
+    assert enrolment.calls == [("tokyo", "Tokyo", "tokyo.example.org:51820", True, None)]
     assert serious_violations(page) == []
     dialog.get_by_role("button", name="Copy and close").click()
     expect(dialog).to_be_hidden()
     assert page.evaluate("navigator.clipboard.readText()") == LINE
+
+
+def test_full_fleet_offers_to_monitor_the_node_with_one_click(
+    page: Page, enrolment: FakeEnrolment, site: SiteHarness, browser_errors: list[str]
+) -> None:
+    site.open(page, "/")
+    page.get_by_role("button", name="Add node").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_label("What vagus does")).to_have_value("failover")
+    dialog.get_by_label("Name").fill("kiosk")
+    enrolment.failover_refusal = "The fleet is full."
+    dialog.get_by_label("Name").press("Enter")
+    expect(dialog.get_by_role("alert")).to_have_text("The fleet is full.")
+    # Ignore the console error from the request that was refused on purpose.
+    browser_errors.clear()
+    assert serious_violations(page) == []
+    dialog.get_by_role("button", name="Monitor it instead").click()
+    expect(dialog).to_contain_text("Run this on kiosk")
+    assert enrolment.calls == [("kiosk", "", "", False, True)]
+
+
+def test_node_page_creates_the_line_that_turns_failover_off(
+    page: Page, enrolment: FakeEnrolment, site: SiteHarness
+) -> None:
+    site.open(page, "/nodes/pi-lisbon")
+    page.get_by_role("button", name="Only monitor").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("sudo vagusctl nodes failover off pi-lisbon")
+    dialog.get_by_role("button", name="Create line").click()
+    expect(dialog.locator(".secret")).to_have_text(LINE)
+    assert enrolment.calls == [("pi-lisbon", "failover", False)]
 
 
 def test_remove_button_is_offered_only_for_nodes_added_with_an_install_command(

@@ -38,6 +38,7 @@ from vagus_controller.models.views import (
     AgentView,
     ChannelView,
     CheckView,
+    Enrolment,
     EventEntry,
     FleetView,
     HistoryUpdate,
@@ -186,7 +187,9 @@ class MemoryOperator:
 class ApiServer:
     """Runs the API server on a free port in its own thread. Use it as a context manager."""
 
-    def __init__(self, database: Path, operator: Operator | None = None, **http: Any) -> None:
+    def __init__(
+        self, database: Path, operator: Operator | None = None, enrolment: Enrolment | None = None, **http: Any
+    ) -> None:
         """Set up the server. If `operator` is given, it is used instead of a new `MemoryOperator`."""
         self.operator = MemoryOperator()
         self.store = HistoryStore(f"sqlite:///{database}", 90.0, 10_000)
@@ -210,6 +213,7 @@ class ApiServer:
             http,
             lambda: self.notes,
             settings=self.settings,
+            enrolment=enrolment,
         )
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"

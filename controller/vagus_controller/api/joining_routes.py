@@ -21,13 +21,22 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     """A request to add a node.
 
     `endpoint` is the host:port at which other nodes reach its WireGuard, if the controller cannot detect that. Set
-    `again` to add an existing node again after replacing its disk or hardware.
+    `again` to add an existing node again after replacing its disk or hardware. `monitored` is true for a node that is
+    only monitored, and false for one that fails over. Without it, an existing node keeps its kind, and a new one
+    follows `join.monitor_only`.
     """
 
     name: Name
     site: Annotated[str, Meta(max_length=64)] = ""
     endpoint: Annotated[str, Meta(max_length=260)] = ""
     again: bool = False
+    monitored: bool | None = None
+
+
+class NodeFailoverAsk(RequestModel, frozen=True, kw_only=True):
+    """Whether a node that has joined should fail over, or be only monitored."""
+
+    enabled: bool
 
 
 class PeersAsk(RequestModel, frozen=True, kw_only=True):
@@ -42,8 +51,13 @@ class DisabledEnrolment:
     def joining(self) -> JoiningView:
         return JoiningView(possible=False)
 
-    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
+    def add(
+        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
+    ) -> LineView:
         raise Refused("adding nodes is not enabled on this controller")
+
+    def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
+        raise KeyError(name)
 
     def remove(self, name: str, *, who: str) -> None:
         raise KeyError(name)
@@ -56,7 +70,22 @@ def joining_routes(enrolment: Enrolment, operator: Operator) -> tuple[HTTPRouteH
 
     @post("/joining", sync_to_thread=False, summary="Create a join line for a node; valid once, for an hour")
     def add(request: ApiRequest, data: RequestBody[AddAsk]) -> LineView:
-        return enrolment.add(data.name, data.site, data.endpoint, again=data.again, who=request.state.who)
+        return enrolment.add(
+            data.name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=data.monitored
+        )
+
+    @post(
+        "/joining/{name:str}/failover",
+        sync_to_thread=False,
+        summary="Create the join line that turns a node's failover on or off",
+    )
+    def set_failover(request: ApiRequest, name: FromPath[str], data: RequestBody[NodeFailoverAsk]) -> LineView:
+        try:
+            return enrolment.set_failover(name, enabled=data.enabled, who=request.state.who)
+        except KeyError:
+            raise NotFoundException(
+                detail=f"no node {name} has joined with a join line. If Ansible set it up, change the inventory"
+            ) from None
 
     @delete("/joining/{name:str}", sync_to_thread=False, summary="Remove a node that was added with a join line")
     def remove(request: ApiRequest, name: FromPath[str]) -> None:
@@ -72,4 +101,4 @@ def joining_routes(enrolment: Enrolment, operator: Operator) -> tuple[HTTPRouteH
     def peers(request: ApiRequest, data: RequestBody[PeersAsk]) -> LedgerEntry:
         return operator.choose_peers(every_pair=data.every_pair, who=request.state.who)
 
-    return joining, add, remove, peers
+    return joining, add, set_failover, remove, peers

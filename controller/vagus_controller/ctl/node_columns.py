@@ -106,6 +106,7 @@ COLUMNS: Final = (
     NodeColumn("site", lambda node: node.site, drop_order=2, watch_width=12, watch_from=110),
     NodeColumn("state", _liveness, drop_order=0),
     NodeColumn("state", _condition, watch_width=13, with_symbol=True),
+    NodeColumn("kind", lambda node: "monitored" if node.monitored else "", drop_order=2),
     NodeColumn("last seen", lambda node: duration(node.report_age_s), drop_order=1),
     NodeColumn("load/cores", _figure(_load), drop_order=0),
     NodeColumn("per core", _figure(_load_per_core), watch_width=8, watch_from=43),
@@ -149,6 +150,9 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
     rows = ((node.name, *(column.cell(node) for column in columns), _note(node)) for node in nodes)
     table(console, headings, rows, "")
     print_relays(console, nodes)
+    if 0 < sum(node.monitored for node in nodes) < len(nodes):
+        console.print()
+        print_wrapped(console, "Monitored nodes have no backup. To change one, run `vagusctl nodes failover on NAME`.")
 
 
 def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:

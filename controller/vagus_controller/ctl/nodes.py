@@ -51,16 +51,59 @@ def nodes_add(
     again: Annotated[
         bool, typer.Option("--again", help="Add the node again, after replacing its disk or hardware.")
     ] = False,
+    monitored: Annotated[
+        bool | None,
+        typer.Option(
+            "--monitor/--failover",
+            show_default=False,
+            help="Only monitor the node, or give it a backup too. The default is the choice made at setup.",
+        ),
+    ] = None,
     json: Json = False,
 ) -> None:
     """Add a node, and print the command that installs vagus on it.
 
     Run that command on the new node. It works once, and expires after an hour.
     """
+    # Controllers before release 0.7 reject the field `monitored`.
+    kind = {} if monitored is None else {"monitored": monitored}
     data = _client(context).request(
-        "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again}
+        "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again, **kind}
     )
     typer.echo(data.decode() if json else decode(data, LineView).line)
+
+
+class FailoverChoice(StrEnum):
+    ON = "on"
+    OFF = "off"
+
+
+@nodes.command("failover")
+def nodes_failover(
+    context: typer.Context,
+    choice: Annotated[FailoverChoice, typer.Argument(metavar="on|off", help="With off, a node is only monitored.")],
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="NAME...", help="Nodes that were added with `nodes add`.")
+    ] = None,
+    every_node: Annotated[bool, typer.Option("--all", help="All such nodes, except the controller's own.")] = False,
+) -> None:
+    """Turn a node's failover on or off, and print the command that applies this.
+
+    Run that command on the node within an hour. Open connections survive.
+    """
+    if bool(names) == every_node:
+        raise typer.BadParameter("give either the names of the nodes or --all")
+    client = _client(context)
+    if not names:
+        added = decode(client.request("GET", "/joining"), JoiningView).nodes
+        names = [node.name for node in added if node.joined_at is not None and not node.on_controller]
+    for name in names:
+        path = f"/joining/{quote(name, safe='')}/failover"
+        if line := decode(client.request("POST", path, {"enabled": choice is FailoverChoice.ON}), LineView).line:
+            typer.echo(f"Run this on {name}:", err=True)
+            typer.echo(line)
+        else:
+            typer.echo(f"{name} is only monitored, and stays so. Nothing needs to be run on it.", err=True)
 
 
 @nodes.command("remove")
@@ -117,13 +160,13 @@ def as_inventory(node: AddedView) -> str:
     from vagus_controller.joining.settings import TUNNEL_PORT, nat_port
 
     host, _, port = node.endpoint.rpartition(":")
-    values = {
-        "vagus_site": node.site,
-        "vagus_service_addresses": node.addresses,
-        "vagus_backup_addresses": node.backup_addresses,
-        "vagus_backup_endpoint": host.strip("[]"),
-        "vagus_backup_port": int(port) if port else nat_port(node.backup_addresses[0]),
-    }
+    values: dict[str, object] = {"vagus_site": node.site, "vagus_service_addresses": node.addresses}
+    if node.backup_addresses:
+        values["vagus_backup_addresses"] = node.backup_addresses
+        values["vagus_backup_endpoint"] = host.strip("[]")
+        values["vagus_backup_port"] = int(port) if port else nat_port(node.backup_addresses[0])
+    else:
+        values["vagus_monitor_only"] = True
     non_default = {key: value for key, value in values.items() if value not in ("", TUNNEL_PORT)}
     # JSON strings and lists are also valid YAML.
     texts = {key: codec.dumps(value, ensure_ascii=False) for key, value in non_default.items()}

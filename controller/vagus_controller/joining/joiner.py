@@ -20,7 +20,8 @@ from msgspec.structs import replace
 from vagus_controller.config import Config, JoinConfig
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.history.database import START_TIMEOUT_S
-from vagus_controller.joining import endpoints, registry, registry_file, replica
+from vagus_controller.joining import endpoints, kinds, registry, registry_file, replica
+from vagus_controller.joining.kinds import BackupUse, NodeKind
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
 from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, RegistryEntry
@@ -38,6 +39,9 @@ _REWRITE_DELAYS_S: Final = (5.0, 30.0)
 # Removing a node restarts the controller before those writes are due. If the controller starts within this many
 # seconds of a removal, it repeats the writes. Otherwise the removed node could keep its broker password.
 _RECENT_REMOVAL_S: Final = 600.0
+# A machine that has fetched its script keeps its place among the nodes that fail over for this many seconds. It is thus
+# not refused after it has installed vagus, which takes some minutes on a slow Pi.
+_PLACE_HELD_S: Final = 900.0
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
@@ -68,11 +72,12 @@ class Claim(Struct, frozen=True, kw_only=True):
 
 
 class FleetHooks(NamedTuple):
-    """Callbacks that return all node names, the addresses in use, and a joining node's progress."""
+    """Callbacks that return all node names, the addresses in use, a joining node's progress, and the backup's use."""
 
     names: Callable[[], Collection[str]]
     addresses: Callable[[], Collection[str]]
     progress: Callable[[str, Collection[str]], JoinProgress]
+    backup_use: Callable[[str], BackupUse] = lambda _: BackupUse()
 
 
 class Joiner:
@@ -119,6 +124,9 @@ class Joiner:
         recent_ms = (clock() - _RECENT_REMOVAL_S) * 1000
         self._changed = any(self._registry.changed.get(name, 0) > recent_ms for name in self._registry.removed)
         self._rewrite_at: list[float] = []
+        # The time until which each machine that is installing vagus keeps its place.
+        self._places_held: dict[str, float] = {}
+        self._records: tuple[registry.Registry | None, dict[str, JoinRecord]] = (None, {})
 
     # --- operator requests -------------------------------------------------------------------------------------------
 
@@ -134,14 +142,27 @@ class Joiner:
                 who=entry.who,
                 backup_addresses=entry.inner,
                 endpoint=entry.endpoint,
+                monitored=entry.is_monitored,
+                on_controller=entry.here,
             )
             for entry in self._registry.nodes
             # Skip the nodes that the settings file lists, because the API cannot change them.
             if entry.name not in self._config.nodes
         )
-        return JoiningView(possible=self._config.join is not None, nodes=nodes)
+        if (join := self._config.join) is None:
+            return JoiningView(possible=False, nodes=nodes)
+        return JoiningView(
+            possible=True,
+            nodes=nodes,
+            monitor_only=join.monitor_only,
+            can_monitor=join.keep_addresses,
+            failover_refusal=kinds.failover_refusal(join, self._registry, "", self._backup_use("")),
+        )
 
-    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
+    def add(
+        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
+    ) -> LineView:
+        """Create a join line. If `monitored` is None, a node keeps its kind, and a new one gets the fleet's default."""
         join = self._settings
         if names.is_reserved(name, [self._config.mqtt.username]):
             raise Refused(f"{name} is a user of the broker with other rights: choose another name")
@@ -155,14 +176,34 @@ class Joiner:
         self._offered_digest()
         secret = secrets.token_urlsafe(24)
         overridden = tuple(key for key, value in (("site", site), ("endpoint", endpoint)) if value and again)
-        line = JoinLine(secret=registry.digest(secret), ends_at=self._clock() + LINE_LIFETIME_S, asked=overridden)
-        entry = RegistryEntry(name=name, site=site, endpoint=endpoint, who=who, line=line)
-        self._save(registry.invite(self._registry, entry, self._hooks.names(), again=again))
+        asked = (*overridden, *kinds.asked(monitored=monitored))
+        line = JoinLine(secret=registry.digest(secret), ends_at=self._clock() + LINE_LIFETIME_S, asked=asked)
+        entry = RegistryEntry(name=name, site=site, endpoint=endpoint, who=who, line=line, monitored=bool(monitored))
+        invited = registry.invite(self._registry, entry, self._hooks.names(), again=again)
+        if self._kind(invited.find(name) or entry) is NodeKind.MONITORED and endpoint:
+            raise Refused(f"{name} would be only monitored, and so has no use for an endpoint: omit the endpoint")
+        self._save(invited)
         self._audit(who, "add node", name, "created a join line, valid once for an hour")
         host = f"[{join.address}]" if ":" in join.address else join.address
         # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
         command = f"(curl -fsSk --pinnedpubkey '{pin}' https://{host}:{join.port}/{secret} || echo exit 1) | sudo sh"
         return LineView(name=name, line=command, ends_in_s=LINE_LIFETIME_S)
+
+    def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
+        """Return the join line that turns a node's failover on or off. It is "" if the machine needs no change.
+
+        Raise `KeyError` if the node has not joined with a join line.
+        """
+        join, entry, use = self._settings, self._registry.find(name), self._backup_use(name)
+        if entry is None or entry.joined_at is None or name in self._config.nodes:
+            raise KeyError(name)
+        if enabled or name in use.nodes or not (join.monitor_only or entry.is_monitored):
+            return self.add(name, "", "", again=True, who=who, monitored=not enabled)
+        kinds.check_monitored(join, entry, use)
+        # Dropping the node's line also cancels an earlier request to turn failover on.
+        self._save(registry.with_monitored(self._registry, replace(entry, line=None), monitored=True))
+        self._audit(who, "add node", name, "it stays only monitored, even if the fleet turns failover on")
+        return LineView(name=name, line="", ends_in_s=0.0)
 
     def remove(self, name: str, *, who: str) -> None:
         """Remove a joined node. Raise `KeyError` if it was not added with a join line."""
@@ -179,9 +220,11 @@ class Joiner:
     @property
     def records(self) -> dict[str, JoinRecord]:
         """Return the addresses that each node got when it joined."""
-        return {
-            entry.name: JoinRecord(entry.addresses, entry.inner) for entry in self._registry.nodes if entry.addresses
-        }
+        if self._records[0] is not self._registry:
+            holders, joined = kinds.place_holders(self._registry), (n for n in self._registry.nodes if n.addresses)
+            records = {node.name: JoinRecord(node.addresses, node.inner, node.name in holders) for node in joined}
+            self._records = self._registry, records
+        return self._records[1]
 
     @property
     def removed(self) -> tuple[str, ...]:
@@ -224,9 +267,13 @@ class Joiner:
             entry = registry.find_by_secret(self._registry, secret, self._clock())
             digest = self._offered_digest()
             version = releases.read_version(Path(join.release))
+            kind = self._kind(entry)
         except Refused as refused:
             message = f"vagus: nothing was changed: {refused}".replace("'", "’")
             return f"echo '{message}' >&2\nexit 1\n"
+        if kind is NodeKind.FAILOVER:
+            self._places_held[entry.name] = self._clock() + _PLACE_HELD_S
+        networks = (*join.backup_networks, *(() if join.keep_addresses else join.service_networks))
         host = f"[{join.address}]" if ":" in join.address else join.address
         parameters = {
             "url": f"https://{host}:{join.port}/{secret}",
@@ -236,8 +283,8 @@ class Joiner:
             "digest": digest,
             "version": version,
             "keep": join.keep_addresses,
-            "monitor_only": join.monitor_only or entry.monitored,
-            "networks": [*map(str, (*join.backup_networks, *(() if join.keep_addresses else join.service_networks)))],
+            "monitor_only": kind is not NodeKind.FAILOVER,
+            "networks": [] if kind is NodeKind.MONITORED else [*map(str, networks)],
             "asked": entry.line.asked if entry.line else (),
         }
         return _SCRIPT.format(program=bundle.build_script("line", parameters))
@@ -255,8 +302,12 @@ class Joiner:
         """
         join, key = self._settings, self._fleet_key
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
+        current, entry = self._registry, registry.find_by_secret(self._registry, secret, self._clock())
+        kind = self._kind(entry)
+        if _has_unused_line(entry):
+            current = registry.with_monitored(current, entry, monitored=kind is NodeKind.MONITORED)
         updated, entry = registry.claim(
-            self._registry,
+            current,
             secret,
             claim.claimant,
             self._clock(),
@@ -275,6 +326,7 @@ class Joiner:
             # Save before answering, so that two machines can never get the same name.
             self._save(updated)
             self._audit(entry.who, "add node", entry.name, f"joined from {client}")
+        self._places_held.pop(entry.name, None)
         broker_node = next((node for node in updated.nodes if node.here), None)
         tailscale = claim.tailscale or join.keep_addresses
 
@@ -284,9 +336,10 @@ class Joiner:
 
         files = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
         # The node on this machine needs an endpoint that is not known yet, so setup lets it join again instead.
-        if join.monitor_only and not (entry.here or entry.monitored):
+        if kind is NodeKind.WAITING and not entry.here:
             files["failover.toml"] = settings(replace(join, monitor_only=False))
-        return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), settings(join))
+        text = settings(replace(join, monitor_only=kind is not NodeKind.FAILOVER))
+        return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), text)
 
     def progress(self, secret: str) -> JoinProgress:
         name = registry.find_by_secret(self._registry, secret, self._clock()).name
@@ -303,6 +356,15 @@ class Joiner:
                 self.problem or f"cannot read {self._directory / registry_file.FILE_NAME}: the disk is not responding"
             )
         return self._config.join
+
+    def _kind(self, entry: RegistryEntry) -> NodeKind:
+        return kinds.decide(self._settings, self._registry, entry, self._backup_use(entry.name))
+
+    def _backup_use(self, name: str) -> BackupUse:
+        now = self._clock()
+        invited = {entry.name for entry in self._registry.nodes if _has_unused_line(entry)}
+        self._places_held = {node: end for node, end in self._places_held.items() if end > now and node in invited}
+        return self._hooks.backup_use(name)._replace(starting=tuple(self._places_held))
 
     def _save(self, changed: registry.Registry) -> None:
         self._write(replica.with_timestamps(self._registry, changed, self._clock()))

@@ -6,12 +6,15 @@ from collections.abc import Callable, Collection
 from time import monotonic
 
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.joining.joiner import FleetHooks, Joiner
+from vagus_controller.joining.kinds import BackupUse
 from vagus_controller.joining.progress import LEFT_OUT, JoinProgress, measure
 from vagus_controller.joining.replica import RegistryReplica, has_standby
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import JoiningView, LineView
 from vagus_controller.views.snapshot import EngineSnapshot
+from vagus_protocol.codec import MAX_LINKS
 
 
 class FleetMembership:
@@ -27,10 +30,15 @@ class FleetMembership:
     def joining(self) -> JoiningView:
         return self._joiner.joining()
 
-    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView:
-        line = self._joiner.add(name, site, endpoint, again=again, who=who)
+    def add(
+        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
+    ) -> LineView:
+        line = self._joiner.add(name, site, endpoint, again=again, who=who, monitored=monitored)
         self._engine.add(name)
         return line
+
+    def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
+        return self._joiner.set_failover(name, enabled=enabled, who=who)
 
     def remove(self, name: str, *, who: str) -> None:
         leadership = self._engine.leadership
@@ -76,12 +84,27 @@ def fleet_hooks(engine: Callable[[], Engine], snapshot: Callable[[], EngineSnaps
         lambda: known_names(engine()),
         lambda: _used_addresses(engine()),
         lambda node, joined_by_line: _join_progress(engine(), snapshot, node, joined_by_line),
+        lambda node: backup_use(engine().rosters, node),
     )
 
 
 def known_names(engine: Engine) -> set[str]:
     """Return the names of this controller and of all nodes in the fleet."""
     return {engine.config.name, *engine.fleet.nodes} - engine.removed
+
+
+def backup_use(rosters: Rosters, node: str) -> BackupUse:
+    """Return the current use of the backup, as it concerns `node`, which wants to fail over."""
+    tunnels = {member.name: member.tunnels for member in rosters.members if member.tunnels}
+    spare = rosters.peers.mesh.spare_links
+    # The node needs a Tailscale link to each node of the mesh, and a second link to each that has a tunnel.
+    needed = {name: 1 + (name in tunnels) for name in spare if name != node}
+    in_use = node in spare
+    return BackupUse(
+        nodes=tunnels.keys(),
+        relays=[name for name, own in tunnels.items() if any(tunnel.relay for tunnel in own.values())],
+        has_links=sum(needed.values()) <= MAX_LINKS and all(spare[name] + in_use >= needed[name] for name in needed),
+    )
 
 
 def _used_addresses(engine: Engine) -> set[str]:

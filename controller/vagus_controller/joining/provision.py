@@ -108,8 +108,11 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     mtime = int(Path(config.fleet_key_file).stat().st_mtime)
     for node in names:
         node_files = {"keys.toml": keys_file(key, node), "mqtt-password": users[node] + "\n"}
-        durable.write(nodes / f"{node}.tar", build_archive(node_files, ca["certificate"], mtime), owner=(0, 0))
-        echo(f"{nodes / f'{node}.tar'}")
+        file, archive = nodes / f"{node}.tar", build_archive(node_files, ca["certificate"], mtime)
+        # This runs several times for each new node. Rewriting hundreds of unchanged files would wear an SD card.
+        if not file.exists() or file.read_bytes() != archive:
+            durable.write(file, archive, owner=(0, 0))
+        echo(str(file))
 
 
 def _new_addresses(config: Config, broker: Path) -> Sequence[str]:

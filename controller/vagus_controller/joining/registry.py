@@ -45,7 +45,8 @@ class JoinLine(Struct, frozen=True, kw_only=True):
     unused.
 
     An operator can invite an existing node again, with a new site or endpoint. `asked` names the options that were
-    given ("site", "endpoint"). These options replace the values in the node's agent.toml.
+    given ("site", "endpoint"). These options replace the values in the node's agent.toml. `asked` also holds the
+    operator's choice between failover and monitoring, if there was one (see kinds.py).
     """
 
     secret: str
@@ -77,6 +78,11 @@ class RegistryEntry(Struct, frozen=True, kw_only=True):
     guessed: bool = False
     # Whether the node is only monitored. It then keeps its Tailscale addresses, and has no `inner` and no `endpoint`.
     monitored: bool = False
+
+    @property
+    def is_monitored(self) -> bool:
+        # Release 0.6 drops the field `monitored` when it rewrites the registry.
+        return self.monitored or (self.joined_at is not None and not self.inner)
 
 
 class Registry(Struct, frozen=True, kw_only=True):
@@ -148,6 +154,12 @@ def remove(registry: Registry, name: str) -> Registry:
     nodes = tuple(node for node in registry.nodes if node.name != name)
     retired = (*registry.retired, *entry.addresses)[-_MAX_RETIRED:]
     return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-_MAX_ENDED_LINES:], retired=retired)
+
+
+def with_monitored(registry: Registry, entry: RegistryEntry, *, monitored: bool) -> Registry:
+    """Return the registry in which `entry` is only monitored, or not. A monitored node gives up its backup address."""
+    entry = replace(entry, monitored=monitored)
+    return _with_entry(registry, replace(entry, inner=(), endpoint="", guessed=False) if monitored else entry)
 
 
 def find_by_secret(registry: Registry, secret: str, now: float) -> RegistryEntry:

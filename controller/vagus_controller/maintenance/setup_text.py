@@ -6,6 +6,7 @@ import textwrap
 from typing import Final
 
 from vagus_controller.config import Config, JoinConfig, is_private_address
+from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import TUNNEL_PORT
 from vagus_controller.maintenance import own_address
@@ -33,7 +34,9 @@ def changes(before: Config | None, after: Config, node: str, stale_node: str) ->
         if old.address != join.address:
             items.append(f"change the controller's address from {old.address} to {join.address}")
         if old.monitor_only and not join.monitor_only:
-            items.append("turn failover on for every node")
+            items.append(
+                f"turn failover on for every node that is not set to monitoring (at most {MAX_FAILOVER_NODES})"
+            )
     if node and join is not None:
         items += line_text.node_changes(node, monitor_only=join.monitor_only, keep=join.keep_addresses)
     return line_text.listing("Setup will:", items)

@@ -127,6 +127,8 @@ class NodeView(View, frozen=True, kw_only=True):
     health: tuple[HealthFaultView, ...] = ()
     ignored: tuple[str, ...] = ()
     required: tuple[str, ...] = ()
+    # Whether vagus only monitors the node, and never moves its traffic.
+    monitored: bool = False
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
     drawn_s: float = 0.0
 
@@ -754,6 +756,10 @@ class AddedView(View, frozen=True, kw_only=True):
     backup_addresses: tuple[str, ...] = ()
     # The host:port of the node's WireGuard, or "" if the node is behind NAT.
     endpoint: str = ""
+    # Whether the node is only monitored, and stays so if the whole fleet turns failover on.
+    monitored: bool = False
+    # Whether the node runs on the controller's machine.
+    on_controller: bool = False
 
 
 class JoiningView(View, frozen=True, kw_only=True):
@@ -764,6 +770,11 @@ class JoiningView(View, frozen=True, kw_only=True):
 
     possible: bool
     nodes: tuple[AddedView, ...] = ()
+    # Whether a new node is only monitored by default, and whether it can be.
+    monitor_only: bool = False
+    can_monitor: bool = False
+    # Why no further node can fail over, or "" if one can.
+    failover_refusal: str = ""
 
 
 class LineView(View, frozen=True, kw_only=True):
@@ -781,7 +792,10 @@ class Enrolment(Protocol):
     """
 
     def joining(self) -> JoiningView: ...
-    def add(self, name: str, site: str, endpoint: str, *, again: bool, who: str) -> LineView: ...
+    def add(
+        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
+    ) -> LineView: ...
+    def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView: ...
     def remove(self, name: str, *, who: str) -> None: ...
 
 

@@ -19,6 +19,7 @@ from vagus_controller.core.failover.guards_text import APPROVAL
 from vagus_controller.core.failover.guards_text import describe as describe_guard
 from vagus_controller.core.failover.policy import FailoverPolicy, Intent, Paths, preferred_paths
 from vagus_controller.core.failover.policy_text import dropping, unproven
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import parse_pair
@@ -59,7 +60,13 @@ def explain(
     for path in paths:
         checks += _path_checks(failover, fleet, situation, paths[path], intent, now)
     if len(paths) < 2:
-        checks.append(_info("next move", "no other path is configured at both ends"))
+        monitored = " and ".join(name for name in pair if monitoring.covers_node(fleet, name))
+        reason = (
+            f"none, because vagus only monitors {monitored}"
+            if monitored
+            else "no other path is configured at both ends"
+        )
+        checks.append(_info("next move", reason))
         return tuple(checks)
     return (*checks, *_next_move_checks(failover, fleet, situation, pair, intent, now))
 

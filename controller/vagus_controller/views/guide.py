@@ -53,7 +53,7 @@ class Guide:
         if self._progress.closed:
             return
         self._leads = engine.leadership.leads
-        skipped = _FAILOVER_STEPS if monitoring.covers_fleet(engine.fleet) else ()
+        skipped = _FAILOVER_STEPS if monitoring.covers_every_pair(engine.fleet) else ()
         self._steps = tuple(step for step in STEPS if step.code not in skipped)
         self._has_nodes = sum(node.report_at is not None for node in engine.fleet.nodes.values()) >= _MIN_NODES
         if self._has_nodes:

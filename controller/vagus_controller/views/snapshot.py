@@ -229,6 +229,7 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         health=tuple(_fault_view(engine, each, now) for each in faults if each.severity is not Severity.INFO),
         ignored=rules.ignored,
         required=rules.required,
+        monitored=monitoring.covers_node(engine.fleet, name),
         temperature_limit_c=engine.machines.temperature_limit(name, system)
         if system is not None and system.temperature_c is not None
         else None,

@@ -1,4 +1,4 @@
-"""Tests a node that only monitors, and turning its failover on, on a fake machine."""
+"""Tests a node that only monitors, and turning its failover on and off, on a fake machine."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_install import cluster, line, monitoring, node, remove
-from vagus_install.apply import InstallRun
+from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import AGENT_TOML, UNITS, InstallError, NodeSpec
 from vagus_inventory import settings as inventory_settings
 from vagus_protocol.messages import Card, Member, Tunnel
@@ -123,3 +123,21 @@ def test_ansible_refuses_addresses_that_need_routes() -> None:
     _, problems = read_fleet({"tokyo": {"vagus_monitor_only": True, "vagus_service_addresses": ["10.99.0.2"]}})
     assert any("10.99.0.2 would need routes" in problem for problem in problems)
     assert any("vagus_monitor_only: differs between hosts" in problem for problem in problems)
+
+
+@pytest.mark.parametrize("edit", ["", "# mine\n", "\n[steering]\ntable = 6000\n"])
+def test_turning_failover_off_keeps_edits_and_can_be_undone(machine: FakeSystem, edit: str) -> None:
+    join_again(machine)
+    machine.put(AGENT_TOML, FAILOVER + edit)
+    run = InstallRun(machine)
+    node.set_up(run, line.merge_edits(run, NodeSpec(MONITORING))[0], lambda _: False)
+    text, config = machine.read(AGENT_TOML), load(machine.path(AGENT_TOML))
+    assert set(edit.splitlines()) <= set(text.splitlines())
+    assert (config.steering.enabled, [path.name for path in config.paths]) == (False, ["overlay"])
+    assert [broker.host for broker in config.mqtt.brokers] == ["100.64.0.1"]
+    assert [unit for unit in machine.active if "tunnel" in unit or "address" in unit or "names" in unit] == []
+    assert InstallChange("run", "vagus-agent routes clear") in run.changes
+    assert "vagus-agent" in machine.active
+    join_again(machine)
+    assert tomllib.loads(machine.read(AGENT_TOML))["paths"] == tomllib.loads(FAILOVER)["paths"]
+    assert load(machine.path(AGENT_TOML)).steering.enabled

@@ -1,6 +1,6 @@
 // One node: who it is, how it is and what to do, its figures over time, its links, and what its agent is set to do.
 
-import { learn, removeButton } from './addnode.js';
+import { failoverButton, learn, removeButton } from './addnode.js';
 import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js';
 import { since } from './ages.js';
 import * as api from './api.js';
@@ -93,7 +93,7 @@ function draw(fleet) {
   }
   place('site').textContent = node.site || 'Node';
   const targets = [{ scope: 'node', target: name }];
-  replaceChildren(place('actions'), muteButton(targets), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), removeButton(name));
+  replaceChildren(place('actions'), muteButton(targets), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), failoverButton(node), removeButton(name));
   const faults = faultsOf(fleet, pairs);
   const rows = nodeRows(fleet, node, faults.own, faults.related);
   replaceChildren(place('standing'), ...standing(fleet, node, pairs, faults, rows));
@@ -192,6 +192,7 @@ function who(node) {
   const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
   return [
     fact('Site', text(node.site)),
+    fact('Failover', node.monitored ? 'off: only monitored' : ['not reported yet', 'no backup'][node.paths.length] ?? 'on'),
     fact('Service addresses', node.addresses.length ? node.addresses.join(', ') : 'not reported yet'),
     fact('Agent version', text(node.version)),
     fact('Uptime', since(node.stale ? null : report?.system?.uptime_s, node.heard)),

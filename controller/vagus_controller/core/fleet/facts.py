@@ -88,10 +88,14 @@ class ClaimConflict(NamedTuple):
 
 
 class JoinRecord(NamedTuple):
-    """The service addresses and the addresses in the backup network that a node got when it joined."""
+    """The service addresses and the addresses in the backup network that a node got when it joined.
+
+    `may_fail_over` is False if the node is only monitored, or has no place among the nodes that fail over.
+    """
 
     addresses: tuple[str, ...]
     backup_addresses: tuple[str, ...] = ()
+    may_fail_over: bool = True
 
 
 class ClaimRefusal(NamedTuple):

@@ -5,10 +5,21 @@ from __future__ import annotations
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
 
+def covers_node(fleet: Fleet, name: str) -> bool:
+    presence = fleet.nodes[name].presence if name in fleet.nodes else None
+    return presence is not None and presence.monitor_only
+
+
 def covers_pair(fleet: Fleet, pair: Pair) -> bool:
     """Return whether either node of the pair only monitors."""
-    presences = (fleet.nodes[name].presence for name in pair if name in fleet.nodes)
-    return any(presence is not None and presence.monitor_only for presence in presences)
+    return covers_node(fleet, pair[0]) or covers_node(fleet, pair[1])
+
+
+def covers_every_pair(fleet: Fleet) -> bool:
+    """Return whether no pair can fail over, because all nodes, or all but one, only monitor."""
+    presences = (state.presence for state in fleet.nodes.values())
+    monitored = [presence.monitor_only for presence in presences if presence is not None and presence.paths]
+    return any(monitored) and monitored.count(False) < 2
 
 
 def covers_fleet(fleet: Fleet) -> bool:

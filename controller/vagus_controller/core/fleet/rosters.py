@@ -27,6 +27,7 @@ from vagus_controller.core.fleet.facts import (
     ClaimRefusal,
     JoinRecord,
 )
+from vagus_controller.core.fleet.mesh import is_monitored
 from vagus_controller.core.fleet.peering import PeerPlan
 from vagus_controller.core.fleet.text import card_fault
 from vagus_protocol.codec import Rejected
@@ -102,12 +103,14 @@ class Rosters:
     def set_records(self, records: Mapping[str, JoinRecord]) -> None:
         """Set the addresses that the nodes got when they joined with a join line."""
         if records != self._records:
-            joined, self._records = set(filter(self._has_joined, self._members)), records
+            joined, allowed = set(filter(self._has_joined, self._members)), set(filter(self._may_fail_over, records))
+            self._records = records
             self._recorded_owners = {
                 address: node for node, each in records.items() for address in (*each.addresses, *each.backup_addresses)
             }
             self._retry_refused()
             self._edited |= joined.symmetric_difference(filter(self._has_joined, self._members))
+            self._edited |= allowed.symmetric_difference(filter(self._may_fail_over, records)) & self._members.keys()
 
     def _retry_refused(self) -> None:
         self._cards = {name: member for name, (member, _) in self._refused.items()} | self._cards
@@ -115,6 +118,9 @@ class Rosters:
     def _has_joined(self, name: str) -> bool:
         """Return whether the member's service addresses are those that were recorded when it joined."""
         return name in self._records and set(self._members[name].addresses) <= set(self._records[name].addresses)
+
+    def _may_fail_over(self, name: str) -> bool:
+        return name in self._records and self._records[name].may_fail_over
 
     def _is_ready_for_failover(self) -> bool:
         """Return whether the nodes that joined for monitoring only should add their backup now.
@@ -234,7 +240,7 @@ class Rosters:
                 brokers=self._brokers,
                 former_brokers=self._former_brokers,
                 joined=tuple(member.name for member in members if self._has_joined(member.name)),
-                failover=failover,
+                failover=failover and self._may_fail_over(node),
             )
             self.sent[node] = seal_roster(roster, self._key(node))
             yield node, self.sent[node]
@@ -259,6 +265,10 @@ class Rosters:
         listed = {each.name: _on_primary_path(each) for each in witnesses} | {
             name: self._members[name] for name in names if name in self._members
         }
+        own, record = self._members.get(node), self._records.get(node)
+        if own is not None and is_monitored(own) and record is not None and not record.may_fail_over:
+            # A node without a backup has no use for its peers' tunnels and subnets.
+            listed = {name: _on_primary_path(each) if each.tunnels else each for name, each in listed.items()}
         return tuple(member for _, member in sorted(listed.items()))
 
 

@@ -27,6 +27,7 @@ from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.early_return import drops_on, is_certain
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import FailoverPolicy, Pair
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, open_sessions
 from vagus_controller.core.moves import drills_text as text
@@ -142,6 +143,8 @@ class Drills:
         refusal = self._refusal(now)
         if refusal:
             raise Refused(text.refused(refusal))
+        # Monitored pairs have no failover to rehearse. If no other pair is left, they explain the refusal.
+        pairs = [pair for pair in pairs if not monitoring.covers_pair(self._fleet, pair)] or pairs
         unfit = {pair: skip_reason for pair in pairs if (skip_reason := self._skip_reason(pair, automatic, now))}
         if len(unfit) == len(pairs):
             raise Refused(text.refused(unfit))
@@ -230,7 +233,12 @@ class Drills:
             return WeakQuorum(quorum)
         if self._pauses.active:
             return self._pauses.active[0]
-        bad = {node: verdict for node, verdict in self._liveness.items() if verdict.severity in _BAD}
+        # A monitored node neither moves nor relays traffic. Among hundreds of them, one is always switched off.
+        bad = {
+            node: verdict
+            for node, verdict in self._liveness.items()
+            if verdict.severity in _BAD and not monitoring.covers_node(self._fleet, node)
+        }
         if bad:
             return UnhealthyNodes(bad)
         displaced = [pair for pair in self._displaced_pairs() if pair != drilled]
@@ -238,7 +246,7 @@ class Drills:
 
     def _displaced_pairs(self) -> list[Pair]:
         """Return the pairs that are off their primary path, were moved by an agent, or cannot fail over."""
-        pairs = set(self._failover.stuck())
+        pairs = {pair for pair in self._failover.stuck() if not monitoring.covers_pair(self._fleet, pair)}
         for pair, intent in self._failover.intents.items():
             paths = self._fleet.paths_of(pair)
             if paths and intent.path != paths[0]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.policy_text import unproven
@@ -38,7 +40,8 @@ class Forecast:
         self._evidence = evidence.gather(engine, now, broker)
         self._blind = not fleet.connected or engine.observer.state != "connected"
         self._has_heartbeat = engine.config.heartbeat is not None
-        self._only_monitored = {pair for pair in self._evidence.pairs if monitoring.covers_pair(fleet, pair)}
+        self._monitored = {name for name in fleet.nodes if monitoring.covers_node(fleet, name)}
+        self._has_failover = not monitoring.covers_fleet(fleet)
         self._monitors_etcd = bool(engine.quorum.findings.voters)
         self._quorum_lost = engine.quorum_verdict.state == "lost"
         self._without_agent = [node.name for name, node in engine.cluster.nodes.items() if name not in fleet.nodes]
@@ -67,20 +70,39 @@ class Forecast:
             return SurvivalView(answer="unknown", severity=Severity.UNKNOWN, summary=summary)
         outcomes = [prediction.predict(snapshot, failure) for failure in prediction.failures(snapshot)]
         answer = min((each.answer for each in outcomes), key=list(_SEVERITY).index)
-        worst = [text.subject(each.failure) for each in outcomes if each.answer == answer]
+        # The summary and the severity rate what the owner wants protected. `answer` still counts every node.
+        ratings = [self._rating(each) for each in outcomes]
+        rating = min(ratings, key=list(_SEVERITY).index)
+        worst = [text.subject(each.failure) for each, own in zip(outcomes, ratings, strict=True) if own == rating]
+        summary = text.NO_QUORUM if self._quorum_lost and answer == "no" else text.summary(rating, worst)
+        is_by_choice = rating == "yes" != answer
         return SurvivalView(
             answer=answer,
-            severity=_SEVERITY[answer],
-            summary=text.NO_QUORUM if self._quorum_lost and answer == "no" else text.summary(answer, worst),
+            severity=Severity.INFO if is_by_choice else _SEVERITY[rating],
+            summary=text.ONLY_MONITORED_LOST if is_by_choice else summary,
             scenarios=tuple(map(self._scenario, outcomes)),
             notes=tuple(self._notes()),
         )
+
+    def _lost_by_choice(self, outcome: Prediction) -> set[Pair]:
+        """Return the pairs that would be cut off because one of their nodes is only monitored."""
+        without_backup = (pair for pair, loss in outcome.lost.items() if loss.cause is LossCause.NO_BACKUP)
+        return {pair for pair in without_backup if not self._monitored.isdisjoint(pair)}
+
+    def _rating(self, outcome: Prediction) -> Answer:
+        """Return the answer for the nodes that fail over. A monitored node that runs pods still counts."""
+        chosen = {pair for pair in self._lost_by_choice(outcome) if self._evidence.pairs[pair].pods is None}
+        if outcome.answer != "partly" or not chosen:
+            return outcome.answer
+        lost = {pair: loss for pair, loss in outcome.lost.items() if pair not in chosen}
+        return replace(outcome, lost=lost).answer
 
     def _notes(self) -> Iterator[str]:
         snapshot = self._evidence
         if silent := [name for name, node in snapshot.nodes.items() if not node.reports]:
             yield text.silent(silent)
-        if unchecked := [name for name, node in snapshot.nodes.items() if node.reports and node.unprotected is None]:
+        unchecked = [name for name, node in snapshot.nodes.items() if node.reports and node.unprotected is None]
+        if unchecked := [name for name in unchecked if name not in self._monitored]:
             yield unprotected_text.not_checked(unchecked)
         yield from (access_text.describe(problem, reports).paragraph for problem, reports in self._access.items())
         if self._without_agent:
@@ -99,14 +121,15 @@ class Forecast:
         if quorum is not None:
             severity, label = _QUORUM[quorum.survives], text.quorum(quorum, already_lost=self._quorum_lost)
             members = RemainingView(left=quorum.left, total=quorum.voters, severity=severity, text=label)
+        is_by_choice = self._rating(outcome) == "yes" != outcome.answer
         return ScenarioView(
             kind=failure.kind,
             name=failure.name,
             title=text.title(failure),
             nodes=tuple(sorted(failure.nodes)),
             answer=outcome.answer,
-            severity=_SEVERITY[outcome.answer],
-            verdict=text.VERDICT[outcome.answer],
+            severity=Severity.INFO if is_by_choice else _SEVERITY[outcome.answer],
+            verdict=text.ONLY_MONITORED_VERDICT if is_by_choice else text.VERDICT[outcome.answer],
             pairs=_remaining(outcome.pairs - len(outcome.lost), outcome.pairs),
             pods=_remaining(outcome.pod_pairs_left, outcome.pod_pairs) if outcome.pod_pairs else None,
             quorum=members,
@@ -127,14 +150,19 @@ class Forecast:
         if outcome.api_server_lost:
             yield _risk("api-server-lost", Severity.CRITICAL, text.no_api_server())
         by_loss: dict[tuple[Loss, bool], list[Pair]] = {}
+        chosen = self._lost_by_choice(outcome)
         for pair, loss in (*outcome.lost.items(), *outcome.pods_lost.items()):
-            by_loss.setdefault((loss, self._is_cut_off(pair)), []).append(pair)
+            if pair not in chosen:
+                by_loss.setdefault((loss, self._is_cut_off(pair)), []).append(pair)
         for (loss, already), pairs in by_loss.items():
             detail, node = self._details.get((pairs[0], loss), ""), self._node_with_risk(pairs[0], loss.subject)
             advice = text.loss(loss, pairs, detail, node, self._blockers.get(pairs[0], ""), already=already)
-            if loss.cause is LossCause.NO_BACKUP and self._only_monitored.issuperset(pairs):
-                advice = text.only_monitored(pairs)
             yield _risk(loss.cause, Severity.WARNING, advice, pairs)
+        if chosen and self._has_failover:
+            names = sorted(self._monitored.intersection(name for pair in chosen for name in pair))
+            yield _risk(LossCause.NO_BACKUP, Severity.INFO, text.monitored_nodes(names), sorted(chosen))
+        elif chosen:
+            yield _risk(LossCause.NO_BACKUP, Severity.WARNING, text.only_monitored(sorted(chosen)), sorted(chosen))
         if reset := outcome.pods_reset:
             node = self._node_with_risk(reset[0], prediction.RESETS_PODS)
             yield _risk("pods-reset", Severity.WARNING, text.pods_reset(reset, node), reset)

@@ -15,6 +15,11 @@ VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage",
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
 BLIND: Final = "Unknown: the controller has lost contact with the fleet."
 NO_QUORUM: Final = "The cluster already has an outage, because etcd has lost quorum."
+ONLY_MONITORED_LOST: Final = (
+    "After any one of the failures below, the remaining nodes that fail over would keep working. The monitored nodes "
+    "have no backup, and would be cut off without Tailscale."
+)
+ONLY_MONITORED_VERDICT: Final = "Monitored nodes cut off"
 RECOMMEND: Final = "each move needs approval"
 NO_PODS: Final = (
     "This forecast does not cover pods, because vagus has found no supported pod network. It supports flannel with "
@@ -199,6 +204,17 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
         return Advice("etcd has already lost quorum.", "Run `sudo vagusctl quorum` to see the state of each member.")
     text = f"Quorum would be lost: {need}, etcd on {_list(already)} is already down, and {would_fail} too."
     return Advice(text, f"Run `sudo vagusctl quorum` to see what is wrong with etcd on {_list(already)}.")
+
+
+def monitored_nodes(names: Sequence[str]) -> Advice:
+    """Describe the monitored nodes of a fleet in which other nodes fail over."""
+    remedy = (
+        f"To give one a backup, run `sudo vagusctl nodes failover on {names[0]}`. With Ansible, set "
+        "`vagus_monitor_only: false` for it. If you wrote its agent.toml yourself, set `steering.enabled = true`."
+    )
+    return Advice(
+        f"{_list(names)} would be cut off, because vagus only monitors {'it' if len(names) == 1 else 'them'}.", remedy
+    )
 
 
 def only_monitored(pairs: Sequence[Pair]) -> Advice:

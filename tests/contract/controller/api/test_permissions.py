@@ -22,7 +22,7 @@ MANAGERS = {"operator", "file"}
 EVERYBODY = {*PEOPLE, *OPERATORS, "viewer token"}
 COMMANDS = (
     *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows", "mutes"),
-    *("upgrades", "upgrades/rollout", "restarts", "peers"),
+    *("upgrades", "upgrades/rollout", "restarts", "peers", "joining/1/failover"),
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
     *("notifications/test", "heartbeat/test", "settings/restore"),
 )

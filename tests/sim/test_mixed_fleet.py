@@ -1,0 +1,40 @@
+"""Tests what the controller says about a fleet in which a cluster fails over and the other nodes are only monitored."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from vagus_controller.core.commands import Commands
+from vagus_controller.core.survival.forecast import Forecast
+from vagus_controller.models.records import DrillRequest, Severity
+from vagus_lab.offline.modelled_fleet import ModelledFleet
+
+MONITORED = {"pi-003", "pi-004"}
+
+
+@pytest.fixture
+def fleet(tmp_path: Path) -> ModelledFleet:
+    fleet = ModelledFleet(tmp_path, monitor_only=False)
+    fleet.grow(3, monitor_only=False)
+    fleet.grow(5)
+    fleet.run(50)
+    return fleet
+
+
+def test_monitored_node_is_no_fault_and_is_never_said_to_survive(fleet: ModelledFleet) -> None:
+    view = fleet.view()
+    assert (view.severity, view.monitor_only) == (Severity.OK, False)
+    assert {node.name for node in view.nodes if node.monitored} == MONITORED
+    [outage] = [each for each in Forecast(fleet.engine, fleet.now).view().scenarios if each.kind == "path"]
+    assert (outage.answer, outage.severity) == ("partly", Severity.INFO)
+    assert set(outage.lost_pairs) == {"--".join(pair.nodes) for pair in view.pairs if MONITORED & set(pair.nodes)}
+    assert {risk.severity for risk in outage.risks} == {Severity.INFO}
+
+
+def test_dead_monitored_node_does_not_keep_the_cluster_from_a_drill(fleet: ModelledFleet) -> None:
+    fleet.agents["pi-004"].has_power = False
+    fleet.run(120)
+    drill = Commands(fleet.engine).drill(DrillRequest(scope="fleet"), fleet.now, who="ann")
+    assert len(drill.pairs) == 3
