@@ -49,6 +49,13 @@ REFERENCE: Sites = {"cloud": ("vps",), **home_sites(austin=5, berlin=4, lima=4, 
 THREE: Sites = home_sites(austin=1, berlin=1, tokyo=1)
 # Three Pis without etcd.
 ONE_HOME: Sites = {"berlin": ("pi-1", "pi-2", "pi-3")}
+# A typical owner's machines, for the README's picture.
+HOMELAB: Sites = {
+    "home": ("pihole", "homeassistant", "jellyfin", "nas", "octoprint", "k3s-1", "k3s-2"),
+    "parents": ("offsite-backup", "photoframe"),
+    "cabin": ("weather", "camera"),
+    "cloud": ("vps",),
+}
 HUNDRED: Sites = {"cloud": ("vps",), **home_sites(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")
 # The site behind carrier-grade NAT, whose pairs with other homes are relayed.
@@ -60,6 +67,9 @@ _COORDINATES = {
     "berlin": (42, 10),
     "lima": (-48, -52),
     "oslo": (40, 48),
+    "home": (10, 6),
+    "parents": (-9, 12),
+    "cabin": (16, -21),
     "tokyo": (5, 92),
 }
 # The largest fleet that is a full mesh, because an agent supports at most 80 peers.

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 
-from browser.reference_fleet import HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
+from browser.reference_fleet import HOMELAB, HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
 from vagus_protocol.path_names import name_overlay
 
 _HOUR_S = 3600
 
 
-def _after_a_day(sites: Sites, remaining_s: float) -> SimulatedFleet:
-    """Return a fleet with a day of history, in which Berlin lost Tailscale for 40 minutes, nine hours ago.
+def _after_a_day(sites: Sites, remaining_s: float, site: str = "berlin") -> SimulatedFleet:
+    """Return a fleet with a day of history, in which `site` lost Tailscale for 40 minutes, nine hours ago.
 
     `remaining_s` is how many seconds the caller will simulate afterwards.
     """
     fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + remaining_s + 170)
     fleet.skip_time(15 * _HOUR_S)
-    fleet.set_path("overlay", sites["berlin"], cut=True)
+    fleet.set_path("overlay", sites[site], cut=True)
     fleet.run(10)
     fleet.skip_time(40 * 60)
-    fleet.set_path("overlay", sites["berlin"], cut=False)
+    fleet.set_path("overlay", sites[site], cut=False)
     fleet.run(140)
     fleet.skip_time(9 * _HOUR_S)
     return fleet
@@ -47,6 +47,13 @@ def one_home() -> SimulatedFleet:
 def node_cut(make_fleet: FleetFactory = _quiet_day, sites: Sites = REFERENCE) -> SimulatedFleet:
     fleet = make_fleet(sites, 41)
     fleet.set_path("overlay", ["tokyo-1"], cut=True)
+    fleet.run(41)
+    return fleet
+
+
+def homelab() -> SimulatedFleet:
+    fleet = _after_a_day(HOMELAB, 41, "cabin")
+    fleet.set_path("overlay", ["offsite-backup"], cut=True)
     fleet.run(41)
     return fleet
 
@@ -84,6 +91,7 @@ SCENES: dict[str, Callable[[], SimulatedFleet]] = {
     "quorum-lost": lambda: quorum_lost(_after_a_day),
     "bad-day": bad_day,
     "one-home": one_home,
+    "homelab": homelab,
     "three": lambda: node_cut(sites=THREE),
     "hundred": lambda: node_cut(sites=HUNDRED),
 }

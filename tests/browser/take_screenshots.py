@@ -9,6 +9,7 @@ This needs the Debian packages fonts-inter and pngquant.
 from __future__ import annotations
 
 import argparse
+import base64
 import os
 import shutil
 import subprocess
@@ -27,6 +28,11 @@ from vagus_lab.chromium import chromium
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 MAX_BYTES = 150_000
 DESKTOP, PHONE = ViewportSize(width=1440, height=900), ViewportSize(width=390, height=844)
+LAPTOP = ViewportSize(width=1200, height=720)
+# Frames a screenshot of a laptop and one of a phone. The background stays transparent, to suit both themes of a reader.
+SIDE_BY_SIDE = """<body style="margin: 0"><div id="both" style="display: inline-flex; gap: 20px; align-items: start">
+<img src="data:image/png;base64,{}" style="border: 1px solid #b9c1be; border-radius: 12px">
+<img src="data:image/png;base64,{}" style="border: 8px solid #3a4441; border-radius: 32px"></div>"""
 # Make Inter the system font. The page uses the system font, and a server lacks the fonts that a desktop has.
 FONTS = """<fontconfig><include>/etc/fonts/fonts.conf</include>{}</fontconfig>""".format(
     "".join(
@@ -44,10 +50,12 @@ class Screenshot(NamedTuple):
     scheme: Literal["light", "dark"] = "light"
     size: ViewportSize = DESKTOP
     full_page: bool = False
+    # Whether the same page appears beside it on a phone, in the dark theme.
+    with_phone: bool = False
 
 
 DOCS_SCREENSHOTS = (
-    Screenshot("fleet-light", "node-cut"),
+    Screenshot("fleet-light", "homelab", size=LAPTOP, with_phone=True),
     Screenshot("fleet-well", "well"),
     Screenshot("fleet-home-offline", "home-offline"),
     Screenshot("fleet-quorum-lost", "quorum-lost", scheme="dark"),
@@ -62,6 +70,19 @@ def add_sample_settings(page: Page, site: SiteHarness) -> None:
     for path, data in (("notifications", channel), ("windows", window)):
         response = page.request.post(f"{site.url}/api/v1/{path}", data=data, headers={"X-Vagus-Request": "page"})
         assert response.ok, response.text()
+
+
+def add_phone(page: Page, file: Path, height: int) -> None:
+    """Put a screenshot of the open page on a phone beside the picture in `file`, which is `height` pixels high."""
+    # The phone's frame is 14 pixels thicker than the laptop's.
+    page.set_viewport_size(ViewportSize(width=360, height=height - 14))
+    page.emulate_media(color_scheme="dark")
+    page.wait_for_timeout(900)
+    pictures = [base64.b64encode(picture).decode() for picture in (file.read_bytes(), page.screenshot())]
+    with page.context.new_page() as canvas:
+        canvas.set_viewport_size(ViewportSize(width=1920, height=1080))
+        canvas.set_content(SIDE_BY_SIDE.format(*pictures))
+        canvas.locator("#both").screenshot(path=file, omit_background=True)
 
 
 def take_screenshots(site: SiteHarness, shots: Iterable[Screenshot], directory: Path) -> list[Path]:
@@ -81,6 +102,8 @@ def take_screenshots(site: SiteHarness, shots: Iterable[Screenshot], directory: 
             page.wait_for_timeout(900)
             files.append(directory / f"{shot.name}.png")
             page.screenshot(path=files[-1], full_page=shot.full_page)
+            if shot.with_phone:
+                add_phone(page, files[-1], shot.size["height"])
     return files
 
 

@@ -123,7 +123,7 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
     assert f"{wording.TEST_NOTIFICATION}, night-watch works." in webhook.received[0]["message"]
     row = page.locator("#channels tbody").filter(has_text="night-watch")
     expect(row).to_contain_text("critical, warning; at osaka")
-    expect(row).to_contain_text("* 22:00-06:00")
+    expect(row).to_contain_text("daily 22:00-06:00")
     expect(row).to_contain_text("works")
     expect(page.locator("body")).not_to_contain_text(SECRET)
 

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from playwright.sync_api import Page, expect
+import json
+import re
+
+from playwright.sync_api import Browser, Page, expect
 
 from browser.axe import serious_violations
+from browser.gallery import capture
+from browser.gallery.site import TOKEN, run_vagusctl
+from browser.gallery.situations import SITUATIONS
+from browser.reference_fleet import ONE_HOME
 from browser.samples import HOSTILE
 from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
 from unit.controller.core.survival.survival_harness import SurvivalHarness
+from vagus_controller.models.survival import CLUSTER_NOTES
 from vagus_protocol.messages import KubernetesNode
 
 
@@ -33,3 +41,18 @@ def test_survival_page_lists_possible_failures_and_what_to_do_about_them(
     expect(page.locator("#answer")).to_contain_text("the remaining nodes would keep working")
     expect(page.locator("#cluster")).to_contain_text("<script>")
     assert page.locator("body img:not(.mark), body script").count() == 0
+
+
+def test_fleet_without_etcd_and_kubernetes_is_not_shown_either(browser: Browser) -> None:
+    cluster_words = re.compile(r"etcd|quorum|kubernetes|pod|k3s", re.IGNORECASE)
+    with (
+        capture.play(SITUATIONS["well"]._replace(sites=ONE_HOME)) as site,
+        browser.new_context(extra_http_headers={"Authorization": f"Bearer {TOKEN}"}) as context,
+    ):
+        assert not cluster_words.search(run_vagusctl("survival", site.url))
+        assert set(CLUSTER_NOTES) <= set(json.loads(run_vagusctl("survival --json", site.url))["notes"])
+        site.stream()
+        page = context.new_page()
+        page.goto(f"{site.url}/survival")
+        expect(page.get_by_role("region", name="Tailscale fails")).to_be_visible()
+        assert not cluster_words.search(page.inner_text("main"))

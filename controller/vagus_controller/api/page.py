@@ -28,6 +28,8 @@ from litestar.params import FromPath
 from litestar.response import Response
 
 from vagus_controller.config import SshTunnel
+from vagus_controller.core.detect.machine.labels import SUBJECT_LABELS
+from vagus_controller.models.survival import CLUSTER_NOTES
 from vagus_protocol.metrics import LIMITS, SENSORS
 
 _PACKAGE_DIR: Final = Path(__file__).parent
@@ -118,11 +120,13 @@ def page_routes(tunnel: SshTunnel) -> tuple[HTTPRouteHandler, ...]:
 
 
 def _metrics_json() -> str:
-    """Return the definitions of all sensors and thresholds as HTML-escaped JSON, which `static/metrics.js` reads."""
+    """Return the tables of sensors, thresholds and labels as HTML-escaped JSON, which `static/metrics.js` reads."""
     sensors = [
         {"name": entry.name, "title": entry.title, "state": entry.state, **entry.unit._asdict()} for entry in SENSORS
     ]
-    return html.escape(json.dumps({"sensors": sensors, "limits": [entry._asdict() for entry in LIMITS]}))
+    limits = [entry._asdict() for entry in LIMITS]
+    tables = {"sensors": sensors, "limits": limits, "subjects": SUBJECT_LABELS, "clusterNotes": CLUSTER_NOTES}
+    return html.escape(json.dumps(tables))
 
 
 def _page_route(name: str, page: WebPage, tunnel: SshTunnel) -> HTTPRouteHandler:

@@ -41,6 +41,7 @@ from vagus_controller.api.stream import (
     read_missed,
 )
 from vagus_controller.history.timeline import read_timeline
+from vagus_controller.models.history import DecisionView, EventView
 from vagus_controller.models.names import name_key, normalize_subject, parse_pair, same_name
 from vagus_controller.models.records import (
     MAX_PAUSE_S,
@@ -61,7 +62,6 @@ from vagus_controller.models.views import (
     ACCOUNT_ACTIONS,
     AgentView,
     CheckView,
-    EventEntry,
     FleetView,
     HistoryQuery,
     HistoryReader,
@@ -76,6 +76,7 @@ from vagus_controller.models.views import (
     WhyView,
     is_about,
 )
+from vagus_controller.views.timeline_rows import decision_view, event_view, with_summaries
 from vagus_protocol.messages import Name
 
 ProblemSource = Callable[[], list[str]]
@@ -231,8 +232,9 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         return operator.snapshot().head.pauses
 
     @get("/events", dependencies=FILTER_DEPENDENCIES, response_headers=[LINK_HEADER], summary="Events, newest first")
-    async def events(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[EventEntry]]:
-        return paginate_history(request, await asyncio.to_thread(history.events, wanted), wanted.limit)
+    async def events(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[EventView]]:
+        rows = await asyncio.to_thread(history.events, wanted)
+        return paginate_history(request, [event_view(row) for row in rows], wanted.limit)
 
     @get(
         "/ledger",
@@ -240,9 +242,10 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         response_headers=[LINK_HEADER],
         summary="Decisions, including decisions not to act, newest first",
     )
-    async def ledger(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[LedgerEntry]]:
+    async def ledger(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[DecisionView]]:
         wanted = wanted._replace(accounts=can_see_accounts(request))
-        return paginate_history(request, await asyncio.to_thread(history.ledger, wanted), wanted.limit)
+        rows = await asyncio.to_thread(history.ledger, wanted)
+        return paginate_history(request, [decision_view(row) for row in rows], wanted.limit)
 
     @get("/timeline", response_headers=[LINK_HEADER], summary="Events and decisions, grouped by occurrence")
     async def timeline(
@@ -252,7 +255,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
             limit, None, subject and normalize_subject(subject), since, until, can_see_accounts(request)
         )
         page = await asyncio.to_thread(read_timeline, history, wanted, set(operator.snapshot().names))
-        return paginate_timeline(request, page)
+        return paginate_timeline(request, page._replace(entries=[with_summaries(entry) for entry in page.entries]))
 
     @get("/why/{subject:path}", summary="Explain the state of a node, pair, link, the quorum or the fleet")
     async def why(subject: FromPath[str]) -> WhyView:

@@ -21,6 +21,7 @@ from vagus_controller.settings.loader import canonical_window, validation_errors
 from vagus_controller.settings.store import Scope, SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
 from vagus_controller.views.limits import node_limits
+from vagus_controller.views.timeline_rows import settings_change
 from vagus_protocol.messages import Mute
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.units import is_watched
@@ -95,12 +96,16 @@ class HealthRuleView(_ScopeView, frozen=True, kw_only=True):
 
 
 class VersionView(View, frozen=True, kw_only=True):
-    """A version of the settings changed at runtime, saved at `at`. `what` describes the change."""
+    """A version of the settings changed at runtime, saved at `at`. `what` describes the change.
+
+    `summary` is the same description, with labels and units in place of the keys of settings.
+    """
 
     number: int
     at: float
     who: str
     what: str
+    summary: str = ""
 
 
 class TomlView(View, frozen=True, kw_only=True):
@@ -262,7 +267,13 @@ def _health_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRou
 
 def _version_views(settings: SettingsStore) -> list[VersionView]:
     return [
-        VersionView(number=version.number, at=version.at, who=version.who, what=version.what)
+        VersionView(
+            number=version.number,
+            at=version.at,
+            who=version.who,
+            what=version.what,
+            summary=settings_change(version.what),
+        )
         for version in settings.versions[::-1]
     ]
 

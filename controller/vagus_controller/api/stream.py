@@ -45,6 +45,7 @@ from vagus_controller.models.views import (
     is_about_accounts,
 )
 from vagus_controller.views.delta import Deltas
+from vagus_controller.views.timeline_rows import decision_view, event_view
 
 MIN_POLL_INTERVAL_S: Final = 0.25
 # Maximum share of the event loop's time to spend on checking the fleet for changes. In a large fleet each check takes
@@ -185,7 +186,8 @@ class StreamSubscriber:
             if is_about_accounts(entry) and not self._sees_accounts:
                 continue
             topic = b"event" if is_event else b"ledger"
-            parts.append(b"id: %d-%d\nevent: %b\ndata: %b\n\n" % (*self.marks, topic, _encode(entry)))
+            view = event_view(entry) if isinstance(entry, EventEntry) else decision_view(entry)
+            parts.append(b"id: %d-%d\nevent: %b\ndata: %b\n\n" % (*self.marks, topic, _encode(view)))
         chunk = self.encode(b"".join(parts)) if parts else b""
         chunk += b"".join(message.packed if self.accepts_gzip else message.plain for message in self.changes)
         self.changes.clear()

@@ -322,7 +322,12 @@ def quorum(context: typer.Context, verbose: Verbose = False, json: Json = False)
 @app.command()
 def survival(context: typer.Context, json: Json = False) -> None:
     """Show what would happen if Tailscale, a VPS or a site failed."""
-    show(json, _client(context).request("GET", "/survival"), SurvivalView, survival_tables.print_survival)
+    client = _client(context)
+
+    def render(console: Console, view: SurvivalView) -> None:
+        survival_tables.print_survival(console, view, decode(client.request("GET", "/kubernetes"), KubernetesView))
+
+    show(json, client.request("GET", "/survival"), SurvivalView, render)
 
 
 @app.command()

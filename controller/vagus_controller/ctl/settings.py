@@ -31,6 +31,8 @@ class VersionRow(Struct):
     at: float
     who: str
     what: str
+    # Controllers before release 0.7 send no summary.
+    summary: str = ""
 
 
 class TomlExport(Struct):
@@ -319,5 +321,8 @@ def _print_versions(console: Console, versions: list[VersionRow]) -> None:
         TableColumn("by", 1),
         TableColumn("change", wraps=True),
     )
-    rows = [(str(version.number), tables.format_time(version.at), version.who, version.what) for version in versions]
+    rows = [
+        (str(version.number), tables.format_time(version.at), version.who, version.summary or version.what)
+        for version in versions
+    ]
     tables.table(console, columns, rows, "No settings have been changed on the web page or with vagusctl.")

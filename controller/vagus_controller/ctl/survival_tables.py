@@ -11,43 +11,44 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, table
-from vagus_controller.models.survival import KubernetesView, RemainingView, RiskView, SurvivalView
+from vagus_controller.models.survival import CLUSTER_NOTES, KubernetesView, RemainingView, RiskView, SurvivalView
 
 
-def print_survival(console: Console, view: SurvivalView) -> None:
+def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesView) -> None:
+    """Print the forecast. A fleet without etcd and Kubernetes gets no columns or notes about them."""
     print_wrapped(console, view.summary, view.severity)
     if not view.scenarios:
         return
     console.print()
-    columns = [
-        TableColumn("if"),
-        TableColumn("result"),
-        TableColumn("pairs left"),
-        TableColumn("pod pairs", 1),
-        TableColumn("etcd quorum"),
-    ]
+    has_pods = any(scenario.pods is not None for scenario in view.scenarios)
+    has_etcd = any(scenario.quorum is not None for scenario in view.scenarios)
+    columns = [TableColumn("if"), TableColumn("result"), TableColumn("pairs left")]
+    columns += [TableColumn("pod pairs", 1)] * has_pods + [TableColumn("etcd quorum")] * has_etcd
     rows = [
         [
             text(scenario.title),
             text(scenario.verdict, scenario.severity),
-            *map(_remaining_cell, (scenario.pairs, scenario.pods, scenario.quorum)),
+            *map(_remaining_cell, [scenario.pairs] + [scenario.pods] * has_pods + [scenario.quorum] * has_etcd),
         ]
         for scenario in view.scenarios
     ]
     table(console, columns, rows, "")
     print_wrapped(
         console,
-        "PAIRS LEFT counts the pairs of surviving nodes that would stay connected. POD PAIRS counts the same for the "
-        "pods on those nodes. A loss of quorum is an outage even if every pair stays connected.",
+        "PAIRS LEFT counts the pairs of surviving nodes that would stay connected."
+        + " POD PAIRS counts the same for the pods on those nodes." * has_pods
+        + " A loss of quorum is an outage even if every pair stays connected." * has_etcd,
     )
     for scenario in view.scenarios:
         if scenario.risks:
             console.print()
             console.print(text(f"{scenario.title}:"), style="bold")
             _print_risks(console, scenario.risks)
-    if view.notes:
+    has_cluster = has_pods or has_etcd or bool(kubernetes.nodes or kubernetes.errors)
+    notes = [note for note in view.notes if has_cluster or note not in CLUSTER_NOTES]
+    if notes:
         console.print()
-    for note in view.notes:
+    for note in notes:
         print_wrapped(console, note)
 
 

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 from vagus_controller.models.records import Severity, View
+
+NO_PODS: Final = (
+    "This forecast does not cover pods, because vagus has found no supported pod network. It supports flannel with "
+    "vxlan or WireGuard, and k3s with --vpn-auth."
+)
+NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
+# The page and vagusctl leave these notes out for a fleet that has neither etcd nor Kubernetes.
+CLUSTER_NOTES: Final = (NO_PODS, NO_ETCD)
 
 
 class RiskView(View, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.checks.hardware import HEAT
+from vagus_controller.core.detect.machine.labels import fault_label
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import (
     AvailabilitySlot,
@@ -28,6 +29,7 @@ from vagus_controller.models.views import (
     PairView,
     PathView,
     QuorumView,
+    VerdictView,
 )
 from vagus_protocol.messages import LinkState
 
@@ -35,6 +37,17 @@ _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
 # The kinds of problem that are detected from a node's system metrics. When the node stops reporting, these problems are
 # out of date and do not count toward its severity.
 _BASED_ON_FIGURES: Final = ("load", "machine")
+LIVENESS_LABELS: Final[dict[str, str]] = {
+    LivenessState.FRESH: "Up",
+    LivenessState.LATE: "Late",
+    LivenessState.OFFLINE: "Offline",
+    LivenessState.CUT_OFF: "Cut off",
+    LivenessState.DOWN: "Node down",
+    LivenessState.UNKNOWN: "Unknown",
+    LivenessState.REBOOTED: "Rebooted",
+    LivenessState.CLONED: "Cloned",
+    LivenessState.DUPLICATE: "Duplicate",
+}
 _END_SEVERITY: Final = {
     LinkState.UP: Severity.OK,
     LinkState.DEGRADED: Severity.WARNING,
@@ -159,10 +172,15 @@ def _node_problems(node: NodeView, faults: Sequence[FaultView], *, stale: bool) 
     for verdict in node.verdicts:
         explained = bool(faults) and verdict.severity is Severity.UNKNOWN
         if verdict.severity is not Severity.OK and not explained and verdict.kind not in outdated:
-            state = verdict.state.replace("-", " ")
-            yield verdict.severity, f"Load {state}" if verdict is node.load else state[:1].upper() + state[1:]
+            yield verdict.severity, _verdict_label(node, verdict)
     if node.drift and not stale:
         yield Severity.WARNING, "Drift"
+
+
+def _verdict_label(node: NodeView, verdict: VerdictView) -> str:
+    if verdict is node.load:
+        return "Load spike" if verdict.state == "spike" else "Load unknown"
+    return LIVENESS_LABELS.get(verdict.state, "Unknown") if verdict is node.liveness else fault_label(verdict.state)
 
 
 # --- etcd ------------------------------------------------------------------------------------------------------------

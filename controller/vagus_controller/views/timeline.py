@@ -19,7 +19,7 @@ from typing import Final
 from vagus_controller.models.phrases import pair_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, TimelineEntry
-from vagus_controller.views import timeline_text
+from vagus_controller.views import timeline_rows, timeline_text
 from vagus_controller.views.timeline_contact import contact_changes
 
 Row = EventEntry | LedgerEntry
@@ -227,7 +227,8 @@ def _entry(rows: Sequence[Row], leads: Sequence[Sequence[Row]], nodes: Collectio
     if isinstance(lead, LedgerEntry):
         kind, severity = lead.action, Severity.WARNING if lead.action in _WARNING_ACTIONS else Severity.INFO
     else:
-        kind, severity = next((row.action for row in ledger if _is_move(row)), lead.kind), lead.severity
+        kind = next((row.action for row in ledger if _is_move(row)), lead.kind)
+        severity = timeline_rows.severity(lead)
     return TimelineEntry(
         key=_key(rows[0]),
         at=rows[0].at,

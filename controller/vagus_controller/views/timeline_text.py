@@ -7,29 +7,31 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.text import CONDITIONS
-from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.machine.fault import IGNORED
-from vagus_controller.core.detect.quorum.text import STATES
 from vagus_controller.models import verdict_event
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
+from vagus_controller.views import timeline_rows
 
 # These replace an agent's own text, which names probe internals in older releases.
 _AGENT_MOVES: Final = {"reflex": "{node} moved the traffic on its own", "steering": "{node} updated its route"}
-_ACTIONS: Final = {"adopt": "failover", "revert": "move undone", "restart": "restart of tailscaled"}
-_QUORUM_STATES: Final = (*STATES, "healthy")
+# The words before the reason of a decision. Other actions, such as "failover", are already a plain word.
+_ACTIONS: Final = {
+    "adopt": "failover:",
+    "revert": "move undone:",
+    "restart": "restart of tailscaled:",
+    "acknowledge": "acknowledged",
+    "resolve": "resolved",
+    "note": "note on",
+    "test": "tested with",
+    "sign-out": "signed out:",
+    "add node": "adding the node:",
+    "remove node": "removed from the fleet:",
+}
 _PLURAL_CONDITIONS: Final[dict[str, str]] = {
     Condition.DOWN: "are down",
     Condition.DIRECT_BUT_DEAD: "are down",
     Condition.UNKNOWN: "are in an unknown state",
-}
-_LIVENESS: Final[dict[str, str]] = {
-    LivenessState.LATE: "is late with its report",
-    LivenessState.OFFLINE: "is not reporting",
-    LivenessState.CUT_OFF: "is not reporting",
-    LivenessState.UNKNOWN: "is not reporting",
-    LivenessState.DOWN: "is unreachable",
 }
 
 
@@ -37,12 +39,12 @@ def event(row: EventEntry, names: Container[str]) -> str:
     """Describe an event. `names` keep their case."""
     pair, _, path = row.subject.partition("/")
     if row.source == "controller":
-        return _leadership(row) if row.kind == "leadership" else _controller_event(row, names)
+        return _leadership(row) if row.kind == "leadership" else timeline_rows.event(row, names)
     if row.kind == "link" and path and row.severity is Severity.OK:
         return f"{path_name(path)} is up"
     if "--" in pair and row.kind in _AGENT_MOVES:
         return _AGENT_MOVES[row.kind].format(node=row.source)
-    return row.text
+    return timeline_rows.event(row, names)
 
 
 def links(rows: Sequence[EventEntry], names: Container[str]) -> str:
@@ -77,27 +79,6 @@ def example(text: str, pair: str) -> str:
     return f"An example, from {' ↔ '.join(pair.split('--'))}: {text}"
 
 
-def _controller_event(row: EventEntry, names: Container[str]) -> str:
-    """Put a verdict's state code into words. Return the text of any other event unchanged."""
-    state, reason = verdict_event.decode(row.text)
-    if not reason:
-        return row.text
-    if row.kind == "machine":
-        return f"now ignored: {reason}" if state == IGNORED else reason
-    if row.kind == "controller" or (row.kind == "quorum" and state in _QUORUM_STATES):
-        # These reasons already name the state.
-        return reason
-    if row.kind == "link" and state in CONDITIONS:
-        heading = f"{path_name(row.subject.partition('/')[2])} {CONDITIONS[state]}"
-        is_healthy = state == Condition.UP and row.severity is Severity.OK
-        return heading if is_healthy else f"{heading}. {sentence(reason, names)}"
-    if row.kind == "liveness" and state == LivenessState.FRESH:
-        return f"{row.subject} reports on time"
-    if row.kind == "liveness" and state in _LIVENESS:
-        return f"{row.subject} {_LIVENESS[state]}. {sentence(reason, names)}"
-    return f"load spike: {reason}" if (row.kind, state) == ("load", "spike") else row.text
-
-
 def _leadership(row: EventEntry) -> str:
     name = "the controller" if row.subject == "controller" else f"controller {row.subject}"
     return f"{name} is {'active, and makes the failover decisions' if row.severity is Severity.INFO else 'on standby'}"
@@ -112,5 +93,7 @@ def decision(row: LedgerEntry) -> str:
         return f"{row.who} paused automatic moves for {row.subject}. Reason: {row.reason}"
     if row.action == "resume":
         return "automatic moves resumed" if row.who == "vagus" else f"{row.who} resumed automatic moves"
-    text = f"{_ACTIONS.get(row.action, row.action)}: {row.reason}"
+    if row.action == "settings":
+        return timeline_rows.settings_change(row.reason)
+    text = row.reason if row.action == "accounts" else f"{_ACTIONS.get(row.action, f'{row.action}:')} {row.reason}"
     return text if row.outcome in ("", "done") else f"{text}. {sentence(row.outcome, row.subject.split('--'))}"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, Page
 
 from browser.gallery.fleet import GalleryFleet
 from browser.gallery.site import TOKEN, GallerySite
@@ -71,7 +71,15 @@ def pages(site: GallerySite, situation: Situation) -> dict[str, str]:
         "failover": "/failover",
         "survival": "/survival",
         "events": "/events",
+        "settings": "/settings",
+        "account": "/account",
     }
+
+
+def open_page(page: Page, url: str) -> None:
+    page.goto(url)
+    page.wait_for_selector("#content:not([hidden])")
+    page.wait_for_timeout(_SETTLE_MS)
 
 
 def save_pages(browser: Browser, site: GallerySite, paths: dict[str, str], into: Path, width: int) -> None:
@@ -86,8 +94,6 @@ def save_pages(browser: Browser, site: GallerySite, paths: dict[str, str], into:
         page = context.new_page()
         page.on("pageerror", lambda error: print(f"{page.url}: {error.stack}"))  # noqa: T201
         for name, path in paths.items():
-            page.goto(site.url + path)
-            page.wait_for_selector("#content:not([hidden])")
-            page.wait_for_timeout(_SETTLE_MS)
+            open_page(page, site.url + path)
             (into / f"page-{name}.txt").write_text(page.inner_text("body") + "\n")
             page.screenshot(path=into / f"page-{name}.png", full_page=True)

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from browser.gallery.site import GallerySite
 from browser.reference_fleet import REFERENCE, THREE, Sites
-from vagus_controller.models.records import DrillRequest
+from vagus_controller.models.records import DrillRequest, Severity
 
 Story = Callable[[GallerySite], None]
 
@@ -132,6 +132,23 @@ def many_faults(site: GallerySite) -> None:
     site.fleet.run(150)
 
 
+def busy_week(site: GallerySite) -> None:
+    """An operator changes some settings. On tokyo-1, units fail, the disk fills up, and then Tailscale fails."""
+    machines = site.fleet.controller
+    for command in (
+        "thresholds change --node tokyo-1 --disk 80 --temperature 70",
+        "health ignore cpu --node tokyo-1",
+        "health ignore systemd-networkd-wait-online.service",
+    ):
+        site.type(command)
+    machines.event_log.event("tokyo-1", "tailscale", "tokyo-1", "tailscale: backend is Running", Severity.WARNING)
+    machines.failed_units["tokyo-1"] = ("pihole-FTL.service", "zigbee2mqtt.service")
+    machines.disk_used["tokyo-1"] = 0.97
+    site.fleet.run(150)
+    site.type("ack 1")
+    node_cut(site)
+
+
 def broker_down(site: GallerySite) -> None:
     """The MQTT broker stops."""
     site.fleet.broker_stops()
@@ -193,6 +210,7 @@ SITUATIONS = {
         Situation(spike),
         Situation(machine_faults, sites=THREE),
         Situation(many_faults, sites=THREE),
+        Situation(busy_week, sites=THREE),
         Situation(broker_down),
         Situation(drill),
         Situation(paused),

@@ -27,7 +27,9 @@ export async function loadChannels() {
   channels = await api.channels();
 }
 
-const receives = ({ severities, kinds, sites }) => [severities.join(', '), kinds.length && `only ${kinds.join(', ')}`, sites.length && `at ${sites.join(', ')}`].filter(Boolean).join('; ');
+// Use the form's own labels for the causes, whose codes mean little to an operator.
+const causeLabel = (kind) => boxesOf('kinds').find((box) => box.value === kind)?.parentElement.textContent.trim().toLowerCase() ?? kind;
+const receives = ({ severities, kinds, sites }) => [severities.join(', '), kinds.length && `only ${kinds.map(causeLabel).join(', ')}`, sites.length && `at ${sites.join(', ')}`].filter(Boolean).join('; ');
 const action = (name, channel, words) => h('button', { type: 'button', [`data-${name}`]: channel.name, 'data-command': true, 'aria-label': `${words}: ${channel.name}` }, words);
 
 const table = new Table(place('channels'), {
@@ -59,7 +61,7 @@ export function drawChannels(fleet) {
   const known = [...boxes.querySelectorAll('input')].map((box) => box.value);
   if (known.join('\n') === sites.join('\n')) return;
   const chosen = [...checked('sites'), ...(changed?.sites ?? []).filter((site) => !known.some((box) => sameName(box, site)))];
-  replaceChildren(boxes, h('legend', {}, 'Sites; none: all'), sites.map((site) => h('label', {}, h('input', { type: 'checkbox', value: site }), ` ${site}`)));
+  replaceChildren(boxes, h('legend', {}, 'Only at these sites (optional)'), sites.map((site) => h('label', {}, h('input', { type: 'checkbox', value: site }), ` ${site}`)));
   check('sites', chosen);
 }
 

@@ -3,8 +3,9 @@
 //
 // The colours are those of the legend's swatches, so they follow the appearance; see chart.css.
 
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { ABSENT, clock } from './format.js';
+import { ticks } from './ticks.js';
 import uPlot from './vendor/uPlot.esm.js';
 
 export const COLOURS = 8;
@@ -13,6 +14,10 @@ const DAY_S = 86400;
 const MOST_BANDS = 3;
 // A mark is told when the cursor is so near, in CSS pixels.
 const NEAR = 7;
+// The space between the value axis' labels and the plot, and the axis' least width, in CSS pixels. Charts with short
+// labels get the same width, so that they line up.
+const AXIS_GAP = 8;
+const LEAST_AXIS_WIDTH = 48;
 const LEAST_TOP = { __proto__: null, share: 0.05, s: 0.01, 'B/s': 1024 };
 
 const seen = (value) => value !== null && value !== undefined;
@@ -61,12 +66,14 @@ export class Chart {
   #series = [];
   #given = null;
   #hidden = new Set();
+  #ticks = ticks('', 0, 1);
 
   // `title`; `format(value)`: in words; `unit` share, s, °C or "": how high the scale is at least; `floor`: where it
   // begins, null: by the figures; `stack`: the series are parts of a whole; `absent`: words where there is nothing;
   // `chosen(from, until)`: a part of the time was marked with the pointer.
   constructor({ title, format, unit = '', floor = 0, top = null, stack = false, absent = 'No data.', chosen = null }) {
     this.format = format;
+    this.unit = unit;
     this.floor = floor;
     this.top = top ?? LEAST_TOP[unit] ?? 1;
     this.stack = stack;
@@ -170,7 +177,8 @@ export class Chart {
         series.push({ ...common, width: 0 }, { ...common, width: 0 });
         bands.push({ series: [first, first + 1], fill: faint(colour, this.#series.length > 1 ? 0.11 : 0.18) });
       }
-      series.push({ ...common, stroke: colour, width: 1.6, dash: DASHES[one.dash % DASHES.length], points: { show: false, filter: lonely, size: 4, stroke: colour, fill: colour } });
+      const fill = this.#series.length === 1 && this.floor !== null ? faint(colour, 0.1) : undefined;
+      series.push({ ...common, fill, stroke: colour, width: 1.6, dash: DASHES[one.dash % DASHES.length], points: { show: false, filter: lonely, size: 4, stroke: colour, fill: colour } });
     });
     // Larger where all text is (base.css).
     const scale = parseFloat(getComputedStyle(document.documentElement).fontSize) / 16;
@@ -188,8 +196,8 @@ export class Chart {
         y: { range: (_, least, most) => this.#range(least, most) },
       },
       axes: [
-        { ...axis, space: 64 * scale, size: 26 * scale, gap: 4, values: (_, splits, __, ___, increment) => timeWords(splits, increment) },
-        { ...axis, space: 32 * scale, size: 58 * scale, gap: 6, values: (_, splits) => splits.map((value) => this.format(value)) },
+        { ...axis, grid: { show: false }, space: 64 * scale, size: 28 * scale, gap: 8, values: (_, splits, __, ___, increment) => timeWords(splits, increment) },
+        { ...axis, space: 1, size: () => this.#axisWidth(axis.font, scale), gap: AXIS_GAP, splits: () => this.#ticks.values, values: () => this.#ticks.labels },
       ],
       cursor: { sync: { key: 'time', filters: { pub: (type) => type === 'mousemove' || type === 'mouseleave' } }, points: { show: false }, y: false, drag: { x: this.chosen !== null, y: false, setScale: false } },
       hooks: {
@@ -201,11 +209,23 @@ export class Chart {
     };
   }
 
+  #axisWidth(font, scale) {
+    ruler.font = font;
+    const widest = Math.max(...this.#ticks.labels.map((label) => ruler.measureText(label).width));
+    return Math.max(Math.ceil(widest) + AXIS_GAP + 2, LEAST_AXIS_WIDTH * scale);
+  }
+
+  // The scale begins and ends at a tick.
   #range(least, most) {
+    this.#ticks = ticks(this.unit, ...this.#bounds(least, most));
+    return [this.#ticks.values[0], this.#ticks.values.at(-1)];
+  }
+
+  #bounds(least, most) {
     if (!seen(least)) return [this.floor ?? 0, (this.floor ?? 0) + this.top];
-    if (this.floor !== null) return [this.floor, Math.max(most * 1.06, this.floor + this.top)];
+    if (this.floor !== null) return [this.floor, Math.max(most, this.floor + this.top)];
     const room = Math.max((most - least) * 0.1, 1);
-    return [Math.floor(least - room), Math.ceil(most + room)];
+    return [Math.floor(least < 0 ? least - room : Math.max(least - room, 0)), Math.ceil(most + room)];
   }
 
   // --- what happened -------------------------------------------------------------------------------------------------
@@ -320,7 +340,8 @@ export class Chart {
       const { low, mean, high, last } = extent(one);
       const value = slot === null ? last : one.mean[slot];
       const swatch = h(`span.swatch.c${one.colour}`, { 'data-dash': one.dash });
-      const name = this.stack ? h('span.series', {}, swatch, one.name) : h('button.series', { type: 'button', 'aria-pressed': !this.#hidden.has(one.name) ? 'true' : 'false', 'data-name': one.name }, swatch, one.name);
+      const label = h('span', {}, withCode(one.name));
+      const name = this.stack ? h('span.series', {}, swatch, label) : h('button.series', { type: 'button', 'aria-pressed': !this.#hidden.has(one.name) ? 'true' : 'false', 'data-name': one.name }, swatch, label);
       const cells = [value, low, mean, high].map((figure) => h('td', {}, seen(figure) ? this.format(figure) : ABSENT));
       return h('tr', { 'data-key': one.name }, h('th', { scope: 'row' }, name), cells);
     };
@@ -358,6 +379,7 @@ function lonely(plot, index) {
 
 const faint = (colour, alpha) => colour.replace(/^rgb\((.*)\)$/, (_, parts) => `rgba(${parts}, ${alpha})`);
 
+const ruler = document.createElement('canvas').getContext('2d');
 const probe = h('span', { hidden: true });
 
 // A severity's colour as the canvas takes it.

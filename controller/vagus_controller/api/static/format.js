@@ -99,9 +99,6 @@ export function keepCase(...more) {
 
 const ABBREVIATIONS = { __proto__: null, cpu: 'CPU', dns: 'DNS' };
 
-// Spell the name of a health check as people write it: "cpu" → "CPU".
-export const spelled = (name) => ABBREVIATIONS[name] ?? name;
-
 // Capitalise the first word, unless it is a name. `subject` adds the nodes of a history entry, which may have left the fleet.
 export function sentence(words, subject = '') {
   const first = /^[\p{L}\p{N}_./@-]*/u.exec(words)[0].replace(/\.$/, '');

@@ -3,9 +3,10 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, withCode } from './dom.js';
-import { bytes, known, plural, share, spelled, worst } from './format.js';
+import { bytes, known, plural, sentence, share, worst } from './format.js';
 import { sameName, where } from './forms.js';
 import { level } from './machine.js';
+import { SUBJECTS } from './metrics.js';
 import { named, store } from './store.js';
 import { toast } from './toast.js';
 
@@ -17,6 +18,9 @@ const BUTTONS = {
   unrequire: ['Stop requiring', 'reset', 'is no longer required'],
 };
 
+/** Return the label of a subject such as "cpu", or the name of a unit or a disk as it is. @param {string} name */
+const subjectLabel = (name) => (Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] : name);
+
 /** @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name */
 export function ruleButton(kind, node, name) {
   const [label] = BUTTONS[kind];
@@ -24,7 +28,7 @@ export function ruleButton(kind, node, name) {
 }
 
 /** @param {string} severity @param {string} name @param {Element} button */
-const row = (severity, name, button) => h('li', { 'data-key': name }, icon(severity, severity, 14), h('span.grow', {}, withCode(spelled(name))), button);
+const row = (severity, name, button) => h('li', { 'data-key': name }, icon(severity, severity, 14), h('span.grow', {}, withCode(Object.hasOwn(SUBJECTS, name) ? sentence(SUBJECTS[name]) : name)), button);
 
 /** @param {string} title @param {Element[]} rows */
 const group = (title, rows) => rows.length > 0 && h('div', { 'data-key': title }, h('h3', {}, title), h('ul.list.rules', {}, rows));
@@ -92,12 +96,12 @@ export async function onRuleClick(event) {
   const [label, action, result] = BUTTONS[kind];
   const apply = async (/** @type {{scope: string, target: string}} */ { scope, target }) => {
     await api.setHealthRule({ scope, target, name, action });
-    toast(`On ${scope === 'node' ? node : where({ scope, target })}, ${spelled(name)} ${result}.`);
+    toast(`On ${scope === 'node' ? node : where({ scope, target })}, ${subjectLabel(name)} ${result}.`);
   };
   try {
     const inherited = action === 'reset' ? await inheritedRule(node, name) : undefined;
     if (!inherited) await apply({ scope: 'node', target: node });
-    else ask({ title: `${label} ${spelled(name)}`, consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`], confirm: label, act: () => apply(inherited) });
+    else ask({ title: `${label} ${subjectLabel(name)}`, consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`], confirm: label, act: () => apply(inherited) });
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');
   }

@@ -33,7 +33,7 @@ function eventLine(entry) {
     { 'data-key': entry.id },
     when(entry.at),
     icon(severity === 'ok' ? 'up' : severity, severity, 14),
-    entryBody(subjectWords(entry.subject), closed(sentence(entry.text, entry.subject)), source),
+    entryBody(subjectWords(entry.subject), closed(sentence(entry.summary || entry.text, entry.subject)), source),
   );
 }
 
@@ -99,7 +99,7 @@ function runLine(run) {
 function ledgerLine(entry) {
   const outcome = entry.outcome !== 'done' && closed(sentence(entry.outcome, entry.subject));
   const note = [outcome, decidedBy(entry)].filter(Boolean).join(' ');
-  const body = entryBody(aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, closed(entry.action === 'pause' ? `Automatic moves were paused. Reason: ${entry.reason}` : sentence(entry.reason, entry.subject)), note);
+  const body = entryBody(aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, closed(entry.action === 'pause' ? `Automatic moves were paused. Reason: ${entry.reason}` : sentence(entry.summary || entry.reason, entry.subject)), note);
   const evidence = entry.evidence.length > 0 && h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, withCode(line))));
   return h('li', { 'data-key': entry.id }, when(entry.at), h('span.chip', {}, actionLabel(entry.action)), evidence ? h('details.expands', {}, h('summary', {}, body), evidence) : body);
 }

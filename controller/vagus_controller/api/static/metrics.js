@@ -1,8 +1,8 @@
-// The metric registry (vagus_protocol/metrics.py), which the controller writes into the head of every page.
+// The metric registry (vagus_protocol/metrics.py) and the tables of labels, which the controller writes into the head of every page.
 
 import { ABSENT } from './format.js';
 
-export const { sensors: SENSORS, limits: LIMITS } = JSON.parse(document.querySelector('meta[name="metrics"]')?.getAttribute('content') ?? '');
+export const { sensors: SENSORS, limits: LIMITS, subjects: SUBJECTS, clusterNotes: CLUSTER_NOTES } = JSON.parse(document.querySelector('meta[name="metrics"]')?.getAttribute('content') ?? '');
 
 /** @param {number | null | undefined} value @param {string} symbol */
 export const withUnit = (value, symbol) => (value == null ? ABSENT : `${Number(value.toPrecision(6))} ${symbol}`.trim());

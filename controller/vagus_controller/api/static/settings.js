@@ -4,7 +4,7 @@ import * as api from './api.js';
 import { drawChannels, loadChannels } from './channels.js';
 import { calendar, dayWords, monday } from './calendar.js';
 import { ask } from './dialog.js';
-import { h, icon, replaceChildren } from './dom.js';
+import { h, icon, replaceChildren, withCode } from './dom.js';
 import { closed, sentence } from './format.js';
 import { asked, complain, drawTargets, saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
@@ -30,7 +30,7 @@ async function load() {
   try {
     let warnings;
     [windows, versions, warnings] = await Promise.all([api.windows(), api.versions(), api.settingsWarnings(), loadChannels(), loadThresholds(), loadHeartbeat(), loadUpgrades()]);
-    replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), closed(sentence(one)))));
+    replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), h('span', {}, withCode(closed(sentence(one)))))));
     place('warnings').hidden = warnings.length === 0;
     trouble = '';
   } catch (error) {
@@ -44,7 +44,7 @@ listen('ledger', (entry) => ['settings', 'test'].includes(entry.action) && load(
 
 const author = (one) => (one.id === null ? 'settings file' : 'page or vagusctl');
 
-const hours = ({ at: times }) => sentence(withZone(times).replace(/^\*/, 'daily'));
+const hours = ({ at: times }) => sentence(withZone(times));
 
 const windowTable = new Table(place('windows'), {
   label: 'Maintenance windows',
@@ -62,6 +62,8 @@ const windowTable = new Table(place('windows'), {
 
 const isOver = ({ weekly, spans, zone }) => !weekly && spans.every(([, end]) => inUtc(end, zone) * 60 <= serverTime());
 
+const describeChange = ({ summary }) => withCode(closed(sentence(summary)));
+
 const versionTable = new Table(place('versions'), {
   label: 'Changes',
   none: 'Nothing was changed here yet.',
@@ -69,7 +71,7 @@ const versionTable = new Table(place('versions'), {
     { title: 'Version', cell: (one) => String(one.number) },
     { title: 'Time', cell: (one) => when(one.at) },
     { title: 'By', cell: (one) => one.who },
-    { title: 'Change', cell: (one) => closed(sentence(one.what)) },
+    { title: 'Change', cell: (one) => h('span', {}, describeChange(one)) },
     {
       title: 'Actions',
       cell: (one) =>
@@ -185,7 +187,7 @@ function askRestore(number) {
   const undone = versions.filter((one) => one.number > number);
   ask({
     title: number === versions[1]?.number || versions.length === 1 ? 'Undo the last change' : `Restore version ${number}`,
-    consequence: ['This undoes:', h('ul.evidence', {}, undone.slice(0, 5).map((one) => h('li', {}, closed(sentence(one.what)))), undone.length > 5 && h('li', {}, `${undone.length - 5} more`))],
+    consequence: ['This undoes:', h('ul.evidence', {}, undone.slice(0, 5).map((one) => h('li', {}, describeChange(one))), undone.length > 5 && h('li', {}, `${undone.length - 5} more`))],
     confirm: 'Restore',
     async act() {
       await api.restore(number);

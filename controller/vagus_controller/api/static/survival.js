@@ -4,6 +4,7 @@
 import { call } from './api.js';
 import { h, icon, redraw, withCode } from './dom.js';
 import { ABSENT } from './format.js';
+import { CLUSTER_NOTES } from './metrics.js';
 import { page } from './shell.js';
 import { drawSoon } from './store.js';
 import { Table } from './table.js';
@@ -42,14 +43,13 @@ async function load() {
 /** @param {Api.RiskView[]} risks */
 function riskList(risks) {
   if (!risks.length) return null;
-  const lines = risks.map((risk) => h('li', {}, icon(risk.severity, risk.severity), h('p', {}, risk.text, h('span.muted', {}, withCode(risk.remedy)))));
+  const lines = risks.map((risk) => h('li', {}, icon(risk.severity, risk.severity), h('p', {}, withCode(risk.text), h('span.muted', {}, withCode(risk.remedy)))));
   return h('ul.risks', {}, lines);
 }
 
 /** @param {string} name @param {Api.RemainingView | null} left */
 function fact(name, left) {
-  const marked = left && left.severity !== 'ok';
-  return h('div', {}, h('dt', {}, name), h(marked ? `dd.text-${left.severity}` : 'dd', {}, left ? left.text : ABSENT));
+  return left && h('div', {}, h('dt', {}, name), h(left.severity === 'ok' ? 'dd' : `dd.text-${left.severity}`, {}, left.text === '-' ? ABSENT : left.text));
 }
 
 /** @param {Api.ScenarioView} scenario */
@@ -59,7 +59,7 @@ function card(scenario) {
     'section.card',
     { 'data-key': `${scenario.kind} ${scenario.name}`, 'aria-label': scenario.title },
     h('div.card-head', {}, h('h2', {}, scenario.title), h(`p.status-line.text-${severity}`, {}, icon(severity, severity), scenario.verdict)),
-    h('dl.facts', {}, fact('Pairs still connected', scenario.pairs), scenario.pods && fact('Pairs whose pods connect', scenario.pods), fact('etcd quorum', scenario.quorum)),
+    h('dl.facts', {}, fact('Pairs still connected', scenario.pairs), fact('Pairs whose pods connect', scenario.pods), fact('etcd quorum', scenario.quorum)),
     riskList(scenario.risks),
   );
 }
@@ -90,7 +90,11 @@ function draw() {
   const [{ severity, summary, scenarios, notes }, cluster] = [survival, kubernetes];
   redraw(place('answer'), [survival], () => [h(`p.note.${severity}`, {}, icon(severity, severity, 20), summary)]);
   redraw(place('scenarios'), [survival], () => scenarios.map(card));
-  redraw(place('notes'), [survival], () => notes.map((note) => h('li', {}, note)));
+  const hasKubernetes = cluster.nodes.length + cluster.errors.length > 0;
+  const hasCluster = hasKubernetes || scenarios.some(({ pods, quorum }) => pods || quorum);
+  const shownNotes = notes.filter((note) => hasCluster || !CLUSTER_NOTES.includes(note));
+  redraw(place('notes'), [survival, hasCluster], () => shownNotes.map((note) => h('li', {}, withCode(note))));
+  place('kubernetes-card').hidden = !hasKubernetes;
   redraw(place('kubernetes'), [cluster], () => [
     h('p.status-line', {}, icon(cluster.severity, cluster.severity), h('span', {}, withCode(cluster.summary))),
     ...cluster.errors.map((error) => h('p.muted', {}, withCode(error))),

@@ -43,10 +43,10 @@ export function inUtc(minute, zone) {
 }
 
 /**
- * Format a canonical schedule for display by appending "UTC" if it names no time zone.
+ * Format a canonical schedule for display: "*" becomes "daily", and "UTC" follows if it names no time zone.
  * @param {string} at
  */
-export const withZone = (at) => (at.includes('/') ? at : `${at} UTC`);
+export const withZone = (at) => at.replace(/^\*/, 'daily') + (at.includes('/') ? '' : ' UTC');
 
 /**
  * Fill the select elements with the controller's time zones, and preselect the browser's zone.

@@ -16,7 +16,7 @@ from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, Unprotec
 from vagus_controller.core.survival import evidence, prediction, text
 from vagus_controller.core.survival.prediction import Answer, Loss, LossCause, Prediction
 from vagus_controller.models.records import Severity
-from vagus_controller.models.survival import RemainingView, RiskView, ScenarioView, SurvivalView
+from vagus_controller.models.survival import NO_ETCD, NO_PODS, RemainingView, RiskView, ScenarioView, SurvivalView
 
 # The severity of each answer to "would the fleet survive?". The order matters: the worst answer comes first.
 _SEVERITY: Final[dict[Answer, Severity]] = {
@@ -108,9 +108,9 @@ class Forecast:
         if self._without_agent:
             yield text.without_agent(self._without_agent)
         if all(each.pods is None for each in snapshot.pairs.values()):
-            yield text.NO_PODS
+            yield NO_PODS
         if not self._monitors_etcd:
-            yield text.LABELLED_ETCD if snapshot.members else text.NO_ETCD
+            yield text.LABELLED_ETCD if snapshot.members else NO_ETCD
         if "" in (snapshot.broker, *snapshot.controllers):
             yield text.outside(broker=not snapshot.broker, controller="" in snapshot.controllers)
 

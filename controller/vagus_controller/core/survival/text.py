@@ -21,11 +21,6 @@ ONLY_MONITORED_LOST: Final = (
 )
 ONLY_MONITORED_VERDICT: Final = "Monitored nodes cut off"
 RECOMMEND: Final = "each move needs approval"
-NO_PODS: Final = (
-    "This forecast does not cover pods, because vagus has found no supported pod network. It supports flannel with "
-    "vxlan or WireGuard, and k3s with --vpn-auth."
-)
-NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 LABELLED_ETCD: Final = "No agent monitors etcd, so its members are taken from the labels of the Kubernetes Nodes."
 _DOCTOR: Final = "Run `sudo vagus-agent doctor` on {node}: it names the setting that fixes this."
 _ADDRESSES: Final = "`addresses` in its agent.toml, then run `sudo vagus-agent setup` there"

@@ -372,7 +372,7 @@ def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
     harness = troubled_fleet()
     harness.nodes["odd"] = KubernetesNode(name="[bold]\x1b[2J{node}")
     console = Console(file=(output := io.StringIO()), width=80, markup=False)
-    survival_tables.print_survival(console, harness.run().survival())
+    survival_tables.print_survival(console, harness.run().survival(), harness.kubernetes())
     survival_tables.print_kubernetes(console, harness.kubernetes())
     lines = output.getvalue().splitlines()
     assert max(map(len, lines)) <= 80

@@ -1,8 +1,8 @@
 """The table of everything that vagus checks on a machine. `check.py` explains the columns.
 
-To add a check, add a row to the module for its subject. The events, the incident, the notifications, the page, the
-metric and the rule that ignores it need no further code. The doctor has its own checks, in the agent's
-`diagnostics/machine`.
+To add a check, add a row to the module for its subject, and a label to `labels.py`. The events, the incident, the
+notifications, the page, the metric and the rule that ignores it need no further code. The doctor has its own checks, in
+the agent's `diagnostics/machine`.
 """
 
 from __future__ import annotations

@@ -1,0 +1,18 @@
+"""History entries as the API returns them: the stored row, and a summary for people to read."""
+
+from __future__ import annotations
+
+from vagus_controller.models.records import LedgerEntry
+from vagus_controller.models.views import EventEntry
+
+
+class EventView(EventEntry, frozen=True, kw_only=True):
+    """An event. `text` can start with a state code, and `summary` is the same text with its codes in words."""
+
+    summary: str = ""
+
+
+class DecisionView(LedgerEntry, frozen=True, kw_only=True):
+    """An entry in the ledger. `summary` is `reason` with the keys of settings in words."""
+
+    summary: str = ""
