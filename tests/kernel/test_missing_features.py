@@ -21,7 +21,7 @@ datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 datagrams.connect(("127.0.0.3", 9))
 
 def poll():
-    assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= connections.remote_addresses().keys()
+    assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= connections.list_connections(lambda *_: False)[0].keys()
     assert usage.listeners("127.0.0.2", 2380)
 """
 INTERFACES = """

@@ -37,7 +37,7 @@ class ProbePacer:
 
     def on_traffic(self, traffic: Mapping[str, float], members: Collection[str], now: float) -> None:
         self._read_at = now
-        self.ranking.update(traffic, members, self._links.by_peer, now)
+        self.ranking.update(traffic, members, self._links.by_peer, now, self._links.monitored)
 
     def finish_step(self, step: PaceStep, now: float) -> None:
         if step != "skip":

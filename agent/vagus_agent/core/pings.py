@@ -23,7 +23,8 @@ def silent_links(table: LinkTable) -> list[LinkMonitor]:
 
 def next_ping(link: LinkMonitor) -> float:
     """Return when the next ping to a silent peer is due. A new link first gets time for its first probes."""
-    return max(link.pings.due, link.since + INTERVAL_S) if link.state is UNKNOWN else link.pings.due
+    due = link.pings.monitored_due if link.is_monitored else link.pings.due
+    return max(due, link.since + INTERVAL_S) if link.state is UNKNOWN else due
 
 
 def needs_tunnel_ping(link: LinkMonitor, links: Sequence[LinkMonitor], current_path: str) -> bool:

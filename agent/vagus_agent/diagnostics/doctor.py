@@ -382,10 +382,11 @@ def _estimate_volume(config: Config) -> Finding:
     text = f"with these settings, vagus should send and receive about {quiet_mb:.0f} MB a day"
     if watched_mb:
         text += f", and {watched_mb:.0f} MB more for each peer with traffic"
-    if len(config.peers) > pace.MAX_WATCHED:
+    failover_peers = [peer for peer in config.peers if pace.can_fail_over(config, peer)]
+    if len(failover_peers) > pace.MAX_WATCHED:
         busy_mb = max(volume.probes_mb(config, peer, watched=False, busy=True) for peer in config.peers)
         text += f" ({busy_mb:.0f} MB after the first {pace.MAX_WATCHED})"
-    if config.peers and config.copies.enabled:
+    if failover_peers and config.copies.enabled:
         protected_mb = max(volume.probes_mb(config, peer, watched=True, protected=True) for peer in config.peers)
         text += f", or as little as {protected_mb:.0f} MB if packet copies protect the peer"
     return Finding("ok", "volume", text)

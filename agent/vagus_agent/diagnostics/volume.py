@@ -50,7 +50,10 @@ def probes_mb(config: Config, peer: Peer, *, watched: bool, busy: bool = False, 
             down=False,
             busy=busy,
         )
-        if protected:
+        if index == 0 and not pace.can_fail_over(config, peer):
+            quiet_s = config.probe.quiet_interval_s
+            interval_s = pace.monitored_interval(path.idle_interval_s, quiet_s, busy=watched or busy, down_s=None)
+        elif protected:
             interval_s = pace.protected_interval(interval_s, config.probe.quiet_interval_s)
         # Both ends send a probe unless one of them listens, and each probe gets an echo.
         listens = index == 0 and not (watched or busy) and interval_s >= pace.LISTENS_FROM_S

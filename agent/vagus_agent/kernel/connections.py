@@ -8,7 +8,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from vagus_agent.kernel import netlink, proc_sockets
@@ -27,6 +27,12 @@ _REMOTE_OFFSET: Final = 24
 # The idiag_timer value of a socket that is retransmitting. If another timer is running, the field idiag_retrans counts
 # keepalives and window probes instead, which do not indicate loss.
 _RETRANSMIT_TIMER: Final = 1
+# Further fields of inet_diag_msg: both ports, and the socket's cookie (a unique ID) and user. The attributes follow.
+_PORTS, _OWNER, _ATTRIBUTES_OFFSET = struct.Struct("!4xHH"), struct.Struct("=44x8s12xI"), 72
+# The attribute INET_DIAG_INFO holds struct tcp_info. These fields are total_retrans, bytes_acked, bytes_received,
+# segs_out and segs_in.
+_INFO: Final = 2
+_TCP_INFO: Final = struct.Struct("=100xI16xQQII")
 _FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 # These errors mean that the kernel lacks the protocol's sock_diag module, or lacks sock_diag altogether.
@@ -69,27 +75,57 @@ def _read_lines(path: str) -> list[bytes]:
         return file.read().splitlines()
 
 
-def remote_addresses() -> dict[bytes, bool]:
-    """Return the remote addresses of this machine's connections, in packed form.
+class TcpSocket(NamedTuple):
+    """A connection's totals in both directions. They are 0 if the kernel has no sock_diag."""
+
+    cookie: bytes
+    remote: bytes
+    is_retransmitting: bool
+    # The bytes of data, all segments, and the segments that this machine has sent again.
+    payload: int
+    segments: int
+    retransmitted: int
+
+
+def list_connections(selects: Callable[[int, int, int], bool]) -> tuple[dict[bytes, bool], list[TcpSocket]]:
+    """Return the remote addresses of this machine's connections in packed form, and the selected TCP sockets.
 
     The value for an address is True if a TCP connection to that address is retransmitting. Raises OSError if the kernel
     cannot list sockets.
+
+    `selects` chooses sockets by their local port, remote port and user. These are left out of the remote addresses.
     """
     retransmitting: dict[bytes, bool] = {}
+    selected = []
     for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
-        for message in sockets(protocol, _ACTIVE_STATES):
+        is_tcp = protocol == socket.IPPROTO_TCP
+        for message in sockets(protocol, _ACTIVE_STATES, 1 << (_INFO - 1) if is_tcp else 0):
             family, _, timer, timeouts = message[:4]
             # A dual-stack server's IPv4 connections appear as IPv4-mapped IPv6 addresses.
             remote = message[_REMOTE_OFFSET : _REMOTE_OFFSET + _FAMILIES[family]].removeprefix(_MAPPED)
-            retransmitting[remote] = retransmitting.get(remote, False) or (timer == _RETRANSMIT_TIMER and timeouts > 0)
-    return retransmitting
+            is_retransmitting = timer == _RETRANSMIT_TIMER and timeouts > 0
+            (local_port, remote_port), (cookie, user) = _PORTS.unpack_from(message), _OWNER.unpack_from(message)
+            if is_tcp and selects(local_port, remote_port, user):
+                selected.append(TcpSocket(cookie, remote, is_retransmitting, *_totals(message)))
+            else:
+                retransmitting[remote] = retransmitting.get(remote, False) or is_retransmitting
+    return retransmitting, selected
 
 
-def sockets(protocol: int, states: int) -> Iterator[bytes]:
-    """Yield an inet_diag_msg for each socket that is in one of `states`, a bit mask. Raises OSError."""
+def _totals(message: bytes) -> tuple[int, int, int]:
+    info = dict(netlink.attributes(message[_ATTRIBUTES_OFFSET:])).get(_INFO, b"").ljust(_TCP_INFO.size, b"\0")
+    retransmitted, acknowledged, received, segments_out, segments_in = _TCP_INFO.unpack_from(info)
+    return acknowledged + received, segments_out + segments_in, retransmitted
+
+
+def sockets(protocol: int, states: int, extensions: int = 0) -> Iterator[bytes]:
+    """Yield an inet_diag_msg for each socket that is in one of `states`. Raises OSError.
+
+    `states` and `extensions`, the further attributes to ask for, are bit masks.
+    """
     if protocol not in _unsupported_protocols:
         try:
-            yield from _query(protocol, states)
+            yield from _query(protocol, states, extensions)
         except OSError as error:
             if error.errno not in _UNSUPPORTED:
                 raise
@@ -99,11 +135,12 @@ def sockets(protocol: int, states: int) -> Iterator[bytes]:
     yield from proc_sockets.sockets(protocol, states)
 
 
-def _query(protocol: int, states: int) -> Iterator[bytes]:
+def _query(protocol: int, states: int, extensions: int) -> Iterator[bytes]:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, netlink.SOCK_DIAG) as kernel:
         kernel.settimeout(1.0)
         for family in _FAMILIES:
-            kernel.send(netlink.message(_SOCK_DIAG_BY_FAMILY, netlink.DUMP, _REQUEST.pack(family, protocol, 0, states)))
+            request = _REQUEST.pack(family, protocol, extensions, states)
+            kernel.send(netlink.message(_SOCK_DIAG_BY_FAMILY, netlink.DUMP, request))
             yield from _read_replies(kernel)
 
 

@@ -71,7 +71,7 @@ class ProbesInFlight:
         if probe.missed:
             del self.by_seq[seq]
             if probe.idle:
-                probe.link.on_lost(probe.sent)
+                probe.link.on_lost(probe.sent, now)
         elif behind_s and (until := probe.sent + probe.link.round_trip.timeout + behind_s) > now:
             probe.deadline = until
         elif self._budget.is_congested(now) and not probe.extended and not (probe.link.in_use and probe.link.carries):

@@ -9,6 +9,7 @@ from vagus_agent.config import IDLE_INTERVAL_S, Config
 from vagus_agent.links import pace
 from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, LinkMonitor
+from vagus_agent.links.loss_survey import LossSurvey
 from vagus_agent.links.probed_peer import ProbedPeer
 
 
@@ -21,6 +22,7 @@ class IntervalTuner:
     def reconfigure(self, config: Config) -> None:
         self.settings = config.probe
         self.base = {path.name: path.idle_interval_s for path in config.paths}
+        self._monitored = {peer.name for peer in config.peers if not pace.can_fail_over(config, peer)}
 
     def set_groups(
         self,
@@ -38,7 +40,14 @@ class IntervalTuner:
         link.in_use = watched is None or link.peer in watched or busy or doubted
         interval = calm = plain = self.base[link.path]
         link.schedule.wants_s, link.losses.slight_loss = None, False
-        if watched is not None:
+        if watched is None or link.peer not in self._monitored:
+            link.survey = None
+        if watched is not None and link.peer in self._monitored:
+            link.in_use = False
+            link.survey = link.survey or LossSurvey(self.settings, interval)
+            link.survey.settings, link.survey.gap_s = self.settings, interval
+            interval = calm = plain = self._monitored_interval(link, busy or link.peer in watched, now)
+        elif watched is not None:
             carrier = self._peers[link.peer].links.get(self._carriers.get(link.peer, ""), link)
             plain = link.schedule.wants_s = self._interval(link, carrier, link.peer in watched, busy)
             if link.peer in watched and pace.is_busy_at_peer(carrier, self.base[carrier.path], quiet):
@@ -58,6 +67,12 @@ class IntervalTuner:
     def is_cheap(self, link: LinkMonitor) -> bool:
         """Return False if the link's path is metered, or the user has asked for fewer probes on it."""
         return self.base[link.path] <= IDLE_INTERVAL_S
+
+    def _monitored_interval(self, link: LinkMonitor, busy: bool, now: float) -> float:
+        base, quiet = self.base[link.path], self.settings.quiet_interval_s
+        if not link.carries:
+            return pace.probe_interval(base, quiet, watched=False, carries=False, down=False)
+        return pace.monitored_interval(base, quiet, busy=busy, down_s=now - link.since if link.state is DOWN else None)
 
     def _has_only_dead_standbys(self, carrier: LinkMonitor) -> bool:
         return {link.state for link in self._peers[carrier.peer].links.values() if link is not carrier} == {DOWN}

@@ -26,6 +26,7 @@ from vagus_agent.links.budget import Priority
 from vagus_agent.links.burst import Burst
 from vagus_agent.links.early_burst import MIN_RTT_S
 from vagus_agent.links.loss import WINDOW_S, LossRecord
+from vagus_agent.links.loss_survey import LossSurvey
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
 from vagus_agent.links.round_trip import RoundTrip
@@ -108,6 +109,8 @@ class LinkMonitor:
         self.schedule = ProbeSchedule(idle_interval, start)
         self.burst = Burst(self.round_trip, start)
         self.losses = LossRecord(start)
+        # Set only for a monitored pair, whose loss it judges instead of `losses`; see links/pace.py.
+        self.survey: LossSurvey | None = None
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
         self.state, self.since, self.reason = UNKNOWN, start, "not probed yet"
@@ -180,7 +183,17 @@ class LinkMonitor:
             schedule.send_at(now + self._settings.burst_interval_s)
         if self.state is UNKNOWN:
             schedule.send_by(now + FIRST_PROBE_WITHIN_S)
+        elif self.state is SUSPECT and self.survey is not None:
+            # Keep probing until the verdict, so that a radio's short pause does not count as an outage.
+            schedule.send_by(now + self.survey.gap_s)
+        self._continue_survey(now)
         return True
+
+    def _continue_survey(self, now: float) -> None:
+        if self.survey is not None and self.state in ALIVE:
+            due = self.schedule.after_gap(self.survey.gap_s, now)
+            if due < self.schedule.next_send and self.survey.claim_probe(self.state, now):
+                self.schedule.send_by(due)
 
     def is_due(self, now: float, early: float) -> bool:
         return now >= (self.schedule.next_send if self.burst.left else self.schedule.next_send - early)
@@ -306,6 +319,8 @@ class LinkMonitor:
         self._sendable = True
         if idle:
             self.losses.on_answered(sent)
+            if self.survey is not None:
+                self.survey.on_result(self.state, sent, lost=False)
         self.burst.early.end(now, needless=True)
         if not self._streak:
             self._streak_from = sent
@@ -392,9 +407,19 @@ class LinkMonitor:
         self.burst.confirm(sent, now, late_s)
         return True
 
-    def on_lost(self, sent: float) -> None:
+    def on_lost(self, sent: float, now: float) -> None:
         """Record that a routine probe was never answered."""
         self.losses.on_lost(sent, self.state)
+        if self.survey is not None and sent >= self.losses.up_since:
+            self.survey.on_result(self.state, sent, lost=True)
+            self._continue_survey(now)
+
+    def on_retransmission(self, now: float) -> bool:
+        """Record that TCP has retransmitted over this link, and return whether the link is probed for that reason."""
+        if self.survey is None or self.state not in ALIVE or not self.survey.on_retransmission(now):
+            return False
+        self.schedule.send_by(self.schedule.after_gap(self.survey.gap_s, now))
+        return True
 
     def on_alarm(self, now: float) -> None:
         """Start probing quickly to confirm a failure, because the peer suspects this link."""
@@ -416,11 +441,13 @@ class LinkMonitor:
 
     def evaluate_loss(self, now: float) -> None:
         """Enter or leave the `degraded` state according to the packet loss in the last minute."""
-        match self.losses.judge(self.state, self._settings, now):
+        survey = self.survey
+        probes = "the last minute's probes" if survey is None else "the latest probes"
+        match self.losses.judge(self.state, self._settings, now) if survey is None else survey.judge(self.state):
             case True, share:
-                self._apply(LinkSignal.LOSSY, now, f"{share:.0%} of the last minute's probes lost")
+                self._apply(LinkSignal.LOSSY, now, f"{share:.0%} of {probes} lost")
             case False, share:
-                self._apply(LinkSignal.CLEAN, now, f"{share:.1%} of the last minute's probes lost")
+                self._apply(LinkSignal.CLEAN, now, f"{share:.1%} of {probes} lost")
 
     def on_peer_probe(self, *, late: bool, seq: int | None) -> None:
         """Count a probe from the peer on this path.
@@ -509,6 +536,11 @@ class LinkMonitor:
         return self.state is UNKNOWN or (self.state is DOWN and self.carries and not self._has_been_up)
 
     @property
+    def is_monitored(self) -> bool:
+        """Return whether the link is probed as one of a pair that cannot fail over."""
+        return self.survey is not None
+
+    @property
     def is_recovering(self) -> bool:
         return self.state is DOWN and self._streak > 0
 
@@ -536,7 +568,10 @@ class LinkMonitor:
         """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.
 
         If the link works now, ignore the probes from before it came up. A past outage then does not appear as loss.
+        A degraded link of a monitored pair has too few probes in a minute, so its survey stands in for that window.
         """
+        if self.survey is not None and self.state is DEGRADED and window == WINDOW_S:
+            return self.survey.share
         total, lost = self.losses.counts(self.state, now, window)
         return lost / total if total else None
 
@@ -584,6 +619,8 @@ class LinkMonitor:
         if old in (DOWN, UNKNOWN):
             self.losses.up_since = now
             self.wide.restart(now)
+            if self.survey is not None:
+                self.survey.restart()
         if new is DOWN:
             self.burst.early.end(now, needless=False)
         self._has_been_up |= new is UP

@@ -11,6 +11,10 @@ The standby paths of busy and quiet pairs are probed every `QUIET_STANDBY_FACTOR
 down is probed every `STANDBY_S` instead, so that its recovery is noticed. No link is probed more often than its path's
 `idle_interval_s` allows.
 
+A *monitored* pair cannot fail over, so frequent probes would save none of its traffic. It is never watched. It is
+probed every `MONITORED_BUSY_S` while it has traffic, and like a quiet pair otherwise. `loss_survey.py` adds the probes
+that it needs to measure loss.
+
 The two ends of a pair may choose different groups, so each echo carries the interval that its sender wants. If one end
 watches the pair and the other end finds it only busy, both ends treat the pair as busy. This keeps many workers from
 all probing one server at full rate.
@@ -36,7 +40,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from vagus_agent.config import IDLE_INTERVAL_S, ProbeConfig
+from vagus_agent.config import IDLE_INTERVAL_S, Config, Peer, ProbeConfig
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import LinkState
 
@@ -49,6 +53,11 @@ _DISPLACE_FACTOR: Final = 2.0
 BUSY_S: Final = 0.5
 STANDBY_S: Final = 4.0
 PROTECTED_S: Final = 4.0
+# Seconds between probes of a monitored pair with traffic. Both ends probe, so a cut is noticed after 2 s on average.
+MONITORED_BUSY_S: Final = 6.0
+# After this many seconds, a monitored link that is down returns to the quiet interval. The peer is probably switched
+# off, and its own probes will announce its return.
+LONG_OUTAGE_S: Final = 300.0
 # A standby path is normally probed rarely. For the `MAX_WATCHED` most important peers, it is probed at full rate in two
 # cases, so that it can be compared with the current path. The first case is during its first `_WARMUP_PROBES` probes.
 # The second case is while the current path loses packets or is much slower. Much slower means by the factor
@@ -63,6 +72,18 @@ _MAX_INTERVAL_S: Final = 60.0
 IN_USE_S: Final = 60.0
 # If the user has set a shorter `quiet_interval_s` than the default, both ends of a quiet pair send all their probes.
 LISTENS_FROM_S: Final = ProbeConfig().quiet_interval_s
+
+
+def can_fail_over(config: Config, peer: Peer) -> bool:
+    """Return whether the pair has a path to move to. A peer that is only monitored offers a single path."""
+    return config.steering.enabled and len(config.paths_to(peer)) > 1
+
+
+def monitored_interval(base_s: float, quiet_s: float, *, busy: bool, down_s: float | None) -> float:
+    """Return the seconds between probes of a monitored pair's current path, which has been down for `down_s`."""
+    if down_s is not None:
+        return probe_interval(base_s, quiet_s, watched=False, carries=True, down=down_s < LONG_OUTAGE_S)
+    return max(base_s, min(MONITORED_BUSY_S, quiet_s) if busy else quiet_s)
 
 
 def probe_interval(
@@ -124,12 +145,19 @@ class PeerRanking:
         self._in_use_until: dict[str, float] = {}
 
     def update(
-        self, traffic: Mapping[str, float], members: Collection[str], peers: Collection[str], now: float
+        self,
+        traffic: Mapping[str, float],
+        members: Collection[str],
+        peers: Collection[str],
+        now: float,
+        monitored: Collection[str] = (),
     ) -> None:
         """Update the ranking. `traffic` maps each peer that has traffic to its recent byte count.
 
         `members` are the peers in this node's etcd cluster, and they always rank first. Two etcd followers exchange
         little traffic, but they need each other as soon as there is an election.
+
+        The `monitored` peers can only be busy, and take no place from a peer that can fail over.
         """
         self._in_use_until.update(dict.fromkeys((*traffic, *members), now + IN_USE_S))
         self._in_use_until = {
@@ -140,5 +168,6 @@ class PeerRanking:
             is_watched = peer in self.watched
             return peer in members, traffic.get(peer, 0.0) * (_DISPLACE_FACTOR if is_watched else 1.0), is_watched
 
-        ranked = sorted(self._in_use_until, key=rank_key, reverse=True)
-        self.watched, self.busy = frozenset(ranked[:MAX_WATCHED]), frozenset(ranked[MAX_WATCHED:])
+        ranked = sorted((peer for peer in self._in_use_until if peer not in monitored), key=rank_key, reverse=True)
+        self.watched = frozenset(ranked[:MAX_WATCHED])
+        self.busy = frozenset(self._in_use_until) - self.watched

@@ -20,6 +20,8 @@ _RETRY_S: Final = 0.75
 _FAILED_AFTER: Final = 3
 # After this many, the peer is probably switched off, and is pinged only every `_SLOW_INTERVAL_S`.
 _SLOW_AFTER, _SLOW_INTERVAL_S = 30, 10.0
+# After this many answered pings, a monitored peer's agent has been stopped for five minutes, and may stay so for days.
+_MONITORED_SLOW_AFTER: Final = 150
 # Tailscale counts as connected after this many of its own pings in a row, as on a node without an agent.
 _TUNNEL_REPLIES: Final = 4
 
@@ -53,6 +55,12 @@ class PingRecord:
             return self.sent_at + _RETRY_S
         is_slow = self.unanswered >= _SLOW_AFTER and not 0 < self.tunnel_replies < _TUNNEL_REPLIES
         return self.sent_at + (_SLOW_INTERVAL_S if is_slow else INTERVAL_S)
+
+    @property
+    def monitored_due(self) -> float:
+        """Return `due` for a pair that cannot fail over, whose path does not depend on the pings."""
+        is_slow = self.replies >= _MONITORED_SLOW_AFTER and not self.unanswered
+        return self.sent_at + _SLOW_INTERVAL_S if is_slow else self.due
 
     def on_sent(self, now: float) -> None:
         self.sent_at, self.unanswered = now, self.unanswered + 1

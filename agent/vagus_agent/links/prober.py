@@ -234,6 +234,12 @@ class Prober:
             self._hurry_failover(link, now)
             self.stale = True
 
+    def on_retransmissions(self, peers: Collection[str], now: float) -> None:
+        """Test the monitored pairs among `peers`, because TCP has retransmitted to these peers."""
+        for link in self.links if peers else ():
+            if link.peer in peers and link.carries:
+                self.stale |= link.on_retransmission(now)
+
     def _hurry_failover(self, link: LinkMonitor, now: float) -> None:
         rationing.hurry_failover(link, self._peers[link.peer].links.values(), self._intervals.base, now)
 

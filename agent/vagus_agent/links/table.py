@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from vagus_agent.config import Config
+from vagus_agent.links import pace
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.usability import ALIVE
 
@@ -28,6 +29,8 @@ class LinkTable:
 
     def reconfigure(self, config: Config) -> None:
         """Group the links again. Call this after reconfiguring the prober."""
+        # The peers with which this node cannot fail over.
+        self.monitored = frozenset(peer.name for peer in config.peers if not pace.can_fail_over(config, peer))
         self.by_peer.clear()
         for peer in config.peers:
             self.by_peer[peer.name] = [link for link in self.all if link.peer == peer.name]

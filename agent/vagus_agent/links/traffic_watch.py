@@ -2,17 +2,20 @@
 
 A peer has traffic in any of these cases:
 
-  - The tunnel's byte counters for the peer show more than vagus's own probes.
+  - The tunnel's byte counters for the peer show more than vagus's own probes, reports and downloads.
   - This machine had no connection to the peer at the last poll, and has one now.
   - A TCP connection to the peer is retransmitting.
 
 If the tunnel has no byte counters, any open connection counts as traffic, even an idle one.
+
+vagus's own connections are not traffic; see `own_traffic.py`. Their retransmissions are still a sign of trouble, and
+make a pair that can fail over probe as if it had traffic.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from ipaddress import ip_network
 from math import exp, inf
@@ -21,8 +24,9 @@ from urllib.parse import urlsplit
 
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.connections import TcpTotals, interface_totals, remote_addresses, tcp_totals
+from vagus_agent.kernel.connections import TcpSocket, TcpTotals, interface_totals, list_connections, tcp_totals
 from vagus_agent.kernel.entries import PeerState
+from vagus_agent.links import own_traffic, pace
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_runtime import threads
@@ -55,17 +59,25 @@ _PEAK_DECAY: Final = 0.95
 class _PeerSample(NamedTuple):
     """A sample of a tunnel's byte counters for one peer.
 
-    `carried` is the total number of bytes, and `probes` is the part of it that vagus's probes and echoes caused.
+    `carried` is the total number of bytes, and `own` is the part of it that vagus has caused.
     `other_bytes` estimates the recent application traffic. It is a sum of the remaining bytes that decays over time.
     """
 
     at: float
     carried: int
-    probes: int
+    own: int
     other_bytes: float = 0.0
 
     def recent_bytes(self, now: float) -> float:
         return self.other_bytes * exp((self.at - now) / _WINDOW_S)
+
+    def advance(self, newer: _PeerSample) -> _PeerSample:
+        if newer.at <= self.at:
+            return newer
+        other_bytes = newer.carried - self.carried - (newer.own - self.own)
+        # After a long pause between samples, only a part of these bytes is recent.
+        recent_share = min(_WINDOW_S / (newer.at - self.at), 1.0)
+        return newer._replace(other_bytes=max(self.recent_bytes(newer.at) + recent_share * other_bytes, 0.0))
 
 
 class _InterfaceSample(NamedTuple):
@@ -91,7 +103,7 @@ class TrafficWatch:
     """Tracks which peers have traffic.
 
     `links` maps each peer to its links. `connected` holds the peers that this machine has connections to, and `members`
-    the peers in its etcd cluster.
+    the peers in its etcd cluster. `retransmitted` holds the peers to which the last `poll` found a retransmission.
     """
 
     def __init__(self, config: Config, links: Mapping[str, Sequence[LinkMonitor]]) -> None:
@@ -99,7 +111,11 @@ class TrafficWatch:
         self._links = links
         self.connected: set[str] = set()
         self.members: frozenset[str] = frozenset()
+        self.retransmitted: set[str] = set()
         self._retransmitting: set[str] = set()
+        self._own = own_traffic.OwnTraffic()
+        # The counters from `record_counters` that wait for the next `poll`, for each path.
+        self._new_samples: dict[str, dict[str, _PeerSample]] = {}
         # The latest tunnel counters for each (peer, path).
         self._peer_samples: dict[tuple[str, str], _PeerSample] = {}
         self._tcp: TcpTotals | None = None
@@ -137,25 +153,33 @@ class TrafficWatch:
         peers = self._config.peers
         used = {path.interface for path in self._config.paths if path.name in carriers.values()}
         to_query = [item for item in sorted(used) if now >= self._counter_retry_at.get(item, -inf)]
-        remotes, counters = await threads.run("traffic", partial(_read_counters, to_query))
+        read = partial(_read_counters, to_query, own_traffic.socket_filter(self._config))
+        remotes, own_sockets, counters = await threads.run("traffic", read)
         self._counter_retry_at.update({item: now + _COUNTER_RETRY_S for item in to_query if item not in counters})
         for path in self._config.paths:
             if path.interface in counters:
                 self.record_counters(path.name, _bytes_by_peer(peers, counters[path.interface]), now)
             elif path.interface not in used:
                 self._peer_samples = {key: sample for key, sample in self._peer_samples.items() if key[1] != path.name}
+        own_retransmitted = self._own.update(own_sockets, peers)
+        own_retransmitting = {each.remote for each in own_sockets if each.is_retransmitting}
+        self._apply_samples()
         checked = {check.peer for check in self._config.checks}
         before, self.connected, self._retransmitting = self.connected, set(), set()
-        in_use = {}
+        self.retransmitted, in_use = set(), {}
         for peer in peers:
             sample = self._peer_samples.get((peer.name, carriers.get(peer.name, "")))
             recent = sample.recent_bytes(now) if sample is not None else 0.0
             retransmits = [remotes[item.packed] for item in peer.addresses if item.packed in remotes] if remotes else []
             if retransmits:
                 self.connected.add(peer.name)
-            if any(retransmits):
+            addresses = [item.packed for item in peer.addresses] if own_retransmitted else []
+            is_stuck = not own_retransmitting.isdisjoint(addresses) and pace.can_fail_over(self._config, peer)
+            if any(retransmits) or is_stuck:
                 self._retransmitting.add(peer.name)
-            active = any(retransmits) or (retransmits and (sample is None or peer.name not in before))
+            if any(retransmits) or not own_retransmitted.isdisjoint(addresses):
+                self.retransmitted.add(peer.name)
+            active = peer.name in self._retransmitting or (retransmits and (sample is None or peer.name not in before))
             if active or remotes is None or recent >= _MIN_BYTES or peer.name in checked:
                 in_use[peer.name] = recent
         return in_use
@@ -188,16 +212,24 @@ class TrafficWatch:
         return interface in self._interface_samples and now <= self._interface_samples[interface].fast_poll_until
 
     def record_counters(self, path: str, carried: Mapping[str, int], now: float) -> None:
-        """Record a tunnel's counters. `carried` maps each peer to its total bytes in both directions."""
-        for peer, total in carried.items():
-            probes = self._probe_bytes((peer,), path, _PROBE_BYTES)
-            sample, before = _PeerSample(now, total, probes), self._peer_samples.get((peer, path))
-            if before is not None and now > before.at:
-                other_bytes = total - before.carried - (probes - before.probes)
-                # After a long pause between samples, only a part of these bytes is recent.
-                recent_share = min(_WINDOW_S / (now - before.at), 1.0)
-                sample = sample._replace(other_bytes=max(before.recent_bytes(now) + recent_share * other_bytes, 0.0))
-            self._peer_samples[peer, path] = sample
+        """Record a tunnel's counters. `carried` maps each peer to its total bytes in both directions.
+
+        Call `poll` right afterwards, which reads how many of these bytes were vagus's own.
+        """
+        self._new_samples[path] = {
+            peer: _PeerSample(now, total, self._probe_bytes((peer,), path, _PROBE_BYTES))
+            for peer, total in carried.items()
+        }
+
+    def _apply_samples(self) -> None:
+        peers = {peer.name: peer for peer in self._config.peers}
+        for path, samples in self._new_samples.items():
+            for name in samples.keys() & peers.keys():
+                own = samples[name].own + self._own.bytes_to(peers[name], path)
+                sample, before = samples[name]._replace(own=own), self._peer_samples.get((name, path))
+                self._peer_samples[name, path] = sample if before is None else before.advance(sample)
+        self._new_samples.clear()
+        self._peer_samples = {key: sample for key, sample in self._peer_samples.items() if key[0] in peers}
 
     def _probe_bytes(self, peers: Iterable[str], path: str, size: int) -> int:
         links = (link for peer in peers for link in self._links.get(peer, ()) if link.path == path)
@@ -228,8 +260,10 @@ def _hosts(addresses: tuple[Address, ...]) -> frozenset[Network]:
     return frozenset(map(ip_network, addresses))
 
 
-def _read_counters(interfaces: Sequence[str]) -> tuple[dict[bytes, bool] | None, dict[str, list[PeerState]]]:
-    """Read the remote addresses of connections, and each interface's WireGuard counters.
+def _read_counters(
+    interfaces: Sequence[str], is_own: Callable[[int, int, int], bool]
+) -> tuple[dict[bytes, bool] | None, list[TcpSocket], dict[str, list[PeerState]]]:
+    """Read the remote addresses of other programs' connections, vagus's sockets, and the WireGuard counters.
 
     The addresses are None if the kernel cannot list connections.
     """
@@ -241,7 +275,7 @@ def _read_counters(interfaces: Sequence[str]) -> tuple[dict[bytes, bool] | None,
         except OSError as error:
             log.debug("%s does not report its traffic: %s", interface, error)
     try:
-        return remote_addresses(), counters
+        return *list_connections(is_own), counters
     except OSError as error:
         log.debug("cannot list connections to peers: %s", error)
-        return None, counters
+        return None, [], counters

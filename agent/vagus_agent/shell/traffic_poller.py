@@ -43,6 +43,7 @@ class TrafficPoller:
         self.tunnels.set_traffic({peer: path for peer, path in links.carriers().items() if peer in carried})
         self._follow_tunnels()
         self.core.on_traffic(in_use, self.traffic.members, monotonic())
+        self.core.on_retransmissions(self.traffic.retransmitted, monotonic())
         # Only tailscaled knows to which peer new traffic on its interface belongs.
         tailscale, has_quiet_peers = (
             self.core.config.tailscale,

@@ -117,12 +117,13 @@ class ReportBatcher:
 
 
 def _link_state(link: LinkMonitor, now: float) -> tuple[object, ...]:
+    # No move depends on a monitored pair, so its probe interval and the peer's passing doubts can wait.
     return (
         link.state,
-        link.peer_state,
+        link.peer_state is LinkState.DOWN if link.is_monitored else link.peer_state,
         link.listing,
         link.blocked_ports,
-        link.schedule.idle_interval,
+        None if link.is_monitored else link.schedule.idle_interval,
         link.large_lost_s(now) is None,
         link.pings.answered_s is None,
     )
@@ -138,4 +139,4 @@ def _is_unsteady(links: Iterable[LinkMonitor], etcd: Etcd | None) -> bool:
     """Return whether a problem is under way that the controller judges by fresh measurements."""
     if etcd is not None and etcd.answering and (etcd.read_error or etcd.age_s > etcd.patience_s):
         return True
-    return any(link.state in _UNSTEADY for link in links)
+    return any(link.state in _UNSTEADY and not link.is_monitored for link in links)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 from base64 import b64encode
@@ -14,7 +15,7 @@ from pyroute2.netlink.generic.wireguard import wgmsg
 
 from contract.netns import Netns
 from vagus_agent.kernel import connections
-from vagus_agent.kernel.connections import remote_addresses
+from vagus_agent.kernel.connections import list_connections
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.kernel.wireguard import parse_kernel, parse_uapi
 from vagus_agent.ports import usage
@@ -27,6 +28,10 @@ SERVER, CLIENT, REMOTE = "127.77.0.1", "127.77.0.2", "127.77.0.3"
 
 def packed(address: str) -> bytes:
     return ip_address(address).packed
+
+
+def remote_addresses() -> dict[bytes, bool]:
+    return list_connections(lambda *_: False)[0]
 
 
 @pytest.fixture(params=["sock_diag", "/proc/net"])
@@ -59,6 +64,32 @@ def test_retransmitting_connection_is_distinguished_from_idle_one() -> None:
         host.run("nft", "table inet cut { chain input { type filter hook input priority 0; policy drop; }; }")
         client.send(b"lost")
         until(lambda: remote_addresses() == {packed(SERVER): True, packed(CLIENT): False}, "the client retransmits")
+
+
+def test_selected_socket_is_listed_apart_with_its_totals() -> None:
+    with (
+        closing(Netns()) as host,
+        host.inside(),
+        socket.create_server((SERVER, 8883)) as server,
+        socket.create_connection(server.getsockname(), source_address=(CLIENT, 0)) as client,
+        server.accept()[0] as accepted,
+    ):
+
+        def is_client(_local: int, remote: int, user: int) -> bool:
+            return (remote, user) == (8883, os.geteuid())
+
+        client.send(bytes(700))
+        accepted.recv(700)
+        accepted.send(bytes(300))
+        client.recv(300)
+        remotes, (selected,) = list_connections(is_client)
+        assert remotes == {packed(CLIENT): False}
+        # The SYN counts as one byte.
+        assert (selected.remote, selected.payload, selected.retransmitted) == (packed(SERVER), 1001, 0)
+        assert 5 <= selected.segments <= 7
+        host.run("nft", "table inet cut { chain input { type filter hook input priority 0; policy drop; }; }")
+        client.send(b"lost")
+        until(lambda: list_connections(is_client)[1][0].retransmitted > 0, "the client retransmits")
 
 
 @pytest.mark.usefixtures("either_source")

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from ipaddress import ip_address, ip_network
 
 import pytest
 from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
-from vagus_agent.config import CheckConfig, Config, Peer, ProbeConfig
-from vagus_agent.kernel.connections import TcpTotals
+from vagus_agent.config import BrokerConfig, CheckConfig, Config, MqttConfig, Peer, ProbeConfig
+from vagus_agent.kernel.connections import TcpSocket, TcpTotals
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.kernel.wireguard import WireGuardDevice
-from vagus_agent.links import traffic_watch
+from vagus_agent.links import own_traffic, traffic_watch
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_protocol.messages import Etcd, EtcdMember, LinkState
@@ -32,6 +33,7 @@ class TrafficHarness:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, config: Config = FLEET) -> None:
         self.connections: dict[bytes, bool] | None = {}
         self.sent_bytes = {B: 0, C: 0}
+        self.own_sockets: list[TcpSocket] = []
         self.reports = 0
         self.links = {
             peer.name: [LinkMonitor(peer.name, path, 0.25, ProbeConfig(), 0.0, []) for path in ("overlay", "lte")]
@@ -39,14 +41,14 @@ class TrafficHarness:
         }
         self.watch = TrafficWatch(config, self.links)
         self.flows = {"w": 0, "l": 0}
-        monkeypatch.setattr(traffic_watch, "remote_addresses", self._connected)
+        monkeypatch.setattr(traffic_watch, "list_connections", self._connected)
         monkeypatch.setattr(traffic_watch, "interface_totals", lambda: self.flows)
         monkeypatch.setattr(traffic_watch.wireguard, "read", self._read)
 
-    def _connected(self) -> dict[bytes, bool]:
+    def _connected(self, _selects: object) -> tuple[dict[bytes, bool], list[TcpSocket]]:
         if self.connections is None:
             raise OSError("no such family")
-        return self.connections
+        return self.connections, self.own_sockets
 
     def _read(self, interface: str, _timeout_s: float) -> WireGuardDevice:
         if interface == "l":
@@ -112,6 +114,37 @@ def test_tunnel_bytes_count_as_traffic_unless_they_are_the_agents_own_probes(mon
         harness.reports += 1
         harness.sent_bytes[C] += 8000 if second > 100 else 0
         assert harness.poll(float(second)) == ({"c"} if second > 100 else set())
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_s", "segments_per_s"), [(1_500, 4), (1_200_000, 1_500)], ids=["reports", "download"]
+)
+def test_own_connections_are_not_traffic_and_do_not_hide_it(monkeypatch, bytes_per_s, segments_per_s) -> None:
+    harness = TrafficHarness(monkeypatch)
+    for second in range(30):
+        harness.own_sockets = [TcpSocket(b"1", C.packed, False, second * bytes_per_s, second * segments_per_s, 0)]
+        harness.sent_bytes[C] = second * (bytes_per_s + 100 * segments_per_s) + (100_000 if second == 29 else 0)
+        assert harness.poll(float(second)) == ({"c"} if second == 29 else set())
+
+
+@pytest.mark.parametrize(("paths", "in_use"), [(("overlay",), set()), ((), {"c"})], ids=["monitored", "fails over"])
+def test_retransmitted_report_is_a_sign_of_loss_but_speeds_up_only_a_pair_that_fails_over(
+    monkeypatch, paths, in_use
+) -> None:
+    harness = TrafficHarness(monkeypatch, replace(FLEET, peers=(Peer(name="c", addresses=(C,), paths=paths),)))
+    for now, (is_retransmitting, total, is_news) in enumerate(
+        [(False, 0, False), (False, 1, True), (False, 1, False), (True, 2, True)]
+    ):
+        harness.own_sockets = [TcpSocket(b"1", C.packed, is_retransmitting, 1000, 10, total)]
+        assert harness.poll(now) == (in_use if is_retransmitting else set())
+        assert harness.watch.retransmitted == ({"c"} if is_news else set())
+
+
+def test_own_sockets_are_the_brokers_the_agents_and_downloads() -> None:
+    config = replace(FLEET, mqtt=MqttConfig(brokers=(BrokerConfig(host="b", port=1883),)))
+    is_own, agent, other = own_traffic.socket_filter(config), os.geteuid(), os.geteuid() + 1
+    assert all((is_own(40000, 1883, agent), is_own(1883, 40000, other), is_own(40000, 8119, other)))
+    assert not any((is_own(40000, 1883, other), is_own(40000, 443, agent)))
 
 
 @pytest.mark.parametrize(("bytes_per_s", "detected_s"), [(2_000, 3), (800, 8), (300, None)])
