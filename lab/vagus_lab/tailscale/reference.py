@@ -8,8 +8,8 @@
 | c | behind carrier-grade NAT | c1 | c1 to c4 |
 | d | ordinary, with IPv6 | | d1 to d4 |
 
-The fleet of 3 nodes has only vps, a1 and c1. a1, b1 and c1 are etcd members with k3s' timers. cluster.py adds pods.
-The disks are this machine's.
+The fleet of 3 nodes has only vps, a1 and c1, and that of 9 has two Pis in each home. a1, b1 and c1 are etcd members
+with k3s' timers. cluster.py adds pods. The disks are this machine's.
 """
 
 from __future__ import annotations
@@ -34,7 +34,12 @@ HOMES: Final = {
     "c": replace(CARRIER_GRADE, delay_s=0.035),
     "d": RouterSpec(ipv6=True, delay_s=0.045),
 }
-_PIS: Final = {3: {"a": 1, "c": 1}, 5: {"a": 2, "b": 1, "c": 1}, 18: {"a": 5, "b": 4, "c": 4, "d": 4}}
+_PIS: Final = {
+    3: {"a": 1, "c": 1},
+    5: {"a": 2, "b": 1, "c": 1},
+    9: {"a": 2, "b": 2, "c": 2, "d": 2},
+    18: {"a": 5, "b": 4, "c": 4, "d": 4},
+}
 _CLOUDS: Final = {"cloud": 0.005, "cloud2": 0.03}
 _MEMBERS: Final = ("a1", "b1", "c1")
 K3S_TIMERS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
