@@ -32,6 +32,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import frr
 import table
+from priority import unit_priority
 from route_watch import watch_routes
 from vagus_lab.copies import copies_match, copy_reports, count_datagrams, reload_copy_settings
 from vagus_lab.fleet import SHARED_KERNEL, fleet, pair, until
@@ -75,6 +76,8 @@ class Row(NamedTuple):
     title: str
     copies: Settings | None
     condition: Literal["calm", "load", "broker", "frozen"] = "calm"
+    # Whether the loaded sender's agent and backup tunnel get the CPU weight of their units.
+    priority: bool = True
 
 
 # The rows run in this order. FRR must come last, because it replaces vagus for good.
@@ -83,6 +86,7 @@ ROWS: Final = {
     "broker": Row("vagus, the broker hangs too", {}, "broker"),
     "frozen": Row("vagus, agents frozen", {}, "frozen"),
     "load": Row("vagus, load 25 on the sender", {}, "load"),
+    "load-no-priority": Row("vagus without CPU priority, load 25 on the sender", {}, "load", priority=False),
     "always": Row("always copied", _ALWAYS),
     "always-load": Row("always copied, load 25 on the sender", _ALWAYS, "load"),
     "no-copies": Row("copies off", _NO_COPIES),
@@ -162,6 +166,8 @@ def measure_row(lab: Lab, row: Row, peers: Sequence[str], cuts: int, rng: random
     with ExitStack() as stack:
         if row.condition == "load":
             stack.callback(lab[SENDER].hog(25, 3600.0).kill)
+            if row.priority and row.copies is not None:
+                stack.enter_context(unit_priority(lab, SENDER))
         for peer in peers:
             stack.enter_context(UdpStream(lab, SENDER, peer, interval_s=0.1))
         time.sleep(8.0)

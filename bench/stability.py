@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import table
+from priority import unit_priority
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab, TcpStream
 from vagus_lab.tailscale.reference import ReferenceLab
@@ -43,6 +44,7 @@ def main() -> None:
         for path in ("overlay", "backup"):
             lab.loss(path, 0.05)
         lab[_LOADED_HOST].hog(25, seconds)
+        streams.enter_context(unit_priority(lab, _LOADED_HOST))
         restarts = [seconds / 3, seconds * 2 / 3]
         loads = []
         while (elapsed := time.monotonic() - started_at) < seconds:

@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import psutil
+
 from vagus_agent.config import ProbeConfig
 from vagus_controller.joining.settings import INTERFACE as BACKUP
 from vagus_lab.harness.hosts import LabHost
@@ -47,6 +49,12 @@ def read_usage(pid: int) -> Usage:
         resident_mb=_read_number(process / "smaps_rollup", "Rss") / 1024,
         private_mb=_read_number(process / "smaps_rollup", "Anonymous") / 1024,
     )
+
+
+def backup_daemon(host: LabHost) -> psutil.Process:
+    """Return the wireguard-go that `vagus-agent tunnel up` has started. Its parent is the host's first process."""
+    (daemon,) = (child for child in psutil.Process(host.pid).children() if child.name() == "wireguard-go")
+    return daemon
 
 
 def _read_number(file: Path, field: str) -> int:
