@@ -8,6 +8,8 @@ alerts are turned off, because all hosts see the load of this machine. Keep the 
 
 The baseline is prometheus-node-exporter, scraped every 15 s in the same run. Figures are medians over the nodes in
 homes. A wake-up is a voluntary context switch. Traffic counts both directions, with tunnel and Ethernet headers.
+wireguard-go runs only on nodes whose kernel has no WireGuard. The controller's memory is read again after the web page
+has been used.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import table
-from usage import DAY_S, KINDS, WIRE, Usage, count_traffic, read_traffic, read_usage
+from page_visit import visit_page
+from usage import DAY_S, KINDS, WIRE, Usage, backup_daemon, count_traffic, read_traffic, read_usage
 from vagus_lab.fleet import SHARED_KERNEL, fleet, until
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
@@ -109,6 +112,8 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
         "agent": [lab.process(host.name, "agent").pid for host in workers],
         "agent with etcd": [lab.process(host.name, "agent").pid for host in lab.with_role("etcd")],
         "vagus-names": [host.processes["names"].pid for host in workers if "names" in host.processes],
+        "wireguard-go": [backup_daemon(host).pid for host in workers],
+        "broker": [lab.process(host.name, "mosquitto").pid for host in lab.with_role("broker")],
         "controller": [lab.process(host.name, "controller").pid for host in lab.with_role("controller")],
         _EXPORTER: [exporter.pid],
     }
@@ -123,12 +128,15 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
     processes = {name: _medians(costs[pid] for pid in pids) for name, pids in groups.items() if pids}
     for row in processes.values():
         row["cpu_ratio"] = row["cpu_percent"] / processes[_EXPORTER]["cpu_percent"]
+    mb_per_day = window.mb_per_day()
+    visit_page(lab)
     return {
         "peers": len(lab.hosts) - 1,
         "seconds": options.seconds,
         "load": os.getloadavg()[0],
         "processes": processes,
-        "mb_per_day": window.mb_per_day(),
+        "mb_per_day": mb_per_day,
+        "controller_mb_after_page": read_usage(groups["controller"][0]).resident_mb,
     }
 
 
@@ -172,6 +180,8 @@ def show(figures: Figures) -> None:
     ]
     title = f"Idle with {figures['peers']} peers: {figures['seconds']:.0f} s, load average {figures['load']:.1f}"
     table.show(title, ["", *(heading for heading, _ in _COLUMNS.values())], rows)
+    after_page = [["controller", f"{figures['controller_mb_after_page']:.1f}"]]
+    table.show("After the page has been used", ["", "resident MB"], after_page)
     volumes = [[name, f"{mb:.0f}"] for name, mb in figures["mb_per_day"].items() if mb]
     table.show("Traffic of a node without etcd", ["", "MB a day"], volumes)
 
