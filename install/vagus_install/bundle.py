@@ -25,6 +25,7 @@ MODULES: Final = (
                 "remove",
                 "leftovers",
                 "line_text",
+                "shared_line",
                 "line",
                 "playbook",
             ),

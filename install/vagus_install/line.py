@@ -27,7 +27,19 @@ from collections.abc import Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from vagus_install import consent, line_text, monitoring, node, outside, plans, record, repair, settings, survey
+from vagus_install import (
+    consent,
+    line_text,
+    monitoring,
+    node,
+    outside,
+    plans,
+    record,
+    repair,
+    settings,
+    shared_line,
+    survey,
+)
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT,
@@ -45,6 +57,7 @@ from vagus_install.system import LocalSystem
 # The controller fills this in when it serves the script. The keys are url, ca, node, fleet, networks, keep (whether to
 # keep the Tailscale addresses), asked (the settings that the operator chose for this node), and the release's version
 # and digest. monitor_only is true if the node must leave its network alone.
+# node is "" in a shared line, until the controller has named the machine.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
@@ -60,6 +73,7 @@ def main(parameters: Mapping[str, Any]) -> int:
     # The controller passes --quiet and --loopback when it adds its own machine.
     show = (lambda _: None) if "--quiet" in options else echo
     PARAMETERS["loopback"] = "--loopback" in options
+    PARAMETERS["shared"] = not PARAMETERS["node"]
     os.umask(0o022)
     try:
         preflight(system, confirm)
@@ -77,7 +91,10 @@ def main(parameters: Mapping[str, Any]) -> int:
             install(system)
         show("2/4  Fetching this node's settings from the controller")
         spec = claim(system, create_key(run))
+        PARAMETERS["node"] = tomllib.loads(spec.settings)["node"]
         show("3/4  Starting the agent")
+        if PARAMETERS["shared"]:
+            shared_line.wait_for_broker_user(spec)
         spec, notes = merge_edits(run, spec)
         is_new = repair.is_new_node(system)
         notes += [*node.set_up(run, spec, confirm), *port_notes(spec)]
@@ -112,6 +129,8 @@ def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
             "nothing was changed: this fleet protects the nodes' Tailscale addresses, and tailscale0 has none here. "
             "Install Tailscale, run `sudo tailscale up`, then run the same line again"
         )
+    if PARAMETERS.get("shared"):
+        check_shared_line(system)
     if (existing := existing_settings(system)) is not None:
         # This machine is already set up. Continue only if the join line is for the same node and fleet.
         same = (existing.get("node"), existing.get("fleet")) == (PARAMETERS["node"], PARAMETERS["fleet"])
@@ -129,6 +148,15 @@ def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:
                 f"nothing was changed: {conflict}. Give {used.by} another network. If it needs no address in "
                 f"{network}, end the line with `sudo sh -s -- --yes`"
             )
+
+
+def check_shared_line(system: LocalSystem) -> None:
+    """Ask the controller whether this machine may join, and which node it is if it has run the line before."""
+    claimant = hashlib.sha256(node.tunnel_key(system).encode()).hexdigest()
+    try:
+        PARAMETERS["node"] = request("check", describe_machine(system, claimant)).decode()
+    except InstallError as failure:
+        raise InstallError(f"nothing was changed: {failure}") from None
 
 
 def existing_settings(system: LocalSystem) -> settings.Table | None:
@@ -214,6 +242,9 @@ def create_key(run: InstallRun) -> str:
 
     The key never leaves the machine. The hash tells the controller which machine is using the join token.
     """
+    if PARAMETERS.get("shared") and not PARAMETERS["node"]:
+        # An earlier attempt may have left its key in the image, and so on every copy.
+        run.system.path(TUNNEL_KEY).unlink(missing_ok=True)
     key = node.tunnel_key(run.system)
     run.apply(
         InstallPlan(
@@ -224,11 +255,11 @@ def create_key(run: InstallRun) -> str:
     return hashlib.sha256(key.encode()).hexdigest()
 
 
-def claim(system: LocalSystem, claimant: str) -> NodeSpec:
-    """Redeem the join token, and return the node's settings, keys and password from the controller."""
+def describe_machine(system: LocalSystem, claimant: str) -> bytes:
+    """Return the body of a request to join."""
     interfaces = survey.addresses(system)
     own_ports = {settings.port(path) for path in settings.tunnels(existing_settings(system) or {})}
-    body = {
+    body: dict[str, object] = {
         "claimant": claimant,
         "tailscale": system.has("tailscale"),
         "addresses": [address for addresses in interfaces.values() for address in addresses][:200],
@@ -237,7 +268,15 @@ def claim(system: LocalSystem, claimant: str) -> NodeSpec:
         "ipv6": survey.has_ipv6(system),
         "udp_ports": sorted(port for port in survey.ports(system, "udp") - own_ports if 51820 <= port < 53200)[:500],
     }
-    with tarfile.open(fileobj=io.BytesIO(request("claim", json.dumps(body).encode()))) as archive:
+    if PARAMETERS.get("shared"):
+        body["host_name"], body["hardware"] = shared_line.host_name(system), shared_line.hardware(system)
+        body["node"] = (existing_settings(system) or {}).get("node")
+    return json.dumps(body).encode()
+
+
+def claim(system: LocalSystem, claimant: str) -> NodeSpec:
+    """Redeem the join token, and return the node's settings, keys and password from the controller."""
+    with tarfile.open(fileobj=io.BytesIO(request("claim", describe_machine(system, claimant)))) as archive:
         streams = {os.path.basename(member.name): archive.extractfile(member) for member in archive}
         files = {name: stream.read().decode() for name, stream in streams.items() if stream is not None}
     spec = NodeSpec(files["agent.toml"], files["ca.pem"], files["keys.toml"], files["mqtt-password"])
@@ -289,9 +328,10 @@ def wait_until_proven() -> dict[str, Any]:
     """
     deadline = time.monotonic() + WAIT_TIMEOUT_S
     state: dict[str, Any] = {"heard": False}
+    path = f"state/{PARAMETERS['node']}" if PARAMETERS.get("shared") else "state"
     while time.monotonic() < deadline:
         # The controller may have been rolled back meanwhile, to a release that lacks these fields.
-        state = {"impossible": 0, "problems": [], **json.loads(request("state"))}
+        state = {"impossible": 0, "problems": [], **json.loads(request(path))}
         if (
             state["heard"]
             and state["peers"] >= state["others"]

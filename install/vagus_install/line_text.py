@@ -12,7 +12,7 @@ def listing(title: str, items: Iterable[str]) -> str:
 
 def node_changes(node: str, *, monitor_only: bool, keep: bool) -> list[str]:
     """List what becoming a node changes on a machine. `keep` is whether it keeps its Tailscale addresses."""
-    agent = f"start vagus-agent as node {node}, with its settings in /etc/vagus"
+    agent = f"start vagus-agent as {f'node {node}' if node else 'a new node'}, with its settings in /etc/vagus"
     if monitor_only:
         return [agent, "change no route, firewall rule or interface until you turn failover on"]
     return [

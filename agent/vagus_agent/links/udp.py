@@ -26,6 +26,7 @@ from typing import Final
 
 from vagus_agent.config import Address, Config
 from vagus_agent.kernel import route_socket
+from vagus_agent.kernel.addresses import missing_addresses
 from vagus_agent.kernel.routes import has_ipv6
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_agent.overlay.mtu import route_mtus
@@ -114,8 +115,8 @@ class ProbeSockets:
     def open(self) -> None:
         """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""
         # A node that gets its peers from the controller must listen even if it has no peers yet. The controller may
-        # need to send the broker's address to the probe port.
-        if not self._config.peers and self._config.roster is None:
+        # need to send the broker's address to the probe port. A clone has no peers, and may lack the addresses.
+        if not self._config.peers and (self._config.roster is None or missing_addresses(self._config.addresses)):
             return
         for address in self._config.addresses:
             if address.version not in self._sockets and (address.version == 4 or has_ipv6()):

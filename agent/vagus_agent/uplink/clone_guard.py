@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
+from vagus_agent.kernel.addresses import missing_addresses
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import unassigned
 from vagus_agent.overlay.ranges import is_covered
@@ -28,6 +29,8 @@ log = logging.getLogger("vagus")
 
 # Seconds to wait for the file, so that a hung disk cannot keep the agent from starting.
 _LOAD_TIMEOUT_S: Final = 5.0
+# Seconds between checks while the agent waits for its addresses.
+_WAITING_CHECK_S: Final = 10.0
 
 
 class CloneGuard:
@@ -38,6 +41,7 @@ class CloneGuard:
         self._file = JsonFile(config.state_dir, "machine.json", dict[str, str])
         self._owner = ""
         self._is_clone = False
+        self._started_without_addresses = False
         self.timer = JobTimer()
 
     async def start(self) -> None:
@@ -46,6 +50,16 @@ class CloneGuard:
                 saved = await asyncio.wait_for(threads.run("roster", self._file.load), _LOAD_TIMEOUT_S)
                 self._owner = saved.get("id", "")
             await self._check()
+
+    async def wait_until_clone(self) -> None:
+        """Return once this machine turns out to be a clone. Call this while the agent waits for its addresses.
+
+        A node that only monitors gets its addresses from Tailscale. Its clone would wait for them forever, unnoticed.
+        """
+        while not self._is_clone:
+            await asyncio.sleep(_WAITING_CHECK_S)
+            await self.start()
+        self._started_without_addresses = True
 
     def without_peers_if_clone(self, config: Config) -> Config:
         return replace(config, peers=()) if self._is_clone else config
@@ -59,6 +73,9 @@ class CloneGuard:
             await self._check()
 
     async def _check(self) -> None:
+        if self._started_without_addresses and missing_addresses(self._config.addresses):
+            # Stay without peers, because the agent cannot probe from an address that it lacks.
+            return
         was_clone, self._is_clone = self._is_clone, await self._detect()
         if self._is_clone != was_clone:
             self._on_change()

@@ -54,6 +54,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
+from vagus_controller.core.fleet import restricted
 from vagus_controller.core.fleet.cards import public_ports
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
@@ -394,6 +395,8 @@ class Engine:
         if isinstance(report, Rejected) or report.node != node:
             self._reject(node, "report", report)
             return
+        if self.rosters.restriction(node) and (limited := restricted.limit_report(report)) is not report:
+            report, payload = limited, b""
         if notices := self.fleet.on_report(report, now, payload):
             self.outbox.notices(notices)
         if node in self.fleet.nodes:
@@ -500,6 +503,10 @@ class Engine:
         if isinstance(presence, Rejected) or presence.node != node:
             self._reject(node, "presence", presence)
             return
+        if record := self.rosters.restriction(node):
+            if restricted.exceeds_limits(presence):
+                self.outbox.warn(node, engine_text.restricted(node))
+            presence = restricted.limit_presence(presence, record)
         self.outbox.notices(self.fleet.on_presence(presence, now))
         self.load.on_presence(self.fleet.nodes.get(node), now)
         self.machines.on_presence(self.fleet.nodes.get(node), now)
@@ -516,7 +523,7 @@ class Engine:
         if isinstance(card, Rejected):
             self.outbox.warn(node, engine_text.unsigned_card(node, card))
             return
-        self.fleet.nodes[node].public_ports = public_ports(card.member)
+        self.fleet.nodes[node].public_ports = {} if self.rosters.restriction(node) else public_ports(card.member)
         if card.epoch > self.leadership.epoch:
             # The node has seen a higher epoch (leader's term number) than this controller has. The node would therefore
             # reject every peer list that this controller signs in its current epoch.

@@ -41,6 +41,13 @@ def state_regressed(old_term: Term, new_term: Term) -> str:
     )
 
 
+def restricted(node: str) -> str:
+    return (
+        f"{node} joined with a shared line, so vagus ignores its etcd and its failover settings. To use them, give it "
+        f"a line of its own: sudo vagusctl nodes add {node} --again"
+    )
+
+
 def unsigned_card(node: str, card: Rejected) -> str:
     return f"a card for {node} has an invalid signature: {card.reason}"
 

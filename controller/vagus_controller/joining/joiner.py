@@ -163,18 +163,14 @@ class Joiner:
         self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
     ) -> LineView:
         """Create a join line. If `monitored` is None, a node keeps its kind, and a new one gets the fleet's default."""
-        join = self._settings
+        join = self.settings
         if names.is_reserved(name, [self._config.mqtt.username]):
             raise Refused(f"{name} is a user of the broker with other rights: choose another name")
-        if not site.isprintable():
-            raise Refused(f"site {site!r} has a character that cannot be shown: type it with plain spaces")
         if endpoint and (problem := endpoints.endpoint_error(endpoint, join)):
             raise Refused(
                 f"endpoint {endpoint!r}: {problem}. Use the node's public address and port, or omit the endpoint"
             )
-        pin = self._read_pin(join.certificate_file)
-        self._offered_digest()
-        secret = secrets.token_urlsafe(24)
+        secret, command = self.new_line(site)
         overridden = tuple(key for key, value in (("site", site), ("endpoint", endpoint)) if value and again)
         asked = (*overridden, *kinds.asked(monitored=monitored))
         line = JoinLine(secret=registry.digest(secret), ends_at=self._clock() + LINE_LIFETIME_S, asked=asked)
@@ -184,17 +180,24 @@ class Joiner:
             raise Refused(f"{name} would be only monitored, and so has no use for an endpoint: omit the endpoint")
         self._save(invited)
         self._audit(who, "add node", name, "created a join line, valid once for an hour")
-        host = f"[{join.address}]" if ":" in join.address else join.address
-        # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
-        command = f"(curl -fsSk --pinnedpubkey '{pin}' https://{host}:{join.port}/{secret} || echo exit 1) | sudo sh"
         return LineView(name=name, line=command, ends_in_s=LINE_LIFETIME_S)
+
+    def new_line(self, site: str) -> tuple[str, str]:
+        """Return a new secret, and the command that a machine runs to use it. Raises `Refused`."""
+        if not site.isprintable():
+            raise Refused(f"site {site!r} has a character that cannot be shown: type it with plain spaces")
+        pin = self._read_pin(self.settings.certificate_file)
+        self._offered_digest()
+        secret = secrets.token_urlsafe(24)
+        # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
+        return secret, f"(curl -fsSk --pinnedpubkey '{pin}' {self._url(secret)} || echo exit 1) | sudo sh"
 
     def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
         """Return the join line that turns a node's failover on or off. It is "" if the machine needs no change.
 
         Raise `KeyError` if the node has not joined with a join line.
         """
-        join, entry, use = self._settings, self._registry.find(name), self._backup_use(name)
+        join, entry, use = self.settings, self._registry.find(name), self._backup_use(name)
         if entry is None or entry.joined_at is None or name in self._config.nodes:
             raise KeyError(name)
         if enabled or name in use.nodes or not (join.monitor_only or entry.is_monitored):
@@ -207,11 +210,15 @@ class Joiner:
 
     def remove(self, name: str, *, who: str) -> None:
         """Remove a joined node. Raise `KeyError` if it was not added with a join line."""
-        _ = self._settings
+        _ = self.settings
         if name in self._config.nodes:
             raise Refused(f"{name} is listed in the settings file: remove it there")
         self._save(registry.remove(self._registry, name))
         self._audit(who, "remove node", name, "its broker password is revoked, and the other nodes drop it as a peer")
+
+    @property
+    def node_list(self) -> registry.Registry:
+        return self._registry
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -262,37 +269,38 @@ class Joiner:
 
     def script(self, secret: str) -> str:
         """Return the shell script for a join line. If the line is refused, the script prints the reason and fails."""
-        join = self._settings
         try:
             entry = registry.find_by_secret(self._registry, secret, self._clock())
-            digest = self._offered_digest()
-            version = releases.read_version(Path(join.release))
             kind = self._kind(entry)
+            script = self.build_script(secret, entry.name, kind, entry.line.asked if entry.line else ())
         except Refused as refused:
-            message = f"vagus: nothing was changed: {refused}".replace("'", "’")
-            return f"echo '{message}' >&2\nexit 1\n"
+            return refusal_script(refused)
         if kind is NodeKind.FAILOVER:
             self._places_held[entry.name] = self._clock() + _PLACE_HELD_S
+        return script
+
+    def build_script(self, secret: str, node: str, kind: NodeKind, asked: Collection[str]) -> str:
+        """Return the script that sets a machine up. `node` is "" for a shared line. Raises `Refused`."""
+        join, digest = self.settings, self._offered_digest()
         networks = (*join.backup_networks, *(() if join.keep_addresses else join.service_networks))
-        host = f"[{join.address}]" if ":" in join.address else join.address
         parameters = {
-            "url": f"https://{host}:{join.port}/{secret}",
+            "url": self._url(secret),
             "ca": Path(self._config.mqtt.ca_file).read_text(),
-            "node": entry.name,
+            "node": node,
             "fleet": self._config.fleet,
             "digest": digest,
-            "version": version,
+            "version": releases.read_version(Path(join.release)),
             "keep": join.keep_addresses,
             "monitor_only": kind is not NodeKind.FAILOVER,
             "networks": [] if kind is NodeKind.MONITORED else [*map(str, networks)],
-            "asked": entry.line.asked if entry.line else (),
+            "asked": asked,
         }
         return _SCRIPT.format(program=bundle.build_script("line", parameters))
 
     def release_file(self, secret: str, name: str) -> Path:
         """Return the path of a release file for a joining machine. Raise `Refused` if the secret is not valid."""
         registry.find_by_secret(self._registry, secret, self._clock())
-        return releases.release_file(Path(self._settings.release), name)
+        return releases.release_file(Path(self.settings.release), name)
 
     def claim(self, secret: str, claim: Claim, client: str, *, is_local: bool) -> bytes:
         """Let a machine join with the secret of its join line. Return its /etc/vagus files as a tar archive.
@@ -300,7 +308,7 @@ class Joiner:
         `client` is the source address of the request. `is_local` is true if the request came from the controller's own
         machine.
         """
-        join, key = self._settings, self._fleet_key
+        join = self.settings
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
         current, entry = self._registry, registry.find_by_secret(self._registry, secret, self._clock())
         kind = self._kind(entry)
@@ -327,7 +335,17 @@ class Joiner:
             self._save(updated)
             self._audit(entry.who, "add node", entry.name, f"joined from {client}")
         self._places_held.pop(entry.name, None)
-        broker_node = next((node for node in updated.nodes if node.here), None)
+        return self.build_files(entry, claim, kind)
+
+    def register(self, entry: RegistryEntry) -> None:
+        """Save a node that has joined with a shared line."""
+        self._save(registry.with_entry(self._registry, entry))
+
+    def build_files(self, entry: RegistryEntry, claim: Claim, kind: NodeKind) -> bytes:
+        """Return the /etc/vagus files of a node that has joined, as a tar archive."""
+        join, key = self.settings, self._fleet_key
+        port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
+        broker_node = next((node for node in self._registry.nodes if node.here), None)
         tailscale = claim.tailscale or join.keep_addresses
 
         def settings(join: JoinConfig) -> str:
@@ -348,7 +366,8 @@ class Joiner:
     # --- helpers -----------------------------------------------------------------------------------------------------
 
     @property
-    def _settings(self) -> JoinConfig:
+    def settings(self) -> JoinConfig:
+        """The [join] table. Raises `Refused` if nodes cannot be added now."""
         if self._config.join is None:
             raise Refused("this controller's settings have no [join] table: see docs/install.md")
         if not self.is_loaded:
@@ -358,13 +377,18 @@ class Joiner:
         return self._config.join
 
     def _kind(self, entry: RegistryEntry) -> NodeKind:
-        return kinds.decide(self._settings, self._registry, entry, self._backup_use(entry.name))
+        return kinds.decide(self.settings, self._registry, entry, self._backup_use(entry.name))
 
     def _backup_use(self, name: str) -> BackupUse:
         now = self._clock()
         invited = {entry.name for entry in self._registry.nodes if _has_unused_line(entry)}
         self._places_held = {node: end for node, end in self._places_held.items() if end > now and node in invited}
         return self._hooks.backup_use(name)._replace(starting=tuple(self._places_held))
+
+    def _url(self, secret: str) -> str:
+        join = self.settings
+        host = f"[{join.address}]" if ":" in join.address else join.address
+        return f"https://{host}:{join.port}/{secret}"
 
     def _save(self, changed: registry.Registry) -> None:
         self._write(replica.with_timestamps(self._registry, changed, self._clock()))
@@ -386,11 +410,17 @@ class Joiner:
         return match[0]
 
     def _offered_digest(self) -> str:
-        file = Path(self._settings.release) / "SHA256SUMS"
+        file = Path(self.settings.release) / "SHA256SUMS"
         try:
             return hashlib.sha256(file.read_bytes()).hexdigest()
         except OSError as error:
             raise Refused(f"there is no release for new nodes: {file}: {error.strerror}; see docs/install.md") from None
+
+
+def refusal_script(refused: Refused) -> str:
+    """Return a shell script that prints why a line was refused, and fails."""
+    message = f"vagus: nothing was changed: {refused}".replace("'", "’")
+    return f"echo '{message}' >&2\nexit 1\n"
 
 
 def _has_unused_line(entry: RegistryEntry) -> bool:

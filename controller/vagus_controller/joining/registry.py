@@ -131,7 +131,7 @@ def invite(registry: Registry, entry: RegistryEntry, other_names: Collection[str
             existing = replace(existing, endpoint=entry.endpoint, guessed=False)
         entry = replace(existing, line=entry.line, who=entry.who, site=entry.site or existing.site)
     registry = _end_line(registry, existing, "replaced")
-    return _with_entry(replace(registry, removed=tuple(name for name in registry.removed if name != entry.name)), entry)
+    return with_entry(replace(registry, removed=tuple(name for name in registry.removed if name != entry.name)), entry)
 
 
 def expire(registry: Registry, now: float) -> Registry:
@@ -142,7 +142,7 @@ def expire(registry: Registry, now: float) -> Registry:
             if entry.joined_at is None:
                 registry = replace(registry, nodes=tuple(node for node in registry.nodes if node.name != entry.name))
             else:
-                registry = _with_entry(registry, replace(entry, line=None))
+                registry = with_entry(registry, replace(entry, line=None))
     return registry
 
 
@@ -159,7 +159,7 @@ def remove(registry: Registry, name: str) -> Registry:
 def with_monitored(registry: Registry, entry: RegistryEntry, *, monitored: bool) -> Registry:
     """Return the registry in which `entry` is only monitored, or not. A monitored node gives up its backup address."""
     entry = replace(entry, monitored=monitored)
-    return _with_entry(registry, replace(entry, inner=(), endpoint="", guessed=False) if monitored else entry)
+    return with_entry(registry, replace(entry, inner=(), endpoint="", guessed=False) if monitored else entry)
 
 
 def find_by_secret(registry: Registry, secret: str, now: float) -> RegistryEntry:
@@ -225,11 +225,11 @@ def claim(
         )
         entry = replace(entry, addresses=addresses, inner=inner)
     if entry.monitored:
-        addresses = _pick_own_addresses(keep_addresses or (), networks[0], used - set(entry.addresses))
+        addresses = pick_own_addresses(keep_addresses or (), networks[0], used - set(entry.addresses))
         entry, endpoint = replace(entry, addresses=addresses, inner=(), endpoint=""), ""
     elif keep_addresses is not None:
         # Pick the addresses on every join, because a machine with a replaced disk has new Tailscale addresses.
-        addresses = _pick_own_addresses(keep_addresses, networks[0], used - set(entry.addresses))
+        addresses = pick_own_addresses(keep_addresses, networks[0], used - set(entry.addresses))
         entry = replace(
             entry,
             addresses=addresses,
@@ -245,10 +245,10 @@ def claim(
     if entry.guessed or not entry.endpoint:
         entry = replace(entry, endpoint=endpoint, guessed=bool(endpoint))
     entry = replace(entry, line=replace(line, claimant=claimant), joined_at=now, here=is_local)
-    return _with_entry(registry, entry), entry
+    return with_entry(registry, entry), entry
 
 
-def _pick_own_addresses(texts: Sequence[str], networks: Sequence[str], in_use: Collection[str]) -> tuple[str, ...]:
+def pick_own_addresses(texts: Sequence[str], networks: Sequence[str], in_use: Collection[str]) -> tuple[str, ...]:
     """Pick one IPv4 and one IPv6 address, in that order, from the machine's addresses that lie in `networks`."""
     by_version: dict[int, str] = {}
     for text in texts:
@@ -285,7 +285,7 @@ def _allocate_addresses(
     raise Refused(f"{' or '.join(networks)} has no free address left: see [join] in the controller's settings")
 
 
-def _with_entry(registry: Registry, entry: RegistryEntry) -> Registry:
+def with_entry(registry: Registry, entry: RegistryEntry) -> Registry:
     others = (node for node in registry.nodes if node.name != entry.name)
     return replace(registry, nodes=tuple(sorted((*others, entry), key=lambda node: node.name)))
 

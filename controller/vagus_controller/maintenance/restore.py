@@ -6,12 +6,13 @@ import os
 import shutil
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from vagus_controller.config import Config
 from vagus_controller.history import restore_marker
-from vagus_controller.joining import registry_file
+from vagus_controller.joining import registry_file, shared_lines, shared_lines_file
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible
 from vagus_controller.maintenance import backup_file, keys, live, machine
 from vagus_controller.maintenance.backup import back_up, state_files
@@ -75,10 +76,12 @@ def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bo
         if foreign:
             # Drop the broker's retained messages, which belong to the controller that this restore replaces.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
-        unpack(stream, plan)
+        unpack(stream, with_known_lines(plan))
         if not plan.manifest.standby:
             with machine.as_owner_of(plan.config.http.accounts):
                 restore_marker.write(plan.config.http.accounts)
+    if str(plan.config.http.accounts / shared_lines_file.FILE_NAME) in plan.contents:
+        echo("     The backup has shared join lines. Check that they should still work: `sudo vagusctl nodes lines`")
     echo("3/4  Starting broker and controller")
     _start_services(plan, release, lambda text: echo(f"     {text.strip()}"))
     live.wait_until_started(plan.config)
@@ -142,6 +145,18 @@ def check_existing_controller(plan: RestorePlan, *, force: bool) -> bool:
     if not force:
         raise Refused(f"{reason}. To replace it, add --force")
     return True
+
+
+def with_known_lines(plan: RestorePlan) -> RestorePlan:
+    """Add this machine's revocations and used places to the backup's shared join lines, so that none is undone."""
+    folder = plan.config.http.accounts
+    path = str(folder / shared_lines_file.FILE_NAME)
+    if path in plan.contents and folder.is_dir():
+        # A damaged file is a reason to restore, so it must not stop the restore.
+        with suppress(ConfigError, ValueError), machine.as_owner_of(folder):
+            merged = shared_lines.merge(shared_lines_file.decode(plan.contents[path]), shared_lines_file.read(folder))
+            return plan._replace(contents={**plan.contents, path: shared_lines_file.encode(merged)})
+    return plan
 
 
 def unpack(stream: IO[bytes], plan: RestorePlan) -> None:

@@ -96,6 +96,8 @@ class JoinRecord(NamedTuple):
     addresses: tuple[str, ...]
     backup_addresses: tuple[str, ...] = ()
     may_fail_over: bool = True
+    # Whether the node joined with a shared line (see restricted.py).
+    is_restricted: bool = False
 
 
 class ClaimRefusal(NamedTuple):

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping
 from msgspec.structs import replace
 
 from vagus_controller.config import JoinConfig
-from vagus_controller.core.fleet import cards
+from vagus_controller.core.fleet import cards, restricted
 from vagus_controller.core.fleet.facts import (
     CardFault,
     ClaimConflict,
@@ -112,6 +112,11 @@ class Rosters:
             self._edited |= joined.symmetric_difference(filter(self._has_joined, self._members))
             self._edited |= allowed.symmetric_difference(filter(self._may_fail_over, records)) & self._members.keys()
 
+    def restriction(self, name: str) -> JoinRecord | None:
+        """Return the node's record if it joined with a shared line, and None for any other node."""
+        record = self._records.get(name)
+        return record if record is not None and record.is_restricted else None
+
     def _retry_refused(self) -> None:
         self._cards = {name: member for name, (member, _) in self._refused.items()} | self._cards
 
@@ -177,7 +182,8 @@ class Rosters:
         """
         previous, new, self._cards = self.members, self._cards, {}
         for name, member in sorted(new.items()):
-            checked = cards.validate(member)
+            record = self.restriction(name)
+            checked = cards.validate(restricted.limit_member(member, record) if record else member)
             self._refused.pop(name, None)
             if refusal := self._admit(name, checked, check_records=True):
                 self._refused[name] = member, refusal

@@ -52,3 +52,16 @@ def test_clone_with_an_advertised_service_address_lacks_the_approved_route(
     guard = CloneGuard(config, machine, lambda: None)
     asyncio.run(guard.start())
     assert guard.without_peers_if_clone(config).peers == (() if is_clone else config.peers)
+
+
+def test_clone_that_lacks_the_addresses_stays_without_peers_when_the_original_goes_off(tmp_path, monkeypatch):
+    monkeypatch.setattr("vagus_agent.uplink.clone_guard._WAITING_CHECK_S", 0.0)
+    monkeypatch.setattr(localapi, "read_self", AsyncMock(return_value=NEW_LOGIN))
+    monkeypatch.setattr(localapi, "answers_ping", AsyncMock(side_effect=[False, True, False]))
+    config = settings(state_dir=str(tmp_path))
+    guard = CloneGuard(config, "same", lambda: None)
+    asyncio.run(guard.wait_until_clone())
+    for missing, peers in ((config.addresses, ()), ((), config.peers)):
+        monkeypatch.setattr("vagus_agent.uplink.clone_guard.missing_addresses", lambda _, missing=missing: missing)
+        asyncio.run(guard.start())
+        assert guard.without_peers_if_clone(config).peers == peers
