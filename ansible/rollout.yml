@@ -42,6 +42,7 @@
       vars:
         inventory_names: "{{ groups.vagus_nodes | select('in', ansible_play_hosts_all) }}"
         names: "{{ inventory_names | map('extract', hostvars, ['_vagus_common_plan', 'node', 'name']) }}"
+      run_once: true
 
     - name: The controller allows a rollout
       vagus_rollout:

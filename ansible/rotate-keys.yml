@@ -44,11 +44,9 @@
       run_once: true
 
     - name: Work out each host's configuration
-      vagus_fleet:
-        do: plan
-        what: [passwords]
-      register: _vagus_common_plan
-      no_log: true
+      ansible.builtin.import_tasks: roles/vagus_common/tasks/plan.yml
+      vars:
+        vagus_common_promoted: [passwords]
 
     # The client reads the password when it next connects. Its current connection is not affected.
     - name: The agent has its new password
@@ -77,11 +75,9 @@
   any_errors_fatal: true
   tasks:
     - name: Work out the broker's configuration
-      vagus_fleet:
-        do: plan
-        what: [passwords]
-      register: _vagus_common_plan
-      no_log: true
+      ansible.builtin.import_tasks: roles/vagus_common/tasks/plan.yml
+      vars:
+        vagus_common_promoted: [passwords]
 
     - name: The broker has the new passwords
       ansible.builtin.copy:
@@ -121,11 +117,9 @@
   any_errors_fatal: true
   tasks:
     - name: Work out each host's configuration
-      vagus_fleet:
-        do: plan
-        what: [fleet_key]
-      register: _vagus_common_plan
-      no_log: true
+      ansible.builtin.import_tasks: roles/vagus_common/tasks/plan.yml
+      vars:
+        vagus_common_promoted: [fleet_key]
 
     - name: The node has its new keys
       ansible.builtin.copy:

@@ -21,10 +21,7 @@
       run_once: true
 
     - name: Work out each host's configuration
-      vagus_fleet:
-        do: plan
-      register: _vagus_common_plan
-      no_log: true
+      ansible.builtin.import_tasks: roles/vagus_common/tasks/plan.yml
 
     - name: The removal is confirmed
       ansible.builtin.assert:

@@ -147,8 +147,10 @@ def test_page_warns_before_the_history_is_full(tmp_path: Path) -> None:
         ]
 
 
-def test_upgraded_fleet_keeps_every_pair_until_its_owner_chooses(tmp_path: Path) -> None:
-    fleet = settled(tmp_path, 5)
+@pytest.mark.parametrize("in_roster", [5, 0])
+def test_upgraded_fleet_keeps_every_pair_until_its_owner_chooses(tmp_path: Path, in_roster: int) -> None:
+    """The roster of a fleet that Ansible installed is empty at the upgrade."""
+    fleet = settled(tmp_path, in_roster)
     fleet.start_controller(as_release_0_6(fleet))
     fleet.grow(24)
     fleet.run(10)

@@ -8,11 +8,15 @@ The `do` option selects the operation:
     secrets   Generate the secrets that are missing from the secrets file.
     stage     Add the next keys to the secrets file, alongside the current ones.
     promote   Make the staged keys listed in `what` the current ones.
-    plan      Return this host's plan, as if `what` were promoted. It has secrets, so the task needs no_log.
+    plans     Return the plans of the play's hosts, as if `what` were promoted. They have secrets: use no_log.
+    plan      Return this host's part of the plans that are registered as `_vagus_common_plans`.
+
+Every operation except `plan` reads the whole inventory, so run it once and not for each host.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
@@ -31,7 +35,7 @@ from ansible import context
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
     from vagus_install.machine import InstallError
-    from vagus_inventory import certificates, hosts, plan, secret_file, secrets, settings, variables
+    from vagus_inventory import certificates, hosts, plan, secret_file, secrets, settings, size, variables
     from vagus_inventory import joined as joining
     from vagus_inventory.fleet import GROUPS, InventoryFleet, read_inventory
     from vagus_inventory.native import to_native
@@ -46,6 +50,7 @@ except ModuleNotFoundError as error:
 finally:
     sys.path.pop(0)
 
+_OPERATIONS = ["read", "names", "check", "secrets", "stage", "promote", "plans", "plan"]
 _BATCHES_VARIABLE = "vagus_rollout_batches"
 _VARS_DIRS = ("group_vars", "host_vars")
 # Matches the start of a host list in a YAML or INI inventory.
@@ -61,16 +66,23 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         assert task_vars is not None
         _, arguments = self.validate_argument_spec(
             {
-                "do": {"choices": ["read", "names", "check", "secrets", "stage", "promote", "plan"], "required": True},
+                "do": {"choices": _OPERATIONS, "required": True},
                 "what": {"type": "list", "elements": "str", "default": []},
             }
         )
         operation, items = to_native([arguments["do"], arguments["what"]])
+        if operation == "plan":
+            own = task_vars["_vagus_common_plans"]["plans"][task_vars["inventory_hostname"]]
+            return result | {"changed": False, **json.loads(own)}
         fleet, problems = self._load_fleet(task_vars)
         if operation == "names" and fleet is not None:
             return result | {"changed": False, "names": {node.host.name: node.name for node in fleet.nodes}}
         if operation == "check" and fleet is not None:
-            problems += settings.validate_overrides(fleet) if problems else settings.validate(fleet)
+            # In a fleet that is too large, the settings of every node would be rejected as well.
+            if too_many := list(size.check_limit(fleet, _gathered_facts(fleet, task_vars))):
+                problems += too_many
+            else:
+                problems += settings.validate_overrides(fleet) if problems else settings.validate(fleet)
             problems += self._check_user_certificates(fleet)
             problems += self._check_environment(fleet, task_vars, rotating="rotation" in items)
         if problems or fleet is None:
@@ -91,7 +103,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
     ) -> dict[str, Any]:
         file = self._secrets_path(fleet, task_vars)
         stored, vault = self._load_secrets(file)
-        joined = joining.joined_nodes(_gathered_facts(fleet, task_vars))
+        facts_by_host = _gathered_facts(fleet, task_vars)
+        joined = joining.joined_nodes(facts_by_host)
         updated, generated = secrets.generate_missing(
             stored,
             users=settings.broker_users(fleet),
@@ -114,22 +127,37 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                     secret_file.write(file, updated, vault)
                 secret_file.add_gitignore(file)
             return {"changed": changed, "file": str(file), "made": generated}
-        if operation == "plan":
-            host = fleet.hosts[task_vars["inventory_hostname"]]
-            updated = secrets.promote_next(updated, items)
-            release = self._resolve_path(host["release_dir"]).resolve()
-            release_info = {
-                "release_dir": str(release),
-                "version": hosts.release_version(str(release)),
-                "secrets_file": str(file),
-            }
-            enforce = hosts.enforces_access_by_default(_gathered_facts(fleet, task_vars), host.name, release)
-            host_plan = plan.host_plan(fleet, host, updated, self._read_user_ca(fleet), joined, enforce_access=enforce)
+        if operation == "plans":
+            names = [name for name in to_native(task_vars["ansible_play_hosts_all"]) if name in fleet.hosts]
+            plans = self._build_plans(fleet, names, secrets.promote_next(updated, items), file, facts_by_host)
+            return {"changed": False, "plans": plans}
+        return {"changed": False, "hosts": list(fleet.hosts)}
+
+    def _build_plans(
+        self,
+        fleet: InventoryFleet,
+        names: list[str],
+        fleet_secrets: Mapping[str, Any],
+        secrets_file: Path,
+        facts_by_host: Mapping[str, Mapping[str, str]],
+    ) -> dict[str, str]:
+        """Return each host's plan as JSON. Ansible would otherwise copy and inspect every value of every plan."""
+        release = self._resolve_path(fleet.shared("release_dir")).resolve()
+        shared = {
+            "release_dir": str(release),
+            "version": hosts.release_version(str(release)),
+            "secrets_file": str(secrets_file),
+        }
+        joined, user_ca = joining.joined_nodes(facts_by_host), self._read_user_ca(fleet)
+        enforces = hosts.enforces_access_by_default(facts_by_host, names, release)
+        plans = {}
+        for host in (fleet.hosts[name] for name in names):
+            host_plan = plan.host_plan(fleet, host, fleet_secrets, user_ca, joined, enforce_access=enforces[host.name])
             if "broker" in host_plan and host["broker_certificate_file"]:
                 for name in ("certificate", "key"):
                     host_plan["broker"][name] = self._resolve_path(host[f"broker_{name}_file"]).read_text()
-            return {"changed": False, **release_info, **host_plan}
-        return {"changed": False, "hosts": list(fleet.hosts)}
+            plans[host.name] = json.dumps(shared | host_plan, default=str)
+        return plans
 
     def _load_fleet(self, task_vars: Mapping[str, Any]) -> tuple[InventoryFleet | None, list[str]]:
         groups = to_native({group: task_vars["groups"].get(group, []) for group in GROUPS})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any, Final, NamedTuple
 
@@ -80,8 +80,10 @@ class InventoryNode:
         return nat_port(str(self.backup[0]))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class InventoryFleet:
+    """The whole inventory. Its properties are cached, because they are read for each of hundreds of hosts."""
+
     hosts: Mapping[str, InventoryHost]
     nodes: tuple[InventoryNode, ...]
     controllers: Mapping[str, str] = field(default_factory=dict)
@@ -91,11 +93,29 @@ class InventoryFleet:
     def name(self) -> str:
         return str(self.shared("fleet"))
 
-    @property
+    @cached_property
+    def failover_nodes(self) -> tuple[InventoryNode, ...]:
+        return tuple(node for node in self.nodes if not node.host["monitor_only"])
+
+    @cached_property
+    def monitored_networks(self) -> list[str]:
+        """Return the networks that contain the monitored nodes' addresses, or [] if no node is only monitored."""
+        monitored = (node.host for node in self.nodes if node.host["monitor_only"])
+        return list(dict.fromkeys(network for host in monitored for network in host["overlay_networks"]))
+
+    @cached_property
+    def nodes_by_name(self) -> Mapping[str, InventoryNode]:
+        return {node.name: node for node in reversed(self.nodes)}
+
+    @cached_property
+    def _nodes_by_host(self) -> Mapping[str, InventoryNode]:
+        return {node.host.name: node for node in self.nodes}
+
+    @cached_property
     def brokers(self) -> list[InventoryHost]:
         return [host for host in self.hosts.values() if "vagus_broker" in host.roles]
 
-    @property
+    @cached_property
     def join(self) -> Mapping[str, Any] | None:
         """Return the controller's `[join]` settings, which let users add nodes with a one-line command, or None.
 
@@ -106,11 +126,11 @@ class InventoryFleet:
 
     def shared(self, variable: str) -> Any:
         """Return the value of a variable that applies to the whole fleet. Use the first host that has a valid value."""
-        hosts = list(self.hosts.values())
-        return next((host for host in hosts if f"vagus_{variable}" not in host.broken), hosts[0])[variable]
+        hosts = self.hosts.values()
+        return next((host for host in hosts if f"vagus_{variable}" not in host.broken), next(iter(hosts)))[variable]
 
     def node_on(self, host: str) -> InventoryNode | None:
-        return next((node for node in self.nodes if node.host.name == host), None)
+        return self._nodes_by_host.get(host)
 
 
 def read_inventory(
@@ -127,8 +147,9 @@ def read_inventory(
     empty = [f"the group {group} is empty: it needs at least one host" for group in GROUPS if not groups.get(group)]
     problems = [InventoryProblem("inventory", "", message) for message in empty]
     hosts: dict[str, InventoryHost] = {}
+    members = {role: set(groups.get(group, ())) for group, role in GROUPS.items()}
     for name in dict.fromkeys(host for group in GROUPS for host in groups.get(group, ())):
-        roles = {role for group, role in GROUPS.items() if name in groups.get(group, ())} | {"vagus_common"}
+        roles = {role for role, names in members.items() if name in names} | {"vagus_common"}
         if "vagus_agent" in roles:
             roles.add("vagus_backup")
         values, errors = variables.read_variables(vars_by_host[name], frozenset(roles), declared, source_index)
@@ -213,7 +234,7 @@ def validate(fleet: InventoryFleet) -> Iterator[InventoryProblem]:
         yield from (InventoryProblem(node.host.name, *error) for error in _check_node(node))
     yield from _check_names(fleet)
     yield from _check_duplicate_addresses(fleet.nodes)
-    yield from _check_tunnels(fleet.nodes)
+    yield from _check_tunnels(fleet.failover_nodes)
     yield from _check_brokers(fleet)
 
 
@@ -223,7 +244,7 @@ def _check_host(host: InventoryHost, fleet: InventoryFleet) -> Iterator[tuple[st
             "vagus_fleet",
             f"{host['fleet']!r} is not a valid name: use {NAME_RULE}; {_suggest_name('vagus_fleet', host['fleet'])}",
         )
-    for variable in ("fleet", "secrets_file", "release_dir", "monitor_only"):
+    for variable in ("fleet", "secrets_file", "release_dir"):
         if host[variable] != fleet.shared(variable):
             yield f"vagus_{variable}", "differs between hosts; set it in group_vars/all"
     if host["keep_releases"] < 2:
@@ -256,7 +277,7 @@ def _check_node(node: InventoryNode) -> Iterator[tuple[str, str]]:
     if not node.backup and not host["monitor_only"]:
         yield (
             "vagus_backup_addresses",
-            "is empty: a node needs an address in the backup network to fail over",
+            "is empty: a node needs an address in the backup network to fail over; or set vagus_monitor_only: true",
         )
     for variable, addresses in (("service", node.addresses), ("backup", node.backup)):
         for address in addresses:
@@ -404,7 +425,7 @@ def _check_tunnels(nodes: Sequence[InventoryNode]) -> Iterator[InventoryProblem]
     for node in managed:
         if len(managed) < len(nodes):
             other = next(node for node in nodes if not node.host["backup_manage"])
-            message = f"is true here but false on {other.host.name}: it must be the same on all nodes"
+            message = f"is true here but false on {other.host.name}: it must be the same on all nodes that fail over"
             yield InventoryProblem(node.host.name, "vagus_backup_manage", message)
             return
 

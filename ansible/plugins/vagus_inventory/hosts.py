@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,6 +30,8 @@ _FACTS_COMMAND: Final = (
     # A node that only monitors counts as new, because nothing uses its backup yet.
     " elif grep -sFx -A1 '[steering]' /etc/vagus/agent.toml | grep -qFx 'enabled = false'; then :;"
     " elif grep -qsFx '[tailscale]' /etc/vagus/agent.toml; then echo off; fi);"
+    " test -e /etc/vagus/agent.toml && ! grep -sFx -A1 '[steering]' /etc/vagus/agent.toml | grep -qFx 'enabled = false'"
+    " && echo failover=yes;"
     " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n')\";"
 )
 
@@ -115,17 +117,18 @@ def hosts_with_release(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[s
     return [name for name, host_facts in facts_by_host.items() if host_facts.get("active")]
 
 
-def enforces_access_by_default(facts_by_host: Mapping[str, Mapping[str, str]], name: str, release: Path) -> bool:
-    """Return whether the host `name` enforces the tailnet's access rules if `vagus_enforce_access` is not set.
+def enforces_access_by_default(
+    facts_by_host: Mapping[str, Mapping[str, str]], names: Iterable[str], release: Path
+) -> dict[str, bool]:
+    """Return whether each of the hosts enforces the tailnet's access rules if `vagus_enforce_access` is not set.
 
     An installed node keeps its setting, because the rules could close a port that is in use. A new node enforces them,
     unless it is added to a fleet that does not.
     """
     if not all((release / "systemd" / unit).exists() for unit in TAILSCALE_UNITS):
-        return False
-    if current := facts_by_host.get(name, {}).get("access"):
-        return current == "on"
-    return all(host_facts.get("access") != "off" for host_facts in facts_by_host.values())
+        return dict.fromkeys(names, False)
+    for_new_nodes = "off" if any(each.get("access") == "off" for each in facts_by_host.values()) else "on"
+    return {name: (facts_by_host.get(name, {}).get("access") or for_new_nodes) == "on" for name in names}
 
 
 def platform(host_facts: Mapping[str, str]) -> str:

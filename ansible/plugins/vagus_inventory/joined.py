@@ -31,6 +31,12 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
     return list(entries.values())
 
 
+def fails_over(entry: RegistryEntry, fleet: InventoryFleet) -> bool:
+    """Return whether a node has joined with a backup."""
+    is_fleet_monitored = not fleet.failover_nodes or bool((fleet.join or {}).get("monitor_only"))
+    return entry.joined_at is not None and bool(entry.inner) and not is_fleet_monitored
+
+
 def find_conflicts(joined: Iterable[RegistryEntry], fleet: InventoryFleet, *, rotating: bool) -> Iterator[str]:
     """Yield conflicts between the inventory and the nodes that were added outside Ansible, with the one-line installer.
 

@@ -48,13 +48,17 @@ def host_plan(
     node = fleet.node_on(host.name)
     if node is not None:
         agent = settings.agent_settings(fleet, node, fleet_secrets["wireguard"], enforce_access=enforce_access)
-        others = (peer for peer in fleet.nodes if peer is not node)
+        # Only nodes that fail over can have addresses that need Tailscale's subnet routes.
+        peers = (peer for peer in fleet.failover_nodes if peer is not node)
+        others = (
+            item for peer in peers for item in (*peer.addresses, *(() if host["monitor_only"] else peer.prefixes))
+        )
         plan["node"] = {
             "name": node.name,
             "addresses": [f"{address}/{address.max_prefixlen}" for address in node.addresses],
             "prefixes": [str(prefix) for prefix in node.prefixes],
             "toml": settings.to_toml(agent),
-            "others": [str(item) for peer in others for item in (*peer.addresses, *peer.prefixes)],
+            "others": [str(item) for item in others],
             "admits_backup": host["monitor_only"] or bool(agent.get("cluster", {}).get("admit_backup")),
             "keys": settings.to_toml(secrets.node_keys(fleet_secrets, node.name)),
             "password": fleet_secrets["passwords"][node.name],

@@ -6,6 +6,7 @@ import base64
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from ipaddress import ip_network
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -43,7 +44,7 @@ def agent_settings(
         node.addresses,
         paths=_paths(node),
         brokers=_brokers(fleet, host, agent=True),
-        roster=fleet.join.get("service_networks", []) if fleet.join is not None else None,
+        roster=_roster_networks(fleet, node),
         tailscale=host["tailscale"],
         cluster=host["cluster_manage"],
         containers=host["snat_containers"],
@@ -54,7 +55,9 @@ def agent_settings(
     settings["mqtt"]["username"] = node.name
     if copies := _copies(host):
         settings["copies"] = copies
-    settings["peers"] = [_peer_table(node, peer) for peer in fleet.nodes if peer is not node]
+    # A node that fails over must know its peers without the controller. A monitored node takes them from the roster.
+    if not host["monitor_only"]:
+        settings["peers"] = [_peer_table(node, peer) for peer in fleet.failover_nodes if peer is not node]
     # Apply the user's `vagus_agent_settings` first, and add each peer's tunnel settings afterwards. The order matters:
     # a `peers` list from the user replaces the generated list, including any tunnel settings in it.
     settings = deep_merge(settings, {key: value for key, value in host["agent_settings"].items() if key != "paths"})
@@ -63,6 +66,24 @@ def agent_settings(
         name = str(path.get("name"))
         settings["peers"] = [_with_tunnel(peer, name, fleet, private_keys) for peer in settings["peers"]]
     return settings
+
+
+def _roster_networks(fleet: InventoryFleet, node: InventoryNode) -> Any:
+    """Return the networks in which the node accepts peers from the controller, or None if it needs no roster."""
+    joining = fleet.join.get("service_networks", []) if fleet.join is not None else None
+    if not fleet.monitored_networks or "peers" in node.host["agent_settings"] or not isinstance(joining, list | None):
+        return joining
+    networks = [*(joining or ()), *fleet.monitored_networks]
+    if node.host["monitor_only"]:
+        addresses = (address for peer in fleet.failover_nodes for address in peer.addresses)
+        networks += [str(ip_network(each)) for each in _without(addresses, fleet.monitored_networks)]
+    return list(dict.fromkeys(map(str, networks)))
+
+
+def _without(addresses: Iterable[Address], networks: Iterable[str]) -> list[Address]:
+    """Return the addresses that lie outside all `networks`."""
+    parsed = [ip_network(text) for text in networks]
+    return [address for address in addresses if not any(address in network for network in parsed)]
 
 
 def _copies(host: InventoryHost) -> dict[str, Any]:
@@ -104,7 +125,7 @@ def _with_tunnel(peer: Any, path: str, fleet: InventoryFleet, private_keys: Mapp
     """Add the WireGuard settings to an entry of `peers`, if that peer is in the inventory and uses `path`."""
     if not isinstance(peer, Mapping):
         return peer
-    node = next((node for node in fleet.nodes if node.name == peer.get("name")), None)
+    node = fleet.nodes_by_name.get(str(peer.get("name")))
     paths = peer.get("paths") or [path]
     if node is None or (peer_path := backup_path(node)) is None or not isinstance(paths, list) or path not in paths:
         return peer
@@ -133,8 +154,10 @@ def controller_settings(fleet: InventoryFleet, host: InventoryHost) -> dict[str,
         "http": {"password_file": f"{ETC}/controller/operator-password"},
     }
     if fleet.join is not None and host in fleet.brokers:
-        settings["join"] = {"backup_networks": fleet.shared("backup_networks"), "broker_port": host["broker_port"]}
-        if host["monitor_only"]:
+        # Monitored hosts need not set the backup's networks.
+        first = fleet.failover_nodes[0].host if fleet.failover_nodes else host
+        settings["join"] = {"backup_networks": first["backup_networks"], "broker_port": host["broker_port"]}
+        if not fleet.failover_nodes:
             settings["join"]["monitor_only"] = True
     elif fleet.join is not None:
         # This is a standby controller, and new nodes join through the main controller on the broker's host. The standby
@@ -150,7 +173,7 @@ def _peer_table(node: InventoryNode, peer: InventoryNode) -> dict[str, Any]:
     own_families = {address.version for address in node.addresses}
     if prefixes := [str(prefix) for prefix in peer.prefixes if prefix.version in own_families]:
         table["prefixes"] = prefixes
-    if not node.host["monitor_only"] and (backup_path(node) is None or backup_path(peer) is None):
+    if backup_path(node) is None or backup_path(peer) is None:
         families = {address.version for address in (*peer.addresses, *peer.prefixes)}
         table["via"] = {BACKUP: [str(address) for address in peer.backup if address.version in families]}
     return table
@@ -172,10 +195,15 @@ def _brokers(fleet: InventoryFleet, host: InventoryHost, *, agent: bool) -> Iter
             yield from public
             continue
         peer = broker_node.name if agent else ""
-        yield from (broker_entry(address, port, peer, BACKUP) for address in broker_node.backup)
-        overlay = [broker_entry(address, port, peer, OVERLAY) for address in broker_node.overlay]
+        on_overlay = broker_node.overlay
+        if not host["monitor_only"]:
+            yield from (broker_entry(address, port, peer, BACKUP) for address in broker_node.backup)
+        elif not on_overlay and not public:
+            # Without the backup, the broker's service addresses are the only ones left.
+            on_overlay = broker_node.addresses
+        overlay = [broker_entry(address, port, peer, OVERLAY) for address in on_overlay]
         # A fleet that only monitors may have no open public port.
-        yield from (*overlay, *public) if host["monitor_only"] else (*public, *overlay)
+        yield from (*public, *overlay) if fleet.failover_nodes else (*overlay, *public)
 
 
 def broker_addresses_in_use(fleet: InventoryFleet) -> set[str]:

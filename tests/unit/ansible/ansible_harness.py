@@ -40,6 +40,10 @@ class AnsibleHarness:
         self.variables = VariableManager(loader=self.loader, inventory=self.inventory)
         HostVars(self.inventory, self.variables, self.loader)
 
+    def plan(self, host: str) -> Any:
+        """Return a host's plan, computed in the two steps of the role's plan.yml."""
+        return self.run_action("plan", on=host, registered={host: {"_vagus_common_plans": self.run_action("plans")}})
+
     def run_action(
         self, operation: str, items: Sequence[str] = (), *, on: str = "", registered: Mapping[str, Any] = {}
     ) -> Any:

@@ -41,7 +41,7 @@ def action_problems(control: AnsibleHarness, operation: str = "read", **options:
 
 
 def agent_settings(inventory: Path, host: str) -> Mapping[str, Any]:
-    return tomllib.loads(AnsibleHarness(inventory).run_action("plan", on=host)["node"]["toml"])
+    return tomllib.loads(AnsibleHarness(inventory).plan(host)["node"]["toml"])
 
 
 def test_secrets_are_generated_once_for_the_example_inventory(tmp_path: Path) -> None:
@@ -56,7 +56,7 @@ def test_secrets_are_generated_once_for_the_example_inventory(tmp_path: Path) ->
 def test_keys_can_be_rotated_with_the_example_inventory(tmp_path: Path) -> None:
     control = AnsibleHarness(shutil.copytree(EXAMPLE, tmp_path / "inventory"))
     for host in ("tokyo", "austin", "berlin", "vps"):
-        assert control.run_action("plan", on=host)["node"]["name"] == host
+        assert control.plan(host)["node"]["name"] == host
     file = Path(control.run_action("stage")["file"])
     staged = yaml.safe_load(file.read_text())["next"]
     control.run_action("promote", ["passwords", "fleet_key"])
@@ -175,7 +175,7 @@ def test_inventory_in_ini_format_is_accepted(tmp_path: Path) -> None:
     }
     assert agent_settings(inventory, "deskpi2.local")["site"] == "007"
     assert "tailscale" not in agent_settings(inventory, "deskpi2.local")
-    controller = tomllib.loads(AnsibleHarness(inventory).run_action("plan", on="192.0.2.185")["controller"]["toml"])
+    controller = tomllib.loads(AnsibleHarness(inventory).plan("192.0.2.185")["controller"]["toml"])
     assert controller["name"] == "192.0.2.185-controller"
     assert controller["failover"] == {"mode": "recommend", "adopt_reflex": False}
 
@@ -266,7 +266,7 @@ def test_secrets_file_from_release_0_1_stays_in_place(tmp_path: Path) -> None:
 
     shutil.copy(old, new)
     with pytest.raises(AnsibleActionFail, match="both contain secrets"):
-        AnsibleHarness(inventory).run_action("plan")
+        AnsibleHarness(inventory).run_action("plans")
 
 
 def test_secrets_file_may_be_at_a_custom_path_or_behind_a_symlink(tmp_path: Path) -> None:

@@ -613,7 +613,8 @@ def test_only_a_new_fleet_enforces_access_rules_unless_the_variable_is_set(
     (tmp_path / "systemd").mkdir()
     for name in TAILSCALE_UNITS * ships:
         (tmp_path / "systemd" / name).touch()
-    default = hosts.enforces_access_by_default({"tokyo": {"access": tokyo}, "x": {"access": other}}, "tokyo", tmp_path)
+    facts = {"tokyo": {"access": tokyo}, "x": {"access": other}}
+    default = hosts.enforces_access_by_default(facts, ["tokyo"], tmp_path)["tokyo"]
     fleet = valid_fleet({"tokyo": {"vagus_tailscale": True, "vagus_enforce_access": variable}})
     written = inventory_settings.agent_settings(fleet, fleet.node_on("tokyo"), enforce_access=default)
     # The key is never false, because releases before 0.5 reject it.

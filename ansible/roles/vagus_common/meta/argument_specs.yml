@@ -12,8 +12,8 @@ argument_specs:
         type: bool
         default: false
         description: >-
-          Only monitor: change no route, firewall rule or interface, and ignore the backup's variables. The service
-          addresses must be the nodes' Tailscale addresses.
+          Only monitor this host or group: change no route, firewall rule or interface, and ignore the backup's
+          variables. The service addresses must be the node's Tailscale addresses.
       vagus_release_dir:
         type: path
         required: true

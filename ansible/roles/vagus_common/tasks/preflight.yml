@@ -21,7 +21,4 @@
   run_once: true
 
 - name: Work out each host's configuration
-  vagus_fleet:
-    do: plan
-  register: _vagus_common_plan
-  no_log: true
+  ansible.builtin.import_tasks: plan.yml

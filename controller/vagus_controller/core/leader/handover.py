@@ -194,7 +194,9 @@ class Handover:
         self._newer = None
         self._pauses.restore(orders.pauses, now)
         self._restarts.adopt(from_orders(orders.restarts, now))
-        if orders.members:  # release 0.1 does not publish the member list
+        # Release 0.1 does not publish the member list. A fleet whose peers are all in settings files has no members
+        # either, but its choice of peers applies to the nodes that use the roster later.
+        if orders.members or not self._rosters.members:
             self._rosters.adopt(orders.members, orders.peering)
         if orders.windows is not None:
             self._inherited_windows = (orders.controller, orders.windows)
