@@ -131,3 +131,14 @@
         vagus_rollout_nodes: "{{ ansible_play_batch | map('extract', hostvars, ['_vagus_common_plan', 'node', 'name']) }}"
         vagus_rollout_controller: "{{ _vagus_common_plan.version if vagus_rollout_supervisor in ansible_play_batch else '' }}"
         vagus_rollout_supervisor: "{{ groups.vagus_controllers | first }}"
+
+- name: Show what is left to do
+  hosts: vagus_controllers[0]
+  gather_facts: false
+  become: true
+  tasks:
+    - name: Show the steps that are left after an upgrade
+      ansible.builtin.include_role:
+        name: vagus_controller
+        tasks_from: show_steps
+      when: not ansible_check_mode

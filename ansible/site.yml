@@ -74,3 +74,9 @@
             {{ _vagus_common_plan.controller.url }} on {{ inventory_hostname }}; sign in as operator, with
             operator_password from the secrets file
           - "Back up the secrets file, {{ _vagus_common_plan.secrets_file }}: without it every node needs new keys"
+
+    - name: Show the steps that are left after an upgrade
+      ansible.builtin.include_role:
+        name: vagus_controller
+        tasks_from: show_steps
+      when: not ansible_check_mode

@@ -42,6 +42,7 @@ from vagus_agent.core.engine import AgentCore
 from vagus_agent.diagnostics import facts, status, systemd
 from vagus_agent.diagnostics.agent_status import collect_status
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
+from vagus_agent.diagnostics.upgrade_steps import PendingSteps
 from vagus_agent.failover.saver import StateSaver
 from vagus_agent.failover.state_file import StateFile
 from vagus_agent.kernel.addresses import wait_for_addresses
@@ -121,6 +122,7 @@ class Agent:
         self._events = EventPublisher(config, self._session, lambda event: self._uplink.publish_event(event))
         self._health = HealthEvents(self._events)
         self._membership = Membership(config, keys.node)
+        self._upgrade_steps = PendingSteps()
         self._restorer = Restorer(config, partial(load, file, files=False))
         self._settings = ConfigManager(
             file,
@@ -281,6 +283,7 @@ class Agent:
                 }
             ),
             self._settings.run_peer_updates(),
+            self._upgrade_steps.run(),
         ]
         if config.steering.flush_conntrack:
             loops.append(self._conntrack_flush.run())
@@ -492,6 +495,7 @@ class Agent:
             saver=self._saver,
             membership=self._membership,
             claims=self._claims,
+            upgrade_steps=lambda: self._upgrade_steps.codes,
         )
         self._reporter = Reporter(
             self._core,

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from vagus_install import leftovers, node, plans, remove, survey
+from vagus_install import leftovers, node, plans, remove, repair, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     CONTROLLER,
@@ -45,6 +45,8 @@ def run_task(run: InstallRun, task: Mapping[str, Any]) -> list[str]:
     if role == "node":
         spec = NodeSpec(**description)
         node.apply(run, spec, shipped, restart=task["restart"])
+        if task["has_repair_choice"] and not spec.repairs_tailscale:
+            repair.record_answer(run)
         return node.discovery_notes(run.system, spec)
     if role == "controller":
         run.validate(CONTROLLER, CONTROLLER_TOML, description["settings"])

@@ -79,7 +79,7 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
     run.stop(AGENT)
     _remove_units(run, plans.FALLBACK, repair.SOCKET.removesuffix(".socket"))
     service = f"{UNITS}/{repair.SERVICE}"
-    _delete(run, *map(system.path, (f"{service}.d", service, repair.STATE_DIR, repair.REPAIR_FILE)))
+    _delete(run, *map(system.path, (f"{service}.d", service, repair.STATE_DIR, repair.REPAIR_FILE, repair.ANSWER_FILE)))
     text = system.read(AGENT_TOML)
     if text is not None and run.record_change(InstallChange("run", "vagus-agent routes clear")):
         result = system.call(f"{CURRENT}/bin/{AGENT}", "routes", "clear")

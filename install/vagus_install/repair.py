@@ -24,6 +24,8 @@ from vagus_install.machine import (
 from vagus_install.system import LocalSystem
 
 REPAIR_FILE: Final = f"{ETC}/repair-tailscale"
+# While neither file exists, an upgraded node reminds its owner of the choice.
+ANSWER_FILE: Final = f"{ETC}/repair-answered"
 SOCKET: Final = "vagus-repair.socket"
 SERVICE: Final = "vagus-repair@.service"
 STATE_DIR: Final = "/var/lib/vagus-repair"
@@ -35,6 +37,7 @@ _FILE_TEXT: Final = f"""\
 While this file exists, vagus may restart a stuck tailscaled, unless agent.toml sets tailscale.repair to false.
 To turn that off: {_OFF_COMMAND}
 """
+_ANSWER_TEXT: Final = "While this file exists, vagus does not suggest restarts of a stuck tailscaled.\n"
 _QUESTION: Final = """\
 vagus can restart tailscaled when it hangs or has lost its peers, at most twice
 in six hours, and never after `tailscale down` or a logout.
@@ -65,6 +68,10 @@ def apply(run: InstallRun, config: settings.Table, shipped: ShippedFiles, choice
     run.apply(InstallPlan(wanted, units=[SOCKET] * needs_units, obsolete=obsolete), wait=AGENT)
 
 
+def record_answer(run: InstallRun) -> None:
+    run.apply(InstallPlan([PlannedFile(ANSWER_FILE, _ANSWER_TEXT, existing="keep")]), wait=AGENT)
+
+
 def require_tailscale(system: LocalSystem) -> None:
     if "tailscale" not in tomllib.loads(system.read(AGENT_TOML) or ""):
         raise InstallError(
@@ -80,6 +87,8 @@ def choose(run: InstallRun, *, allowed: bool) -> None:
     system, old = run.system, run.system.read(AGENT_TOML) or ""
     # Remove a key that the user has written, because the key would override the choice.
     new = toml_text.set_values(old, "tailscale", {_KEY: None})
+    if not allowed:
+        record_answer(run)
     apply(run, tomllib.loads(new), system.shipped(), allowed)
     # As in `plans.node_plan`, the mode "replace" keeps an edited file marked as edited.
     existing: Final = "replace" if run.is_edited(AGENT_TOML, record.read(system.path(ETC))) else "edits"
@@ -100,6 +109,8 @@ def offer(run: InstallRun, ask: consent.Confirm) -> None:
     is_decided = _KEY in config["tailscale"] or is_allowed(system, config)
     if not is_decided and ask(_QUESTION):
         choose(run, allowed=True)
+    elif not is_decided:
+        record_answer(run)
     run.echo(describe(allowed=is_allowed(system, config)))
 
 

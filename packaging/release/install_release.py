@@ -632,7 +632,16 @@ def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
 
 def saved_firewall_problems(venv: Path) -> list[str]:
     """Return the release's warnings about the host's saved firewall. Releases before 0.6 have none."""
-    command = [str(venv / "bin/python"), "-I", "-m", "vagus_agent.diagnostics.saved_firewall"]
+    return _diagnostic_lines(venv, "saved_firewall")
+
+
+def remaining_steps(venv: Path, old_version: str) -> list[str]:
+    """Return what the owner has left to do after an upgrade from `old_version`. Releases before 0.7 list nothing."""
+    return _diagnostic_lines(venv, "upgrade_steps", old_version)
+
+
+def _diagnostic_lines(venv: Path, module: str, *arguments: str) -> list[str]:
+    command = [str(venv / "bin/python"), "-I", "-m", f"vagus_agent.diagnostics.{module}", *arguments]
     try:
         return _run(command, venv).stdout.splitlines()
     except (OSError, subprocess.TimeoutExpired):
@@ -1079,6 +1088,7 @@ class Installer:
             self._switch_units(version, leaving)
             if self.settings is not None:
                 self.notes += saved_firewall_problems(self.tree.path(version))
+                self.notes += remaining_steps(self.tree.path(version), leaving) if leaving is not None else []
 
     def roll_back(self) -> str:
         if self.previous is None:

@@ -948,6 +948,8 @@ class Report(Payload, frozen=True, kw_only=True):
     dns: bool | None = None
     # None on a node without Tailscale, and if the agent's release is older than 0.7.
     repair: Repair | None = None
+    # The `UpgradeStepCode` values of the steps that only the node's own files show.
+    steps: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
 
 
 class Compressed(Payload, frozen=True, kw_only=True):

@@ -50,6 +50,7 @@ from vagus_controller.models.views import (
 )
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.upgrade.checklist import Checklist
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.views.guide import Guide
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
@@ -232,6 +233,7 @@ class SiteHarness:
         self.enrolment: Enrolment | None = None
         self.upgrades: Upgrades | None = None
         self.guide = Guide()
+        self.checklist: Checklist | None = None
         # Extra `[http]` settings, applied at the next start.
         self.http: dict[str, Any] = {}
         self.operator = operator
@@ -273,6 +275,7 @@ class SiteHarness:
             availability=self.availability,
             upgrades=self.upgrades,
             guide=self.guide,
+            checklist=self.checklist,
         )
         tasks = [
             asyncio.create_task(serve(app, http)),

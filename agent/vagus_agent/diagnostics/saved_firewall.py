@@ -14,6 +14,7 @@ import re
 import shlex
 import sys
 from collections.abc import Iterator
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -25,10 +26,10 @@ _INCLUDE: Final = re.compile(r'^[ \t]*include[ \t]+"([^"\n\0]+)"', re.MULTILINE)
 _NO_FIREWALL: Final = "so this host may boot without its firewall"
 
 
-def check(main: Path = FILE) -> list[Finding]:
-    """Return a problem for each of vagus' tables in `main` or in a file that it includes."""
+def check(main: Path = FILE, *, max_bytes: float = inf) -> list[Finding]:
+    """Return a problem for each of vagus' tables in `main` or in a file that it includes. Skip larger files."""
     findings = []
-    for file, ruleset in _read(main, main.parent, set()):
+    for file, ruleset in _read(main, main.parent, set(), max_bytes):
         for indent, table in dict.fromkeys(_TABLE.findall(ruleset)):
             subject, code, effect = _effect(table)
             script = f"/^{indent}table [a-z6]* {table} {{$/,/^{indent}}}/d"
@@ -57,11 +58,11 @@ def _effect(table: str) -> tuple[str, str, str]:
     return "firewall", "nat-table-saved", "A firewall reload can bring back outdated NAT rules"
 
 
-def _read(file: Path, folder: Path, seen: set[Path]) -> Iterator[tuple[Path, str]]:
+def _read(file: Path, folder: Path, seen: set[Path], max_bytes: float) -> Iterator[tuple[Path, str]]:
     """Yield the file and all that it includes, each with its text. Relative names are looked up in `folder`."""
     file = Path(os.path.realpath(file))
     try:
-        if file in seen or not file.is_file():
+        if file in seen or not file.is_file() or file.stat().st_size > max_bytes:
             return
         ruleset = file.read_text(errors="replace")
     except OSError:
@@ -70,7 +71,7 @@ def _read(file: Path, folder: Path, seen: set[Path]) -> Iterator[tuple[Path, str
     yield file, ruleset
     for pattern in _INCLUDE.findall(ruleset):
         for included in sorted(glob.glob(pattern, root_dir=folder)):
-            yield from _read(folder / included, folder, seen)
+            yield from _read(folder / included, folder, seen, max_bytes)
 
 
 if __name__ == "__main__":

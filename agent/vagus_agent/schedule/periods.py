@@ -37,6 +37,8 @@ DISK_CHECK_S: Final = 14.0
 # Ask systemd about its units, and repeat the list of active services although it has not changed.
 UNITS_S: Final = 30.0
 SERVICE_LIST_S: Final = 600.0
+# Check whether the steps that an upgrade has left are done. Without such steps, nothing is checked.
+UPGRADE_STEPS_S: Final = 30.0
 # Look up a public name.
 DNS_LOOKUP: Final = Period(10.0, 60.0)
 

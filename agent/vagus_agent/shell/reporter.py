@@ -67,6 +67,7 @@ class ReportSources:
     saver: StateSaver
     membership: Membership
     claims: ClaimGuard
+    upgrade_steps: Callable[[], tuple[str, ...]]
 
 
 class Reporter:
@@ -195,6 +196,7 @@ class Reporter:
             clock=max(round(read_clocks()[0]), 0),
             dns=sources.dns.works,
             repair=sources.repair.update(now),
+            steps=sources.upgrade_steps(),
         )
 
     def _publish(self, message: Report, now: float) -> int:

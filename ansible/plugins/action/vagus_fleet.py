@@ -9,9 +9,9 @@ The `do` option selects the operation:
     stage     Add the next keys to the secrets file, alongside the current ones.
     promote   Make the staged keys listed in `what` the current ones.
     plans     Return the plans of the play's hosts, as if `what` were promoted. They have secrets: use no_log.
-    plan      Return this host's part of the plans that are registered as `_vagus_common_plans`.
+    plan      Return this host's plan, which is taken from `_vagus_common_plans` if that result is registered.
 
-Every operation except `plan` reads the whole inventory, so run it once and not for each host.
+Everything else reads the whole inventory, so a playbook runs it once and not for each host.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             }
         )
         operation, items = to_native([arguments["do"], arguments["what"]])
-        if operation == "plan":
+        if operation == "plan" and "_vagus_common_plans" in task_vars:
             own = task_vars["_vagus_common_plans"]["plans"][task_vars["inventory_hostname"]]
             return result | {"changed": False, **json.loads(own)}
         fleet, problems = self._load_fleet(task_vars)
@@ -127,10 +127,12 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                     secret_file.write(file, updated, vault)
                 secret_file.add_gitignore(file)
             return {"changed": changed, "file": str(file), "made": generated}
-        if operation == "plans":
-            names = [name for name in to_native(task_vars["ansible_play_hosts_all"]) if name in fleet.hosts]
+        if operation in ("plans", "plan"):
+            own = to_native(task_vars["inventory_hostname"])
+            wanted = to_native(task_vars["ansible_play_hosts_all"]) if operation == "plans" else [own]
+            names = [name for name in wanted if name in fleet.hosts]
             plans = self._build_plans(fleet, names, secrets.promote_next(updated, items), file, facts_by_host)
-            return {"changed": False, "plans": plans}
+            return {"changed": False, **({"plans": plans} if operation == "plans" else json.loads(plans[own]))}
         return {"changed": False, "hosts": list(fleet.hosts)}
 
     def _build_plans(

@@ -26,6 +26,7 @@ def build_task(
         examples = (*local, *Path(plan["release_dir"], "systemd").iterdir())
         payload["shipped"] = {file.name: file.read_text() for file in examples}
         payload["description"] = build_spec(plan, role, reloads=reloads)._asdict()
+        payload["has_repair_choice"] = role == "node" and plan["node"]["has_repair_choice"]
     return payload
 
 

@@ -62,6 +62,7 @@ def host_plan(
             "admits_backup": host["monitor_only"] or bool(agent.get("cluster", {}).get("admit_backup")),
             "keys": settings.to_toml(secrets.node_keys(fleet_secrets, node.name)),
             "password": fleet_secrets["passwords"][node.name],
+            "has_repair_choice": "vagus_repair_tailscale" in host.explicit,
             "takes_others": fleet.join is not None,
         }
         if settings.backup_path(node) is not None:

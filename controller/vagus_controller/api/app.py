@@ -41,6 +41,7 @@ from vagus_controller.models.chart_views import ChartSource
 from vagus_controller.models.views import Enrolment, HistoryReader, Operator
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.settings.store import SettingsStore
+from vagus_controller.upgrade.checklist import Checklist
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_controller.views.guide import Guide
@@ -84,6 +85,7 @@ def create_app(
     upgrades: Upgrades | None = None,
     rollout: RolloutProcess | None = None,
     guide: Guide | None = None,
+    checklist: Checklist | None = None,
 ) -> Litestar:
     """Build the Litestar application.
 
@@ -106,7 +108,7 @@ def create_app(
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),
                     joining_routes(enrolment or DisabledEnrolment(), operator),
-                    upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http)),
+                    upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),
             ),
             *monitoring_routes(operator, changes, problems, notes),

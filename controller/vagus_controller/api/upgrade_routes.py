@@ -7,12 +7,13 @@ from time import monotonic
 
 from litestar import delete, get, post
 from litestar.handlers import HTTPRouteHandler
-from litestar.params import RequestBody
+from litestar.params import FromPath, RequestBody
 from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import Reason, RequestModel
-from vagus_controller.models.upgrades import UpgradesView
+from vagus_controller.models.upgrades import UpgradeStepsView, UpgradesView
+from vagus_controller.upgrade.checklist import Checklist
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_protocol.messages import Name
@@ -42,7 +43,9 @@ class RolloutAsk(RequestModel, frozen=True, kw_only=True):
     force: Reason = ""
 
 
-def upgrade_routes(upgrades: Upgrades, rollout: RolloutProcess) -> tuple[HTTPRouteHandler, ...]:
+def upgrade_routes(
+    upgrades: Upgrades, rollout: RolloutProcess, checklist: Checklist | None
+) -> tuple[HTTPRouteHandler, ...]:
     @get("/upgrades", summary="The offered release, and the nodes that allow remote upgrades")
     async def offered() -> UpgradesView:
         return replace(upgrades.view(await asyncio.to_thread(upgrades.offer), monotonic()), rollout=rollout.view())
@@ -59,4 +62,13 @@ def upgrade_routes(upgrades: Upgrades, rollout: RolloutProcess) -> tuple[HTTPRou
     async def stop() -> None:
         rollout.stop()
 
-    return offered, order, start, stop
+    @get("/upgrades/steps", sync_to_thread=False, summary="What is left to do after an upgrade")
+    def steps() -> UpgradeStepsView:
+        return checklist.view() if checklist is not None else UpgradeStepsView()
+
+    @delete("/upgrades/steps/{code:str}", sync_to_thread=False, summary="Hide a step, or `all`, until the next upgrade")
+    def dismiss(code: FromPath[str]) -> None:
+        if checklist is not None:
+            checklist.dismiss(code)
+
+    return offered, order, start, stop, steps, dismiss

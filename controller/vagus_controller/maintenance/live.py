@@ -11,6 +11,8 @@ from typing import Final
 
 from vagus_controller.config import Config
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.output import new_console
+from vagus_controller.ctl.upgrade_steps import fetch_steps, print_steps
 from vagus_controller.joining.provision import Printer
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import FleetView, LineView, NodeView
@@ -59,6 +61,14 @@ def wait_until_started(config: Config) -> FleetView:
             if time.monotonic() > deadline:
                 raise Refused("the controller does not start: see `sudo journalctl -u vagus-controller`") from None
             time.sleep(1)
+
+
+def print_upgrade_steps(config: Config) -> None:
+    """Print what an upgrade has left to do, if anything. Raises `Refused` on failure."""
+    try:
+        print_steps(new_console(), fetch_steps(_client(config), wait=True))
+    except (CtlError, ConfigError) as error:
+        raise Refused(str(error)) from None
 
 
 def is_reporting(node: NodeView) -> bool:

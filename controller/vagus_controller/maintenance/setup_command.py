@@ -93,6 +93,8 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
         own, is_node = first_node.own_entry(config), system.path(AGENT_TOML).exists()
         echo(setup_text.summary(config.fleet, config.join, own, is_node=is_node, is_behind_nat=is_behind_nat))
     echo(setup_text.NODES_FOLLOW if answers.enable_failover else page_access.instructions(system, config))
+    if not is_new:
+        live.print_upgrade_steps(config)
 
 
 def make_plan(

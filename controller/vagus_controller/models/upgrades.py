@@ -35,3 +35,29 @@ class UpgradesView(View, frozen=True, kw_only=True):
     nodes: tuple[FollowerView, ...]
     complete_in_s: float = 0.0
     rollout: RolloutView | None = None
+
+
+class UpgradeStepView(View, frozen=True, kw_only=True):
+    """A step that an upgrade has left for the owner. `code` names the step, and later releases may add more.
+
+    `text` says what to do, and where to run the shell command `command`. `alternative` is another way to do the step,
+    or "". `nodes` lists the nodes that the step concerns.
+    """
+
+    code: str
+    nodes: tuple[str, ...]
+    text: str
+    command: str
+    alternative: str = ""
+
+
+class UpgradeStepsView(View, frozen=True, kw_only=True):
+    """The steps that are neither done nor dismissed, most urgent first.
+
+    The nodes in `unchecked` have not reported, so their steps are unknown. `is_complete` is false while the controller
+    still expects such a report, as it does just after its start.
+    """
+
+    steps: tuple[UpgradeStepView, ...] = ()
+    unchecked: tuple[str, ...] = ()
+    is_complete: bool = True

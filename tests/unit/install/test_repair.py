@@ -62,6 +62,7 @@ def test_new_node_without_a_terminal_needs_yes_and_later_runs_keep_the_choice(ma
     assert is_on(machine) == yes
     set_up(yes=not yes)
     assert is_on(machine) == yes
+    assert machine.path(repair.ANSWER_FILE).exists() != yes
     assert machine.read(AGENT_TOML) == settings, "release 0.6 must still accept the settings"
 
 
@@ -155,6 +156,11 @@ def test_ansible_variable_is_off_by_default_and_a_second_run_changes_nothing(mac
         for run in (InstallRun(machine, force=True), repeated := InstallRun(machine, force=True)):
             playbook.run_task(run, json.loads(json.dumps(task)))
         assert (is_on(machine), repeated.changes) == (bool(variables), [])
+    assert not machine.path(repair.ANSWER_FILE).exists()
+    planned = host_plan(vagus_repair_tailscale=False) | {"release_dir": str(tmp_path)}
+    task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
+    playbook.run_task(InstallRun(machine, force=True), task)
+    assert machine.path(repair.ANSWER_FILE).exists()
 
 
 @pytest.mark.parametrize(

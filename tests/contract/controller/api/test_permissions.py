@@ -32,6 +32,7 @@ PERMISSIONS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
     **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
     "delete upgrades/rollout": (OPERATORS, None),
+    "delete upgrades/steps/1": (OPERATORS, None),
     "delete mutes": (OPERATORS, None),
     "delete guide": (OPERATORS, None),
     "put thresholds": (OPERATORS, {}),
