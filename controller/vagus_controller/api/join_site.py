@@ -23,6 +23,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from vagus_controller.api.connections import mark_authenticated
+from vagus_controller.api.encoding import encoding_error
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.joiner import Claim, Joiner
@@ -53,7 +54,7 @@ class JoinSite:
             return
         secret, _, subpath = scope["path"].strip("/").partition("/")
         try:
-            status, content = await self._handle(scope, secret, subpath, receive)
+            status, content = await self._handle(scope, secret, subpath, await _read_body(receive))
         except Refused as refusal:
             status, content = 409, str(refusal).encode()
         except OSError as error:
@@ -66,12 +67,12 @@ class JoinSite:
             with content:
                 await _stream_file(content, receive, send)
 
-    async def _handle(
-        self, scope: Any, secret: str, subpath: str, receive: Callable[..., Any]
-    ) -> tuple[int, bytes | IO[bytes]]:
+    async def _handle(self, scope: Any, secret: str, subpath: str, body: bytes) -> tuple[int, bytes | IO[bytes]]:
+        if problem := encoding_error(scope, body):
+            return 400, problem.encode()
         method = scope["method"]
         if secret == UPGRADE_PATH:
-            return 200, await self._handle_upgrade(scope, subpath, receive)
+            return 200, await self._handle_upgrade(scope, subpath, body)
         if method == "GET" and subpath == "":
             return 200, self._joiner.script(secret).encode()
         if method == "GET" and subpath.startswith("release/"):
@@ -82,7 +83,7 @@ class JoinSite:
             return 200, msgspec.json.encode(self._joiner.progress(secret)._asdict())
         if method == "POST" and subpath == "claim":
             try:
-                claim = from_json(await _read_body(receive), Claim)
+                claim = from_json(body, Claim)
             except msgspec.MsgspecError as error:
                 return 400, f"invalid join request: {error}".encode()
             client, server = scope["client"][0], scope["server"][0]
@@ -90,10 +91,10 @@ class JoinSite:
             return 200, self._joiner.claim(secret, claim, client, is_local=is_local)
         return 404, b"nothing is served here"
 
-    async def _handle_upgrade(self, scope: Any, subpath: str, receive: Callable[..., Any]) -> bytes | IO[bytes]:
+    async def _handle_upgrade(self, scope: Any, subpath: str, body: bytes) -> bytes | IO[bytes]:
         node, _, rest = subpath.partition("/")
         if scope["method"] == "POST":
-            status = self._upgrades.receive_status(node, await _read_body(receive), monotonic())
+            status = self._upgrades.receive_status(node, body, monotonic())
             return self._upgrades.answer(node, status, await asyncio.to_thread(self._upgrades.offer), monotonic())
         token, _, name = rest.partition("/")
         self._upgrades.check_token(node, token)

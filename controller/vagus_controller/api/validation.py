@@ -11,9 +11,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal, get_args, get_origin
 
 import msgspec
+from litestar.exceptions import HTTPException
 
 from vagus_controller.accounts.model import username_error
 from vagus_controller.api.auth import ApiRequest
+from vagus_controller.api.encoding import encoding_error
 from vagus_controller.models.durations import seconds
 from vagus_protocol.messages import NAME_PATTERN
 from vagus_protocol.topics import NAME_RULE
@@ -41,9 +43,11 @@ _MAX_FORMATTED_S: Final = 1e10
 
 
 async def store_body(request: ApiRequest) -> None:
-    """Store the raw request body before the route parses it, so that `describe_errors` can quote the invalid values."""
-    if request.method != "GET":
-        request.state.asked = await request.body()
+    """Refuse a request that is not UTF-8. Otherwise store its body, so that `describe_errors` can quote from it."""
+    has_body = "content-length" in request.headers or "transfer-encoding" in request.headers
+    body = request.state.asked = await request.body() if has_body else b""
+    if error := encoding_error(request.scope, body):
+        raise HTTPException(status_code=400, detail=error)
 
 
 def describe_errors(request: ApiRequest, errors: Sequence[Mapping[str, Any]]) -> str:

@@ -98,6 +98,9 @@ class ApiClient:
                         raise httpx.ReadTimeout("")
         except httpx.HTTPError as error:
             raise self._connection_error(error) from None
+        except UnicodeEncodeError:
+            # An argument is not valid text, which `main` reports.
+            raise
         except (httpx.InvalidURL, ValueError) as error:
             raise CtlError(f"{self._url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
         self._raise_for_status(response, bytes(content))

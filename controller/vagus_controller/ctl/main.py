@@ -202,6 +202,8 @@ def main() -> None:
         sys.exit(code)
     except CtlError as error:
         _exit_with_error(str(error), error.code)
+    except UnicodeEncodeError:
+        _exit_with_error("an argument is not valid UTF-8: check the encoding of your terminal or script", 2)
     except BrokenPipeError:
         # The reader closed the pipe early, as `head` does.
         _discard_output()

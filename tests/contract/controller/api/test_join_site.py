@@ -407,3 +407,17 @@ def test_server_keeps_its_public_key_when_a_new_address_requires_new_certificate
     assert {"new.example.org", "10.88.0.1"} < set(
         authority.certificate_hosts((tmp_path / "broker/certificate.pem").read_text())
     )
+
+
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-8-sig", "utf-16"])
+def test_request_that_is_not_utf8_is_refused_and_does_not_use_up_the_line(
+    join_server: JoinServer, tmp_path: Path, encoding: str
+) -> None:
+    line, body = join_server.create_line("tokyo"), tmp_path / "body"
+    body.write_bytes(json.dumps({"claimant": OTHER, "note": "café"}, ensure_ascii=False).encode(encoding))
+    lenient = line.replace("-fsSk", "-sSk")
+    upgrade = re.sub(r"(https://\S+/)\S+", r"\1upgrade", lenient)
+    for command, path in ((lenient, "/claim"), (upgrade, "/tokyo")):
+        assert re.search(rb"UTF-8.*400$", curl(command, path, "--data-binary", f"@{body}", "-w", "%{http_code}")[1])
+    assert re.search(rb"UTF-8.*400$", curl(lenient, "/release/%FF", "-w", "%{http_code}")[1])
+    assert claim(line, MACHINE)[0] == 200
