@@ -44,6 +44,7 @@ from vagus_controller.history.database import MAX_READERS, START_TIMEOUT_S
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.history.store import HistoryStore
+from vagus_controller.joining.departures import Departures
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.replica import RegistryReplica, has_standby, with_standbys
@@ -56,6 +57,7 @@ from vagus_controller.mqtt.decompression import ReportExpander
 from vagus_controller.mqtt.home_assistant import HomeAssistant
 from vagus_controller.notify import resolver
 from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.notify.saved_deliveries import SavedDeliveries
 from vagus_controller.notify.service import NotificationService
 from vagus_controller.settings.loader import ConfigError
 from vagus_controller.settings.reloader import reload_settings
@@ -179,6 +181,7 @@ class Controller:
         )
         self._heartbeat = HeartbeatSender(self.clock)
         self._heartbeat.reconfigure(config.heartbeat)
+        self._deliveries = SavedDeliveries(self._store, self.notifications.dispatcher, self._heartbeat, self.clock)
         self._home_assistant = HomeAssistant(config.fleet, config.home_assistant, self._publish_retained)
         self._expander = ReportExpander(self._engine, lambda topic, payload: self.broker.publish(topic, payload, qos=0))
         self._schedule = DrillSchedule(config.drill.schedule) if config.drill.schedule else None
@@ -204,6 +207,7 @@ class Controller:
             self._engine, self.notifications, self.broker, self.clock, self._guide, self._heartbeat
         )
         self._membership = FleetMembership(self._engine, self._joiner, self._replica, self._restart_soon)
+        self._departures = Departures(self._engine, self._joiner, self._settings)
         self._health = ControllerHealth(
             engine=self._engine,
             event_log=self._outbox,
@@ -271,6 +275,7 @@ class Controller:
         else:
             settings.add_done_callback(lambda _done: self._apply_config(self._settings.config))
         self.state.restore()
+        self._deliveries.restore(self._settings.url_set_at(), self.operator.incidents())
         if restored.done() and restored.result():
             self._engine.on_restored_from_backup()
         self.notifications.start()
@@ -322,6 +327,7 @@ class Controller:
             self.clock.save()
             self._archive.stop()
             await self.notifications.stop()
+            self._deliveries.save()
             self.state.save_incidents_whole()
             self._store.stop()
 
@@ -400,6 +406,8 @@ class Controller:
             if (mutes := self._engine.handover.pop_mutes()) is not None:
                 self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
             self._membership.tick(started)
+            self._departures.tick(started)
+            self._deliveries.save_if_changed()
             self._health.report()
             if started >= status_due:
                 status_due = started + _STATUS_INTERVAL_S

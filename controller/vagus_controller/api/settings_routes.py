@@ -171,10 +171,11 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
     def versions() -> list[VersionView]:
         return _version_views(settings)
 
-    @get("/settings/warnings", sync_to_thread=False, summary="Settings whose site or node matches nothing")
+    @get("/settings/warnings", sync_to_thread=False, summary="Settings that match nothing, or cannot be used")
     def warnings() -> list[str]:
         snapshot = operator.snapshot()
-        return unmatched_warnings(settings.config, {name: snapshot.node(name).site for name in snapshot.names})
+        sites = {name: snapshot.node(name).site for name in snapshot.names}
+        return [*settings.problems, *settings.notes, *unmatched_warnings(settings.config, sites)]
 
     @get("/settings/toml", sync_to_thread=False, summary="Settings changed at runtime, as TOML for the settings file")
     def toml() -> TomlView:

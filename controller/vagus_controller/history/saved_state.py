@@ -7,6 +7,8 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
+import msgspec
+
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import incident_parts
@@ -14,6 +16,8 @@ from vagus_controller.history.availability import Availability
 from vagus_controller.history.open_faults import OpenFaults
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.views.guide import Guide
+from vagus_protocol.json_text import from_json
+from vagus_protocol.messages import Peering
 
 log = logging.getLogger("vagus")
 
@@ -26,6 +30,7 @@ class StatePersistence:
         self._engine = engine
         self._availability = availability
         self._incidents: bytes | None = None
+        self._peering = Peering()
         self._faults = OpenFaults(engine.machines, engine.certificates)
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
@@ -36,6 +41,7 @@ class StatePersistence:
         self.guide.restore(load("guide"), first_start=load("controller") is None)
         if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, monotonic())):
             log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
+        self._restore_peering()
         if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
             log.error("the saved state is corrupt (%s): starting from the broker's retained messages", error)
         engine.interrupted.add(self._store.open_entries(OPEN))
@@ -48,6 +54,17 @@ class StatePersistence:
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
             log.error("the availability history is corrupt (%s); starting a new one", error)
 
+    def _restore_peering(self) -> None:
+        """Restore the choice of peers from its own key, because release 0.6 drops it from the engine's state."""
+        if (saved := self._store.load_state("peering")) is None:
+            return
+        try:
+            self._peering = from_json(saved, Peering)
+        except msgspec.MsgspecError as error:
+            log.error("the saved choice of peers is corrupt (%s): using the one in the engine's state", error)
+        else:
+            self._engine.rosters.peers.adopt(self._peering)
+
     def _load_incidents(self) -> bytes | None:
         if (head := self._store.load_state("incidents")) is None:
             return None
@@ -58,6 +75,9 @@ class StatePersistence:
 
     def save_engine(self) -> None:
         self._store.save_state("controller", self._engine.dump_state(monotonic()))
+        if (peering := self._engine.rosters.peers.state) is not self._peering and peering != self._peering:
+            self._store.save_state("peering", msgspec.json.encode(peering))
+        self._peering = peering
 
     def save_incidents(self, state: bytes) -> None:
         self._incidents = state

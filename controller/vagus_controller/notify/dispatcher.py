@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from math import inf
@@ -28,6 +28,7 @@ from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest
 from vagus_controller.notify import resolver
+from vagus_controller.notify.delivery_record import DeliveryRecord
 from vagus_controller.notify.sender import TIMEOUT_S, AppriseSender
 
 log = logging.getLogger("vagus.notify")
@@ -63,6 +64,17 @@ class Dispatcher:
         )
         self._workers = {channel.name: self._make_worker(channel) for channel in channels}
         self._started = False
+        # The saved results of channels that are not configured yet, because the disk is slow.
+        self._restored: dict[str, DeliveryRecord] = {}
+
+    def restore(self, records: Mapping[str, DeliveryRecord]) -> None:
+        """Continue from the results of an earlier run. Call this before `start`."""
+        self._restored = dict(records)
+        for name, worker in self._workers.items():
+            worker.record = self._restored.pop(name, worker.record)
+
+    def records(self) -> dict[str, DeliveryRecord]:
+        return self._restored | {name: worker.record for name, worker in self._workers.items()}
 
     def reconfigure(self, channels: Iterable[Channel]) -> None:
         """Replace the set of channels. An existing channel keeps its queued notifications, even if its URL changes."""
@@ -71,6 +83,7 @@ class Dispatcher:
             worker = previous.pop(channel.name, None)
             if worker is None:
                 worker = self._make_worker(channel)
+                worker.record = self._restored.pop(channel.name, worker.record)
                 if self._started:
                     worker.thread.start()
             else:
@@ -130,7 +143,8 @@ class _ChannelWorker:
     ) -> None:
         self.channel = channel
         self.thread = threading.Thread(target=self._run, name=f"vagus-notify-{channel.name}", daemon=True)
-        self.failure = ""
+        self.record = DeliveryRecord()
+        self._set_up_failure = ""
         self._persist = persist
         self._on_sent = on_sent
         self._sender = AppriseSender(timeout_s)
@@ -146,11 +160,13 @@ class _ChannelWorker:
         self._needs_set_up = True
         self._retry_at = 0.0
         self._failures = 0
-        self._sent = self._failed = self._dropped = 0
-        self._sent_at: float | None = None
-        self._failed_at: float | None = None
+        self._failed = self._dropped = 0
 
     # --- Methods that any thread may call ----------------------------------------------------------------------------
+
+    @property
+    def failure(self) -> str:
+        return self._set_up_failure or self.record.failure
 
     def add(self, notification: Notification) -> list[Notification]:
         with self._lock:
@@ -203,13 +219,13 @@ class _ChannelWorker:
                 repeat_s=channel.repeat_s,
                 wait_s=channel.wait_s,
                 quiet=quiet,
-                state="fails" if self.failure else "works" if self._sent else "idle",
+                state="fails" if self.failure else "works" if self.record.sent else "idle",
                 waiting=len(self._waiting),
-                sent=self._sent,
+                sent=self.record.sent,
                 failed=self._failed,
                 dropped=self._dropped,
-                last_sent_at=self._sent_at,
-                last_failed_at=self._failed_at,
+                last_sent_at=self.record.sent_at,
+                last_failed_at=self.record.failed_at,
                 failure=self.failure,
                 quiet_hours=channel.quiet,
                 quiet_severities=channel.quiet_severities,
@@ -241,11 +257,9 @@ class _ChannelWorker:
                 self._deliver(due)
 
     def _set_up(self) -> None:
-        url = self._sender.url
-        failure = self._sender.set_up(self.channel)
-        # A failure of the previous URL says nothing about a new one.
-        if failure or self._sender.url != url:
-            self.failure = failure
+        self._set_up_failure = self._sender.set_up(self.channel)
+        if not self._set_up_failure:
+            self.record = self.record.for_url(self._sender.url)
 
     def _next_notification(self) -> Notification:
         """Return the oldest notification, skipping those that have been failing for `_IN_ORDER_S`.
@@ -304,13 +318,12 @@ class _ChannelWorker:
 
     def _record_result(self, failure: str) -> None:
         with self._lock:
-            previous, self.failure = self.failure, failure
+            previous, self._set_up_failure = self.failure, ""
+            record = self.record.for_url(self._sender.url) if self._sender.url else self.record
+            self.record = record.after(failure, self._clock())
             if failure:
                 self._failed += 1
-                self._failed_at = self._clock()
             else:
-                self._sent += 1
-                self._sent_at = self._clock()
                 self._retry_at, self._failures = 0.0, 0
         if failure and not previous:
             log.warning("%s", self.problem())

@@ -21,10 +21,9 @@ from time import monotonic
 from typing import Final
 from urllib.parse import urlsplit
 
-from msgspec.structs import replace
-
 from vagus_controller.config import HeartbeatConfig
 from vagus_controller.models.views import HeartbeatView
+from vagus_controller.notify.delivery_record import DeliveryRecord
 from vagus_controller.notify.failures import network_failure
 from vagus_controller.notify.hosts import proxy_hosts
 from vagus_controller.notify.resolver import RESOLVER
@@ -49,7 +48,7 @@ class HeartbeatSender:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._settings: HeartbeatConfig | None = None
-        self._result = HeartbeatView()
+        self.record = DeliveryRecord()
         self._working_since: float | None = None
         self._started_at = -math.inf
         self._request: asyncio.Task[None] | None = None
@@ -59,9 +58,14 @@ class HeartbeatSender:
             return
         self.cancel()
         self._settings, self._started_at = settings, -math.inf
-        self._result = HeartbeatView(state="idle", interval_s=settings.interval_s) if settings else HeartbeatView()
+        self.record = DeliveryRecord() if settings is None else self.record.for_url(settings.url or settings.url_file)
         if settings is not None:
             threading.Thread(target=_look_up_early, args=(settings,), name="heartbeat", daemon=True).start()
+
+    def restore(self, record: DeliveryRecord) -> None:
+        """Continue from the results of an earlier run."""
+        settings = self._settings
+        self.record = record if settings is None else record.for_url(settings.url or settings.url_file)
 
     def cancel(self) -> None:
         if self._request is not None:
@@ -70,12 +74,21 @@ class HeartbeatSender:
 
     @property
     def view(self) -> HeartbeatView:
-        withheld = self._settings is not None and self._working_since is None
-        return replace(self._result, state="withheld") if withheld else self._result
+        if self._settings is None:
+            return HeartbeatView()
+        record, is_withheld = self.record, self._working_since is None
+        return HeartbeatView(
+            state="withheld" if is_withheld else "fails" if record.failure else "works" if record.sent else "idle",
+            interval_s=self._settings.interval_s,
+            last_sent_at=record.sent_at,
+            last_failed_at=record.failed_at,
+            failure=record.failure,
+        )
 
     @property
     def notes(self) -> list[str]:
-        return [f"heartbeat is failing: {self._result.failure}"] if self._result.failure else []
+        failure = self.view.failure
+        return [f"heartbeat is failing: {failure}"] if failure else []
 
     def tick(self, now: float, *, working: bool) -> None:
         if not working:
@@ -83,7 +96,7 @@ class HeartbeatSender:
         elif self._working_since is None:
             self._working_since = now
         elif self._settings is not None and now - self._working_since >= STEADY_S:
-            wait_s = min(self._settings.interval_s, _RETRY_S if self._result.failure else math.inf)
+            wait_s = min(self._settings.interval_s, _RETRY_S if self.record.failure else math.inf)
             if now - self._started_at >= wait_s:
                 self._start(self._settings, now)
 
@@ -113,10 +126,7 @@ class HeartbeatSender:
             failure = f"heartbeat.url_file: {error}"
         except Exception as error:
             failure = network_failure(error, TIMEOUT_S, hosts) or f"the request failed ({type(error).__name__})"
-        if failure:
-            self._result = replace(self._result, state="fails", failure=failure, last_failed_at=self._clock())
-        else:
-            self._result = replace(self._result, state="works", failure="", last_sent_at=self._clock())
+        self.record = self.record.after(failure, self._clock())
 
 
 def heartbeat_url(settings: HeartbeatConfig) -> str:

@@ -249,3 +249,16 @@ def remove_health_rule(rule: HealthRule) -> SettingsChange:
         return replace(current, health=others)
 
     return change
+
+
+def is_for_node(entry: HealthRule | Threshold | Window | Mute, node: str) -> bool:
+    return entry.scope == "node" and entry.target == node
+
+
+def remove_node(node: str) -> SettingsChange:
+    return lambda current, _number: replace(
+        current,
+        windows={key: window for key, window in current.windows.items() if not is_for_node(window, node)},
+        thresholds=tuple(threshold for threshold in current.thresholds if not is_for_node(threshold, node)),
+        health=tuple(rule for rule in current.health if not is_for_node(rule, node)),
+    )

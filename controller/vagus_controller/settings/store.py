@@ -18,7 +18,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Literal, Protocol, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, Threshold, Window
@@ -40,9 +39,11 @@ from vagus_controller.settings.additions import (
     as_orders,
     change_channel,
     change_limits,
+    is_for_node,
     merge,
     remove_channel,
     remove_health_rule,
+    remove_node,
     remove_threshold,
     remove_window,
     rule_key,
@@ -50,6 +51,7 @@ from vagus_controller.settings.additions import (
     set_health_rule,
     set_threshold,
 )
+from vagus_controller.settings.stored_format import DecodedSettings, SettingsDocument, decode
 from vagus_controller.settings.toml_export import as_toml
 from vagus_protocol.messages import Mute, WindowOrder
 from vagus_runtime.durable import write
@@ -60,10 +62,12 @@ log = logging.getLogger("vagus")
 
 SETTINGS_FILE: Final = "settings.json"
 URLS_DIRECTORY: Final = "channels"
-# The format version of settings.json. The file stores some of the tables that `config.py` defines. Increase the version
-# when you add a field to one of these tables, because older releases do not know the new field.
+# The format version of settings.json, which stores some of the tables that `config.py` defines. After a rollback, the
+# previous release must still read this file. So do not raise the version, and add nothing that the previous release
+# rejects: put new data into a new file. See "Stored formats and protocols" in docs/contributing/architecture.md.
 VERSION: Final = 1
 _MAX_MUTES: Final = 200
+_OMISSION_REMEDY: Final = "If a newer release wrote it, upgrade again. Otherwise set it again"
 
 Scope = Literal["fleet", "site", "node"]
 WithUrl = TypeVar("WithUrl", Channel, HeartbeatConfig)
@@ -101,21 +105,23 @@ class SettingsStore:
         self._standby_reason = standby_reason
         self._change_lock = asyncio.Lock()
         self._versions = SettingsHistory()
+        self._loaded = DecodedSettings()
         self._load_error = (
             f"{self._path}: the disk is not responding. Until it recovers, only the settings file applies"
         )
 
     def read(self) -> None:
         """Load the stored settings from disk. This call blocks."""
-        path, versions, problem = compatible_path(self._path, VERSION), SettingsHistory(), ""
+        path, loaded, problem = compatible_path(self._path, VERSION), DecodedSettings(), ""
         try:
             if path.exists():
-                versions = read(path, SettingsHistory, VERSION)
+                loaded = decode(read(path, SettingsDocument, VERSION))
         except ConfigError as error:
             problem = f"{error}. Until then only the settings file applies"
             log.error("%s", problem)
-        self._path, self._versions, self._load_error = path, versions, problem
-        if not problem and path.name == SETTINGS_FILE:
+        self._path, self._loaded, self._versions, self._load_error = path, loaded, loaded.history, problem
+        # An entry that was skipped may name a URL file too.
+        if not (problem or loaded.omissions or loaded.originals) and path.name == SETTINGS_FILE:
             self._delete_unused_urls()
 
     @property
@@ -124,17 +130,17 @@ class SettingsStore:
 
     @property
     def notes(self) -> list[str]:
-        """Notices for the operator about where settings are stored. The list is normally empty.
+        """Warnings about stored settings that this release cannot use. The list is normally empty.
 
-        If a newer release wrote `settings.json`, this release uses a separate file, and a notice names that file.
+        If `settings.json` has a newer format, this release uses a separate file, and a warning names that file.
         """
-        if self._path.name == SETTINGS_FILE:
-            return []
-        newer = self._path.with_name(SETTINGS_FILE)
-        return [
-            f"{newer}: written by a newer release. Until you upgrade again, settings from the page are stored in "
-            f"{self._path}"
-        ]
+        notes = [f"{self._path}: {omission}. {_OMISSION_REMEDY}" for omission in self._loaded.omissions]
+        if self._path.name != SETTINGS_FILE:
+            notes.append(
+                f"{self._path.with_name(SETTINGS_FILE)}: written by a newer release. Until you upgrade again, "
+                f"settings from the page are stored in {self._path}"
+            )
+        return notes
 
     @property
     def config(self) -> Config:
@@ -194,7 +200,9 @@ class SettingsStore:
             raise SaveError(self._load_error)
 
     async def _save(self, versions: SettingsHistory) -> None:
-        await self._write(self._path, msgspec.json.encode(versions))
+        await self._write(self._path, self._loaded.encode(versions))
+        if versions.number != self._versions.number:
+            self._loaded = replace(self._loaded, omissions=())
         self._versions = versions
         self._apply(self.config)
 
@@ -214,6 +222,15 @@ class SettingsStore:
         if self.has_file_channel(name):
             raise Refused(f"channel {name} is in the settings file: change it there")
         return self._versions.current.channel(name)
+
+    def url_set_at(self) -> dict[str, float]:
+        """Return the Unix time at which each channel got its present URL, or 0 if that is unknown."""
+        first_use = {
+            each.url_file: version.at for version in self.versions[::-1] for each in version.additions.channels
+        }
+        if self.versions and self.versions[0].number > 1:
+            first_use |= {each.url_file: 0.0 for each in self.versions[0].additions.channels}
+        return {channel.name: first_use.get(channel.url_file, 0.0) for channel in self.config.notify.channel}
 
     def has_file_channel(self, channel: str) -> bool:
         return any(entry.name == channel for entry in self.file_config.notify.channel)
@@ -328,6 +345,23 @@ class SettingsStore:
     def _require_editable_rule(self, rule: HealthRule) -> None:
         if rule_key(rule) in map(rule_key, self.file_config.health):
             raise Refused(f"the rule for {rule.name} is in the settings file: change it there")
+
+    # --- removed nodes -------------------------------------------------------------------------------------------
+
+    @property
+    def named_nodes(self) -> set[str]:
+        """The nodes for which the stored settings have a rule, a threshold, a maintenance window or a mute."""
+        current = self._versions.current
+        entries = (*current.health, *current.thresholds, *current.windows.values(), *self.mutes)
+        return {entry.target for entry in entries if entry.scope == "node"}
+
+    async def forget_node(self, node: str) -> None:
+        """Remove all stored settings for `node`. Raises `SaveError`."""
+        async with self._change_lock:
+            if mutes := [mute for mute in self.mutes if is_for_node(mute, node)]:
+                await self._save_mutes(tuple(mute for mute in self.mutes if mute not in mutes))
+        if node in self.named_nodes:
+            await self._commit(remove_node(node), f"settings for the removed node {node} removed", node, "vagus")
 
     # --- mutes ---------------------------------------------------------------------------------------------------
 

@@ -1,0 +1,101 @@
+"""Keeps the delivery status of the channels and the heartbeat across restarts, upgrades and rollbacks."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from vagus_controller.history.store import HistoryStore
+from vagus_controller.models.records import IncidentView
+from vagus_controller.models.views import HistoryQuery
+from vagus_controller.notify.delivery_record import DeliveryRecord
+from vagus_controller.notify.dispatcher import Dispatcher
+from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_protocol.json_text import from_json
+
+log = logging.getLogger("vagus.notify")
+
+_STATE_KEY: Final = "deliveries"
+# Release 0.6 saves no status. Its only traces of a delivery are this line in an incident's timeline, and the outcome
+# of a test in the ledger.
+_SENT_BY_0_6: Final = re.compile(r'sent the notification ".*" to the channel "([^"]+)"', re.DOTALL)
+_FAILED_TEST: Final = "failed: "
+# The number of recent entries that are searched for such traces. More would delay the controller's start.
+_SEARCHED_ENTRIES: Final = 200
+_UNDELIVERED: Final = "it has not accepted the notifications from before the restart yet"
+
+
+class _SavedDeliveries(msgspec.Struct, frozen=True):
+    at: float = 0.0
+    channels: dict[str, DeliveryRecord] = {}
+    heartbeat: DeliveryRecord = DeliveryRecord()
+
+
+class SavedDeliveries:
+    def __init__(
+        self, store: HistoryStore, dispatcher: Dispatcher, heartbeat: HeartbeatSender, clock: Callable[[], float]
+    ) -> None:
+        self._store = store
+        self._dispatcher = dispatcher
+        self._heartbeat = heartbeat
+        self._clock = clock
+        self._saved_outline: object = None
+
+    def restore(self, url_set_at: Mapping[str, float], open_incidents: Iterable[IncidentView]) -> None:
+        """Restore the status. Call this after the unsent notifications are queued again, and before delivery starts.
+
+        `url_set_at` maps each channel to the Unix time at which it got its URL, or to 0 if that is unknown. The
+        history may lack the newest steps of `open_incidents`.
+        """
+        saved = _SavedDeliveries()
+        records: dict[str, DeliveryRecord] = {}
+        try:
+            saved = from_json(self._store.load_state(_STATE_KEY) or b"{}", _SavedDeliveries)
+            records = dict(saved.channels)
+            since = {name: max(saved.at, at) for name, at in url_set_at.items()}
+            records |= {name: DeliveryRecord() for name, at in url_set_at.items() if at > saved.at}
+            for at, name, failure in sorted(set(self._attempts_in_history(since, open_incidents))):
+                records[name] = records.get(name, DeliveryRecord()).after(failure, at)
+        except msgspec.MsgspecError as error:
+            log.error("the saved delivery status is corrupt (%s): the next notification will show it", error)
+        for notification in self._dispatcher.unsent():
+            record = records.get(notification.channel, DeliveryRecord())
+            if not record.failure and (notification.at or 0.0) > saved.at:
+                records[notification.channel] = record.after(_UNDELIVERED, self._clock())
+        self._dispatcher.restore(records)
+        self._heartbeat.restore(saved.heartbeat)
+
+    def _attempts_in_history(
+        self, since: Mapping[str, float], open_incidents: Iterable[IncidentView]
+    ) -> Iterator[tuple[float, str, str]]:
+        """Yield the time, channel and failure of each attempt that is later than the channel's time in `since`."""
+        for incident in (*open_incidents, *self._store.incidents(HistoryQuery(_SEARCHED_ENTRIES))) if since else ():
+            for step in incident.timeline:
+                match = _SENT_BY_0_6.fullmatch(step.text) if step.kind == "incident" else None
+                if match is not None and step.at > since.get(match[1], step.at):
+                    yield step.at, match[1], ""
+        for name, at in since.items():
+            for entry in self._store.ledger(HistoryQuery(_SEARCHED_ENTRIES, subject=name, since=at)):
+                if entry.action == "test":
+                    yield entry.at, name, entry.outcome.partition(_FAILED_TEST)[2]
+
+    def save_if_changed(self) -> None:
+        """Save a delivery or a change of state. To spare an SD card, do not save every heartbeat or failed retry."""
+        if self._outline() != self._saved_outline:
+            self.save()
+
+    def save(self) -> None:
+        self._saved_outline = self._outline()
+        saved = _SavedDeliveries(self._clock(), self._dispatcher.records(), self._heartbeat.record)
+        self._store.save_state(_STATE_KEY, msgspec.json.encode(saved))
+
+    def _outline(self) -> object:
+        heartbeat = self._heartbeat.record
+        channels = {
+            name: (each.url_tag, each.sent, not each.failure) for name, each in self._dispatcher.records().items()
+        }
+        return channels, heartbeat.url_tag, not heartbeat.sent, not heartbeat.failure
