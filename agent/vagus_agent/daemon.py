@@ -192,11 +192,13 @@ class Agent:
             await self._steering.close()
 
     async def _wait_for_addresses(self) -> bool:
-        """Wait until this node's service addresses exist. Return False if the agent was stopped in the meantime."""
+        """Wait until this node's service addresses exist, or it is a clone. Return False if the agent was stopped."""
         on_missing = partial(systemd.report_missing_addresses, self._notifier)
         waiting = asyncio.ensure_future(wait_for_addresses(self._settings.config.addresses, on_missing))
         stopping = asyncio.ensure_future(self._stop.wait())
         tasks = [waiting, stopping, asyncio.ensure_future(systemd.run_watchdog(self._notifier))]
+        if not self._settings.config.steering.enabled:
+            tasks.append(asyncio.ensure_future(self._clones.wait_until_clone()))
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             if waiting.done():

@@ -1239,6 +1239,8 @@ class NodeList(Payload, frozen=True, kw_only=True):
 
     fleet: Name
     content: str
+    # A copy of `join-lines.json`. It is "" if there are no shared join lines, and in releases before 0.7.
+    lines: str = ""
 
 
 # --- state for a standby controller ----------------------------------------------------------------------------------

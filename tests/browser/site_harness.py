@@ -35,6 +35,7 @@ from vagus_controller.models.records import (
     Refused,
     RestartView,
 )
+from vagus_controller.models.shared_lines import SharedEnrolment
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
     AgentView,
@@ -231,6 +232,7 @@ class SiteHarness:
     def __init__(self, operator: FakeOperator, directory: Path, port: int = 0) -> None:
         self._directory = directory
         self.enrolment: Enrolment | None = None
+        self.shared_lines: SharedEnrolment | None = None
         self.upgrades: Upgrades | None = None
         self.guide = Guide()
         self.checklist: Checklist | None = None
@@ -271,6 +273,7 @@ class SiteHarness:
             http,
             settings=self.settings,
             enrolment=self.enrolment,
+            shared_lines=self.shared_lines,
             heartbeat=self._heartbeat,
             availability=self.availability,
             upgrades=self.upgrades,

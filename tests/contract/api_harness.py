@@ -33,6 +33,7 @@ from vagus_controller.models.records import (
     RestartView,
     Severity,
 )
+from vagus_controller.models.shared_lines import SharedEnrolment
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
     AgentView,
@@ -188,7 +189,12 @@ class ApiServer:
     """Runs the API server on a free port in its own thread. Use it as a context manager."""
 
     def __init__(
-        self, database: Path, operator: Operator | None = None, enrolment: Enrolment | None = None, **http: Any
+        self,
+        database: Path,
+        operator: Operator | None = None,
+        enrolment: Enrolment | None = None,
+        shared_lines: SharedEnrolment | None = None,
+        **http: Any,
     ) -> None:
         """Set up the server. If `operator` is given, it is used instead of a new `MemoryOperator`."""
         self.operator = MemoryOperator()
@@ -214,6 +220,7 @@ class ApiServer:
             lambda: self.notes,
             settings=self.settings,
             enrolment=enrolment,
+            shared_lines=shared_lines,
         )
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"

@@ -31,6 +31,7 @@ from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, wi
 from vagus_controller.api.routes import ProblemSource, api_routes, monitoring_routes
 from vagus_controller.api.serving import listen, listen_on_lan, listen_on_tailnet, serve_until_cancelled
 from vagus_controller.api.settings_routes import settings_routes
+from vagus_controller.api.shared_line_routes import shared_line_routes
 from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.api.upgrade_routes import upgrade_routes
@@ -38,6 +39,7 @@ from vagus_controller.api.validation import store_body
 from vagus_controller.config import HttpConfig
 from vagus_controller.history.availability import Availability
 from vagus_controller.models.chart_views import ChartSource
+from vagus_controller.models.shared_lines import SharedEnrolment
 from vagus_controller.models.views import Enrolment, HistoryReader, Operator
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.settings.store import SettingsStore
@@ -80,6 +82,7 @@ def create_app(
     *,
     settings: SettingsStore,
     enrolment: Enrolment | None = None,
+    shared_lines: SharedEnrolment | None = None,
     heartbeat: HeartbeatSender | None = None,
     availability: Availability | None = None,
     upgrades: Upgrades | None = None,
@@ -108,6 +111,7 @@ def create_app(
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),
                     joining_routes(enrolment or DisabledEnrolment(), operator),
+                    shared_line_routes(shared_lines),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),
             ),

@@ -11,6 +11,7 @@ from vagus_controller.joining.joiner import FleetHooks, Joiner
 from vagus_controller.joining.kinds import BackupUse
 from vagus_controller.joining.progress import LEFT_OUT, JoinProgress, measure
 from vagus_controller.joining.replica import RegistryReplica, has_standby
+from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import JoiningView, LineView
 from vagus_controller.views.snapshot import EngineSnapshot
@@ -20,12 +21,29 @@ from vagus_protocol.codec import MAX_LINKS
 class FleetMembership:
     """Adds and removes nodes for the API. `restart` asks the daemon to restart after a node was removed."""
 
-    def __init__(self, engine: Engine, joiner: Joiner, replica: RegistryReplica, restart: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        joiner: Joiner,
+        replica: RegistryReplica,
+        restart: Callable[[], None],
+        shared: SharedJoiner | None = None,
+    ) -> None:
         self._engine = engine
         self._joiner = joiner
         self._replica = replica
         self._restart = restart
-        engine.rosters.set_records(joiner.records)
+        self._shared = shared
+        if shared is not None:
+            shared.on_joined = self._on_joined
+        self._update_records()
+
+    def _update_records(self) -> None:
+        self._engine.rosters.set_records((self._shared or self._joiner).records)
+
+    def _on_joined(self, name: str) -> None:
+        self._engine.add(name)
+        self._update_records()
 
     def joining(self) -> JoiningView:
         return self._joiner.joining()
@@ -52,8 +70,10 @@ class FleetMembership:
     def tick(self, now: float) -> None:
         """Expire old join commands, and apply the node additions and removals that other controllers made."""
         self._joiner.tick(now)
+        if self._shared is not None:
+            self._shared.tick(self._replica)
         added, removed = self._joiner.replicate(self._replica)
-        self._engine.rosters.set_records(self._joiner.records)
+        self._update_records()
         for name in added:
             self._engine.add(name)
         for name in sorted(removed):

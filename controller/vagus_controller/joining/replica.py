@@ -85,10 +85,22 @@ class RegistryReplica:
         self._published: Registry | None = None
         # Node lists received from other controllers and not yet merged, by topic.
         self._received: dict[str, Registry] = {}
+        # This controller's shared join lines, and those received from the others by topic, as JSON.
+        self._lines = ""
+        self._received_lines: dict[str, str] = {}
         self.subscriptions = ((topics.node_list(config.fleet, "+"), 1),) if has_standby(config) else ()
 
     def reset_session(self) -> None:
         self._published = None
+
+    def set_lines(self, lines: str) -> None:
+        """Set the shared join lines that are published with the node list."""
+        if lines != self._lines:
+            self._lines, self._published = lines, None
+
+    def pop_lines(self) -> list[str]:
+        received, self._received_lines = self._received_lines, {}
+        return list(received.values())
 
     def receive(self, topic: str, payload: bytes) -> str:
         """Keep another controller's node list for the next merge. Return "", or the reason for rejecting the list."""
@@ -97,6 +109,8 @@ class RegistryReplica:
         node_list = open_node_list(payload, self._key, self._fleet)
         if isinstance(node_list, Rejected):
             return node_list.reason
+        if node_list.lines:
+            self._received_lines[topic] = node_list.lines
         try:
             remote = from_json(node_list.content, Registry)
         except msgspec.MsgspecError as error:
@@ -123,7 +137,8 @@ class RegistryReplica:
             return local
         self._received.clear()
         if combined != self._published:
-            nodes = NodeList(v=1, fleet=self._fleet, content=msgspec.json.encode(combined).decode())
+            content = msgspec.json.encode(combined).decode()
+            nodes = NodeList(v=1, fleet=self._fleet, content=content, lines=self._lines)
             if self._publish(self._topic, seal_node_list(nodes, self._key)):
                 self._published = combined
         return combined

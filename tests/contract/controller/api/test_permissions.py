@@ -31,6 +31,8 @@ COMMANDS = (
 PERMISSIONS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
     **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
+    "post join-lines": (OPERATORS, {}),
+    "delete join-lines/1": (OPERATORS, None),
     "delete upgrades/rollout": (OPERATORS, None),
     "delete upgrades/steps/1": (OPERATORS, None),
     "delete mutes": (OPERATORS, None),

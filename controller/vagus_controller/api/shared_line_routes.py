@@ -1,0 +1,58 @@
+"""Routes for shared join lines, each of which adds many machines as monitored nodes."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from litestar import delete, get, post
+from litestar.exceptions import NotFoundException
+from litestar.handlers import HTTPRouteHandler
+from litestar.params import FromPath, RequestBody
+from msgspec import Meta
+
+from vagus_controller.api.auth import ApiRequest
+from vagus_controller.api.routes import RequestModel
+from vagus_controller.models.records import Refused
+from vagus_controller.models.shared_lines import (
+    DAY_S,
+    DEFAULT_COUNT,
+    DEFAULT_DAYS,
+    MAX_COUNT,
+    MAX_DAYS,
+    CreatedLineView,
+    SharedEnrolment,
+    SharedLineView,
+)
+
+
+class SharedLineAsk(RequestModel, frozen=True, kw_only=True):
+    """A request for a join line that up to `count` machines can use. Its nodes get the site `site`."""
+
+    count: Annotated[int, Meta(ge=1, le=MAX_COUNT)] = DEFAULT_COUNT
+    expires_in_s: Annotated[float, Meta(ge=1, le=MAX_DAYS * DAY_S)] = DEFAULT_DAYS * DAY_S
+    site: Annotated[str, Meta(max_length=64)] = ""
+
+
+def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHandler, ...]:
+    def enabled() -> SharedEnrolment:
+        if enrolment is None:
+            raise Refused("adding nodes is not enabled on this controller")
+        return enrolment
+
+    @get("/join-lines", sync_to_thread=False, summary="Shared join lines, and the nodes that each has added")
+    def join_lines() -> tuple[SharedLineView, ...]:
+        return () if enrolment is None else enrolment.lines()
+
+    @post("/join-lines", sync_to_thread=False, summary="Create a join line that adds many monitored nodes")
+    def create_join_line(request: ApiRequest, data: RequestBody[SharedLineAsk]) -> CreatedLineView:
+        return enabled().create(data.count, data.expires_in_s, data.site, who=request.state.who)
+
+    @delete("/join-lines/{line_id:str}", sync_to_thread=False, summary="Revoke a shared join line; its nodes stay")
+    def revoke_join_line(request: ApiRequest, line_id: FromPath[str]) -> None:
+        try:
+            enabled().revoke(line_id, who=request.state.who)
+        except KeyError:
+            known = ", ".join(line.id for line in enabled().lines()) or "none"
+            raise NotFoundException(detail=f"no shared join line has this ID; the IDs are: {known}") from None
+
+    return join_lines, create_join_line, revoke_join_line
