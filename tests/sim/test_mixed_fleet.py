@@ -38,3 +38,14 @@ def test_dead_monitored_node_does_not_keep_the_cluster_from_a_drill(fleet: Model
     fleet.run(120)
     drill = Commands(fleet.engine).drill(DrillRequest(scope="fleet"), fleet.now, who="ann")
     assert len(drill.pairs) == 3
+
+
+def test_cluster_alone_moves_when_tailscale_fails_everywhere(fleet: ModelledFleet) -> None:
+    for agent in fleet.agents.values():
+        agent.has_overlay = False
+    # Modelled agents never verify a move, so the controller soon takes it back.
+    moved = set()
+    for _ in range(20):
+        fleet.run(1)
+        moved |= {pair for pair, intent in fleet.engine.failover.intents.items() if intent.path == "backup"}
+    assert moved == {pair for pair in fleet.engine.fleet.pairs() if MONITORED.isdisjoint(pair)}

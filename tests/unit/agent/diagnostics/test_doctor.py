@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from vagus_agent import config
-from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, PeerTunnel
+from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, PeerTunnel, RosterConfig
 from vagus_agent.diagnostics import doctor
 from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, TunnelPeer, TunnelState
@@ -142,6 +142,12 @@ def test_doctor_reports_a_problem_if_there_is_no_agent_no_peer_or_no_backup() ->
     agent = AgentStatus(links=(link("pi", "overlay"),))
     for settings, status in ((node(PI), None), (node(), agent), (node(replace(PI, paths=("overlay",))), agent)):
         assert next(doctor.check_standbys(settings, status)).state == "problem"
+
+
+def test_doctor_does_not_miss_the_backup_to_a_monitored_peer() -> None:
+    settings = replace(node(replace(PI, paths=("overlay",))), roster=RosterConfig(networks=()))
+    [finding] = doctor.check_standbys(settings, AgentStatus(links=(link("pi", "overlay"),)))
+    assert finding.state == "note"
 
 
 def test_doctor_shows_how_each_working_path_reaches_the_peer() -> None:
