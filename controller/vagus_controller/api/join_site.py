@@ -7,6 +7,8 @@ A new machine runs a one-line install command, the "join line". All four endpoin
     POST /SECRET/claim            uses up the secret, and returns the machine's keys and settings
     GET  /SECRET/state            returns the new node's progress
 
+A shared line, which many machines use, has `POST /SECRET/check` too, and names the node in `GET /SECRET/state/NODE`.
+
 Under /upgrade, existing nodes fetch releases and upgrade orders; see `vagus_protocol/upgrades.py`.
 """
 
@@ -27,6 +29,7 @@ from vagus_controller.api.encoding import encoding_error
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.joiner import Claim, Joiner
+from vagus_controller.joining.shared_joiner import SharedClaim, SharedJoiner
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_protocol.json_text import from_json
@@ -45,8 +48,9 @@ _BLOCK_BYTES: Final = 1 << 16
 class JoinSite:
     """The ASGI application that serves joining and upgrading nodes."""
 
-    def __init__(self, joiner: Joiner, upgrades: Upgrades | None = None) -> None:
+    def __init__(self, joiner: Joiner, upgrades: Upgrades | None = None, shared: SharedJoiner | None = None) -> None:
         self._joiner = joiner
+        self._shared = shared
         self._upgrades = upgrades or Upgrades()
 
     async def __call__(self, scope: Any, receive: Callable[..., Any], send: Callable[..., Any]) -> None:
@@ -73,6 +77,8 @@ class JoinSite:
         method = scope["method"]
         if secret == UPGRADE_PATH:
             return 200, await self._handle_upgrade(scope, subpath, body)
+        if self._shared is not None and self._shared.has(secret):
+            return await _handle_shared(self._shared, scope, secret, subpath, body)
         if method == "GET" and subpath == "":
             return 200, self._joiner.script(secret).encode()
         if method == "GET" and subpath.startswith("release/"):
@@ -100,6 +106,31 @@ class JoinSite:
         self._upgrades.check_token(node, token)
         mark_authenticated(scope)
         return await asyncio.to_thread(lambda: _open(self._upgrades.file(name)))
+
+
+async def _handle_shared(
+    shared: SharedJoiner, scope: Any, secret: str, subpath: str, body: bytes
+) -> tuple[int, bytes | IO[bytes]]:
+    client = scope["client"][0]
+    action, _, name = subpath.partition("/")
+    match scope["method"], action:
+        case "GET", "":
+            return 200, shared.script(secret, client).encode()
+        case "GET", "release":
+            file = shared.release_file(secret, name, client)
+            mark_authenticated(scope)
+            return 200, await asyncio.to_thread(_open, file)
+        case "GET", "state":
+            return 200, msgspec.json.encode(shared.progress(secret, name, client)._asdict())
+        case "POST", "check" | "claim":
+            try:
+                claim = from_json(body, SharedClaim)
+            except msgspec.MsgspecError as error:
+                return 400, f"invalid join request: {error}".encode()
+            if action == "check":
+                return 200, shared.check(secret, claim, client).encode()
+            return 200, shared.claim(secret, claim, client)
+    return 404, b"nothing is served here"
 
 
 def _open(file: Path) -> IO[bytes]:
@@ -150,7 +181,9 @@ async def _read_body(receive: Callable[..., Any]) -> bytes:
     return body
 
 
-async def serve_joining(joiner: Joiner, join: JoinConfig, upgrades: Upgrades | None = None) -> None:
+async def serve_joining(
+    joiner: Joiner, join: JoinConfig, upgrades: Upgrades | None = None, shared: SharedJoiner | None = None
+) -> None:
     """Serve the join site until cancelled. Raises `OSError` if it cannot listen.
 
     Serving starts only once the certificate exists, which `vagus-controller provision` creates.
@@ -160,7 +193,7 @@ async def serve_joining(joiner: Joiner, join: JoinConfig, upgrades: Upgrades | N
             break
         await asyncio.sleep(_CERTIFICATE_POLL_S)
     await serve_until_cancelled(
-        JoinSite(joiner, upgrades),
+        JoinSite(joiner, upgrades, shared),
         listen("new nodes", "join", join.host, join.port),
         max_connections=_MAX_CONNECTIONS,
         before_shutdown=lambda: None,
