@@ -70,12 +70,12 @@ _RULE_REMOVED: Final = re.compile(r"rule about (\S+) removed for (.+)")
 
 def event_view(row: EventEntry) -> EventView:
     names = (row.source, *row.subject.partition("/")[0].split("--"))
-    return EventView(**asdict(row) | {"severity": severity(row), "summary": event(row, names)})
+    return replace(EventView(**asdict(row)), severity=severity(row), summary=event(row, names))
 
 
 def decision_view(row: LedgerEntry) -> DecisionView:
     summary = settings_change(row.reason) if row.action == "settings" else row.reason
-    return DecisionView(**asdict(row) | {"summary": summary})
+    return replace(DecisionView(**asdict(row)), summary=summary)
 
 
 def with_summaries(entry: TimelineEntry) -> TimelineEntry:

@@ -86,7 +86,7 @@ class GalleryFleet(SimulatedFleet):
     def _start_agents(self) -> None:
         self.controller.may_copy = lambda node, peer: self.agents[node].may_copy(peer)
         # etcd ran before vagus was installed, so it already has a leader.
-        self.etcd.leader = self.etcd.members[0]
+        self.etcd.leader = next(iter(self.etcd.members), self.etcd.leader)
         for node, agent in self.agents.items():
             if node not in self._absent:
                 agent.start()

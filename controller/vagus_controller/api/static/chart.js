@@ -18,7 +18,7 @@ const NEAR = 7;
 // labels get the same width, so that they line up.
 const AXIS_GAP = 8;
 const LEAST_AXIS_WIDTH = 48;
-const LEAST_TOP = { __proto__: null, share: 0.05, s: 0.01, 'B/s': 1024 };
+const LEAST_TOP = { __proto__: null, share: 0.04, s: 0.01, 'B/s': 1024 };
 
 const seen = (value) => value !== null && value !== undefined;
 const two = (number) => String(number).padStart(2, '0');

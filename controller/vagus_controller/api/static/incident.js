@@ -5,7 +5,7 @@ import { CauseChart } from './causechart.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { faultList } from './faultlist.js';
-import { atMost, closed, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, clock, closed, known, plural, sentence, subjectWords } from './format.js';
 import { onRuleClick } from './health.js';
 import { entryBody, when } from './history.js';
 import { causesOf, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
@@ -78,7 +78,7 @@ function standingBody(fleet) {
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();
-  const times = describeTimes(!hasCauseRow, severity);
+  const times = describeTimes(!hasCauseRow && !why.includes(clock(incident.at)), severity);
   const rows = machineRows(incident, fleet);
   const faults = fleet.faults.filter(belongsToIncident);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);

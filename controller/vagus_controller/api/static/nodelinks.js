@@ -8,7 +8,9 @@ import { pathLabel, pathName } from './pathlabels.js';
 import { transport } from './transports.js';
 
 const MOST_ROWS = 20;
-const COLUMNS = ['Peer', 'Path in use', 'Path that vagus chose', 'This node’s test results', 'Last move'];
+const COLUMNS = ['Peer', 'Path in use', 'Path that vagus chose', 'This node’s test results', 'Last move', 'Pair'];
+// These columns are hidden in a fleet that only monitors, where vagus sets no routes.
+const isAboutFailover = (column) => [1, 2, 4].includes(column);
 
 // Of many, those that need attention first, and the rest folded.
 export function linksBody(node, pairs, agent) {
@@ -23,7 +25,7 @@ function table(node, pairs, agent) {
   return h(
     'table.cards',
     { role: 'table', 'aria-label': `Links of ${node.name}`, 'data-key': 'table' },
-    h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, COLUMNS.map((title) => h('th', { scope: 'col', role: 'columnheader' }, title)))),
+    h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, COLUMNS.map((title, column) => h('th', { scope: 'col', role: 'columnheader', 'data-failover': isAboutFailover(column) }, title)))),
     h('tbody', { role: 'rowgroup' }, pairs.map((pair) => row(node, pair, agent))),
   );
 }
@@ -35,7 +37,7 @@ function row(node, pair, agent) {
   const reflex = agent?.steering?.reflex[peer];
   const [shape, severity, words] = standing(pair);
   const trial = agent?.steering?.trials[peer];
-  const cell = (column, ...content) => h('td', { role: 'cell', 'data-label': COLUMNS[column] }, content);
+  const cell = (column, ...content) => h('td', { role: 'cell', 'data-label': COLUMNS[column], 'data-failover': isAboutFailover(column) }, content);
   return h(
     'tr',
     { role: 'row', 'data-key': pair.name },
@@ -43,7 +45,8 @@ function row(node, pair, agent) {
     cell(1, observed ? pathLabel(observed) : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
     cell(2, h('span.status-line', {}, icon(shape, severity, 14), pathLabel(pair.assigned)), pair.status !== 'settled' && h('span.muted.below', {}, words)),
     cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(node, path, end)))),
-    cell(4, trial ? trialWords(trial) : ABSENT, h('a.below', { href: pairUrl(pair) }, 'Details')),
+    cell(4, trial ? trialWords(trial) : ABSENT),
+    h('td', { role: 'cell' }, h('a', { href: pairUrl(pair) }, 'Details')),
   );
 }
 

@@ -89,7 +89,8 @@ export class Timeline {
 function line(entry, title, expanded) {
   const severity = known(entry.severity);
   const body = entryBody(title, entry.text, entry.who && !entry.text.startsWith(`${entry.who} `) && `By ${entry.who}.`);
-  const hasDetails = entry.ledger.length > 0 || entry.events.length > 1;
+  // A change of the settings has nothing more to show.
+  const hasDetails = (entry.ledger.length > 0 && entry.kind !== 'settings') || entry.events.length > 1;
   return h(
     'li',
     { 'data-key': entry.key },
