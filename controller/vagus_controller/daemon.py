@@ -52,6 +52,7 @@ from vagus_controller.models.records import (
     Severity,
 )
 from vagus_controller.mqtt import redirects
+from vagus_controller.mqtt.broker_saves import BrokerSaves
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.mqtt.decompression import ReportExpander
 from vagus_controller.mqtt.home_assistant import HomeAssistant
@@ -183,6 +184,7 @@ class Controller:
         self._heartbeat.reconfigure(config.heartbeat)
         self._deliveries = SavedDeliveries(self._store, self.notifications.dispatcher, self._heartbeat, self.clock)
         self._home_assistant = HomeAssistant(config.fleet, config.home_assistant, self._publish_retained)
+        self._broker_saves = BrokerSaves(config.http.accounts)
         self._expander = ReportExpander(self._engine, lambda topic, payload: self.broker.publish(topic, payload, qos=0))
         self._schedule = DrillSchedule(config.drill.schedule) if config.drill.schedule else None
         self.broker = BrokerSession(
@@ -226,6 +228,7 @@ class Controller:
         self._reload_requested = asyncio.Event()
 
     def _on_message(self, topic: str, payload: bytes, _retained: bool) -> None:
+        self._broker_saves.on_message(topic)
         if self._replica.subscriptions and topics.is_node_list(topic):
             if reason := self._replica.receive(topic, payload):
                 self._outbox.warn(self.config.name, f"another controller's list of nodes is refused: {reason}")
@@ -289,6 +292,7 @@ class Controller:
             asyncio.ensure_future(self._home_assistant_loop()),
             asyncio.ensure_future(self._reload_loop()),
             asyncio.ensure_future(self._certificates.run()),
+            asyncio.ensure_future(self._broker_saves.run()),
         ]
         if self.config.join is not None:
             tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join, self._upgrades)))

@@ -74,6 +74,35 @@ _ETCD_TEMPLATE: Final = """\
 [etcd]
 """
 
+_SAVE_UNIT: Final = "vagus-broker-save"
+# The controller writes this file after the broker's retained messages have changed; see its mqtt/broker_saves.py.
+_SAVE_PATH_UNIT: Final = """\
+[Unit]
+Description=vagus: watch for changes that the broker must save
+
+[Path]
+PathChanged=/var/lib/vagus-controller/broker-changed
+
+[Install]
+WantedBy=multi-user.target
+"""
+_SAVE_SERVICE_UNIT: Final = """\
+[Unit]
+Description=vagus: make the broker save its retained messages
+StartLimitIntervalSec=0
+
+[Service]
+Type=oneshot
+# A broker that is not running has nothing to save.
+ExecStart=-/usr/bin/systemctl kill --kill-who=main --signal=SIGUSR1 vagus-broker.service
+LogLevelMax=notice
+CapabilityBoundingSet=
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=yes
+RestrictAddressFamilies=AF_UNIX
+"""
+
 
 def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> InstallPlan:
     config, settings_file = (
@@ -228,7 +257,12 @@ def broker_plan(broker: BrokerSpec, folder: str = f"{ETC}/broker") -> InstallPla
         PlannedFile(f"{folder}/mosquitto.conf", broker.settings, 0o640, BROKER, existing="edits", restart=BROKER),
         PlannedFile(f"{UNITS}/{BROKER}.service", broker.unit, existing="edits", restart=BROKER),
     ]
-    return InstallPlan(_non_empty(files), [BROKER], [BROKER])
+    units = [BROKER]
+    if broker.unit:
+        files.append(PlannedFile(f"{UNITS}/{_SAVE_UNIT}.service", _SAVE_SERVICE_UNIT))
+        files.append(PlannedFile(f"{UNITS}/{_SAVE_UNIT}.path", _SAVE_PATH_UNIT))
+        units.append(f"{_SAVE_UNIT}.path")
+    return InstallPlan(_non_empty(files), [BROKER], units)
 
 
 def _non_empty(files: Iterable[PlannedFile]) -> list[PlannedFile]:

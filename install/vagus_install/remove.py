@@ -59,7 +59,7 @@ def remove(
         _remove_units(run, "vagus-provision", CONTROLLER)
         _remove_service(run, CONTROLLER, CONTROLLER_TOML, f"{ETC}/nodes", MAINTENANCE_LOCK)
     if "broker" in roles:
-        _remove_units(run, BROKER)
+        _remove_units(run, "vagus-broker-save", BROKER)
         _remove_service(run, BROKER)
     notes += _undo_external(run, everything=remove_shared) if "node" in roles else []
     if remove_shared:
