@@ -36,6 +36,7 @@ SLOW_CONTRACTS: Final = (
     "ansible/",
     "controller/accounts/",
     "controller/api/test_alert_rules.py",
+    "controller/api/test_encoding.py",
     "controller/api/test_join_site.py",
     "controller/api/test_oidc.py",
     "controller/api/test_openapi.py",
