@@ -48,6 +48,7 @@ from vagus_controller.joining.departures import Departures
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.replica import RegistryReplica, has_standby, with_standbys
+from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import (
     Severity,
 )
@@ -159,6 +160,9 @@ class Controller:
         session = secrets.token_hex(8)
         hooks = fleet_hooks(lambda: self._engine, self._snapshot)
         self._joiner = Joiner(config, fleet_key, hooks, self.clock, self._outbox.decision)
+        self._shared_joiner = SharedJoiner(
+            config, fleet_key, self._joiner, hooks, self.clock, self._outbox.decision, self._outbox.event
+        )
         release = Path(config.join.release) if config.join is not None else None
         self._upgrades = Upgrades(
             release, fleet_key, lambda: known_names(self._engine), self._outbox.decision, monotonic()
@@ -208,7 +212,9 @@ class Controller:
         self.operator = LiveOperator(
             self._engine, self.notifications, self.broker, self.clock, self._guide, self._heartbeat
         )
-        self._membership = FleetMembership(self._engine, self._joiner, self._replica, self._restart_soon)
+        self._membership = FleetMembership(
+            self._engine, self._joiner, self._replica, self._restart_soon, self._shared_joiner
+        )
         self._departures = Departures(self._engine, self._joiner, self._settings)
         self._health = ControllerHealth(
             engine=self._engine,
@@ -217,6 +223,7 @@ class Controller:
             store=self._store,
             archive=self._archive,
             joiner=self._joiner,
+            shared_joiner=self._shared_joiner,
             settings=self._settings,
             dispatcher=self.notifications.dispatcher,
             heartbeat=self._heartbeat,
@@ -295,7 +302,8 @@ class Controller:
             asyncio.ensure_future(self._broker_saves.run()),
         ]
         if self.config.join is not None:
-            tasks.append(asyncio.ensure_future(serve_joining(self._joiner, self.config.join, self._upgrades)))
+            joining = serve_joining(self._joiner, self.config.join, self._upgrades, self._shared_joiner)
+            tasks.append(asyncio.ensure_future(joining))
         if (join := self.config.join) is not None and join.brokers:
             redirecting = redirects.run(
                 self.config.fleet, self._fleet_key, join, lambda: self.broker.broker, self._membership.absent_nodes
@@ -366,6 +374,7 @@ class Controller:
             self.clock,
             settings=self._settings,
             enrolment=self._membership,
+            shared_lines=self._shared_joiner,
             heartbeat=self._heartbeat,
             availability=self._availability,
             guide=self._guide,

@@ -12,6 +12,7 @@ from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining.joiner import Joiner
+from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.dispatcher import Dispatcher
@@ -30,6 +31,7 @@ class ControllerHealth:
     store: HistoryStore
     archive: Archive
     joiner: Joiner
+    shared_joiner: SharedJoiner
     settings: SettingsStore
     dispatcher: Dispatcher
     heartbeat: HeartbeatSender
@@ -71,7 +73,8 @@ class ControllerHealth:
                 self.event_log.warn(self.engine.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
-        return [problem for problem in (self.store.problem, self.archive.problem, self.joiner.problem) if problem]
+        parts = (self.store.problem, self.archive.problem, self.joiner.problem, self.shared_joiner.problem)
+        return [problem for problem in parts if problem]
 
     def _unmatched_settings(self) -> list[str]:
         """Return a warning for each setting that names an unknown node or site.

@@ -3,6 +3,7 @@
 import { call } from './api.js';
 import { ask } from './dialog.js';
 import { h } from './dom.js';
+import { manyMachinesButton } from './joinlines.js';
 
 // The controller's last answer to GET /joining.
 let joining = { nodes: [], monitor_only: false, can_monitor: false, failover_refusal: '' };
@@ -52,6 +53,7 @@ function wanted() {
       h('label', { hidden: !joining.can_monitor }, 'What vagus does ', kind),
       h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ', endpoint), h('label.check', {}, again, ' Re-enrol an existing node (new disk or new machine)')),
       instead,
+      ...(joining.can_monitor ? [manyMachinesButton(told)] : []),
     ],
     confirm: 'Create line',
     async act() {
