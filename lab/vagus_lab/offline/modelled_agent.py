@@ -48,10 +48,15 @@ class _ModelledLink:
 
 
 class ModelledAgent:
-    """Set `has_power` to False for a dead machine, `is_running` for a crashed agent, `has_overlay` for Tailscale."""
+    """Set `has_power` to False for a dead machine, `is_running` for a crashed agent, `has_overlay` for Tailscale.
+
+    `failed_units`, `disk_used`, `temperature_c` and `has_dns` give the machine its faults.
+    """
 
     def __init__(self, world: AgentWorld, config: Config, key: bytes) -> None:
         self.has_power = self.is_running = self.has_overlay = True
+        self.failed_units: tuple[str, ...] = ()
+        self.disk_used, self.temperature_c, self.has_dns = 0.31, 48.0, True
         self.config = self._file_config = config
         self.name = config.node
         self.roster: m.Roster | None = None
@@ -142,7 +147,8 @@ class ModelledAgent:
             self._seq += 1
             message = m.Report(
                 v=1, node=self.name, session=self.name, seq=self._seq, boot_id=self._id.hexdigest()[:32], system=system,
-                links=tuple(self._describe(*key) for key in keys), event_seq=self._event_seq, unprotected=(), dns=True,
+                links=tuple(self._describe(*key) for key in keys), event_seq=self._event_seq, unprotected=(),
+                dns=self.has_dns, units=m.Units(failed=self.failed_units),
                 tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
                 clock=round(self._world.wall), **timing._asdict(),
             )  # fmt: skip
@@ -200,16 +206,18 @@ class ModelledAgent:
             return round(self._random.uniform(low, high), digits)
 
         user, kernel = between(0.01, 0.04), between(0.005, 0.02)
+        free_bytes = round(29 * (1 - self.disk_used)) * _GB
         return m.System(
             cores=4, load1=between(0.1, 0.3, 2), load5=between(0.15, 0.2, 2), load15=0.17,
             uptime_s=round(86_400 + self._world.now), runnable=1, blocked=0, active_mean=between(0, 0.3, 2),
             cpu_user=user, cpu_system=kernel, cpu_iowait=0.0, cpu_steal=0.0, cpu_idle=round(1 - user - kernel, 3),
             memory_bytes=4 * _GB, memory_available_bytes=3 * _GB + 4096 * self._random.randrange(999), oom_kills=0,
-            disks=(m.Disk(mount="/", used=0.31, free_bytes=20 * _GB, inodes_used=0.08, errors=0),),
+            disks=(m.Disk(mount="/", used=self.disk_used, free_bytes=free_bytes, inodes_used=0.08, errors=0),),
             disk_io=(m.DiskIo(device="mmcblk0", busy=between(0, 0.01), write_bps=between(0, 9000, 0)),),
             net_io=tuple(
                 m.NetIo(interface=name, received_bps=between(300, 2000, 0), sent_bps=between(300, 2000, 0))
                 for name in ("eth0", *(path.interface for path in self.config.paths))
             ),
-            temperature_c=between(47, 49, 1), throttling=m.Throttling(), omitted_mounts=0,
+            temperature_c=between(self.temperature_c - 1, self.temperature_c + 1, 1),
+            throttling=m.Throttling(), omitted_mounts=0,
         )  # fmt: skip

@@ -25,6 +25,8 @@ class _Due(Protocol):
     def what(self) -> str: ...
     @property
     def severity(self) -> Severity: ...
+    @property
+    def nodes(self) -> tuple[str, ...]: ...
 
 
 N = TypeVar("N", bound=_Due)
@@ -35,7 +37,7 @@ def group(notifications: Iterable[N], incidents: Mapping[int, IncidentReport]) -
     similar: defaultdict[tuple[object, ...], list[N]] = defaultdict(list)
     for each in notifications:
         view = incidents.get(each.incident)
-        if view is None or not view.is_about_machine or each.what == "update":
+        if view is None or not view.is_about_machine or each.what == "update" or each.nodes:
             yield [each]
         else:
             kind = "" if view.at_joining else view.cause.state

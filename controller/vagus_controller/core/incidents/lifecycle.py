@@ -51,6 +51,7 @@ from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Li
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.incidents import blips, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentState
@@ -781,6 +782,15 @@ class Incidents:
     def _sorted_open(self) -> list[Incident]:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
         return sorted(shown, key=lambda each: (-SEVERITY_ORDER.index(each.severity), -each.record.id))
+
+    @property
+    def is_large_fleet(self) -> bool:
+        return len(self._fleet.nodes) > SMALL_FLEET_NODES
+
+    def new_troubles(self) -> list[Trouble]:
+        """Return the problems whose incidents are too new to be shown."""
+        hidden = (incident for incident in self._correlation.live.values() if not incident.record.id)
+        return [trouble for incident in hidden for trouble in incident.active_troubles()]
 
     # --- saving and restoring state ----------------------------------------------------------------------------------
 

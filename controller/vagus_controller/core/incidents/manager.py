@@ -91,7 +91,10 @@ class IncidentManager:
             # order of their last change.
             self._changed.pop(report.id, None)
             self._changed[report.id] = report.view()
-        notifications = self.policy.tick(changed, now, wall, leads=leads, epoch=epoch)
+        self.policy.shares_messages = self.tracker.is_large_fleet
+        notifications = self.policy.tick(
+            changed, now, wall, leads=leads, epoch=epoch, new_troubles=self.tracker.new_troubles
+        )
         if notifications:
             self.policy.on_queued(notifications, self._outbox.unsent(), now)
         for dropped in self._outbox.notify(notifications):

@@ -21,7 +21,8 @@ in another incident.
 Every new loss causes a notification, even if the channel already knows the incident. A lost quorum is sent at once to
 every channel that subscribes to quorum incidents. When other losses happen together, they share one notification.
 
-The rules in `suppression.py` can hold a notification back, for example during quiet hours and maintenance windows.
+The rules in `suppression.py` can hold a notification back, for example during quiet hours and maintenance windows. In
+a large fleet, nodes with the same fault share their notifications (see `waves.py`).
 
 Once the fleet is stable, the last notification about each node or link must be true. The policy therefore records which
 faults it has reported to each channel. When the current faults differ from this record for long enough, the policy
@@ -51,21 +52,23 @@ from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
-from vagus_controller.core.incidents import blips, bundles
+from vagus_controller.core.incidents import blips, bundles, waves_text
 from vagus_controller.core.incidents import notifications_text as text
 from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.losses import QUORUM, etcd_losses, loss_key, losses_of
 from vagus_controller.core.incidents.mutes import active_mutes, is_muted
 from vagus_controller.core.incidents.obstacles import KnownObstacles
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
+from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, Trouble, grade, own_cause
 from vagus_controller.core.incidents.spikes import KnownSpike, Spikes
 from vagus_controller.core.incidents.suppression import (
     DueNotification,
+    Suppression,
     affected_nodes,
     critical_consequences,
     suppression_reason,
 )
+from vagus_controller.core.incidents.waves import SharedMessage, WaveMember, Waves
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, Severity
 from vagus_protocol.messages import Mute
@@ -117,8 +120,10 @@ class Notification(Struct, frozen=True, kw_only=True):
     advice: tuple[str, ...] = ()
     # For the warning about repeated brief outages, their number. No recovery follows that warning.
     blips: int = 0
-    # The other incidents that the same message reports (see `bundles.py`).
+    # The other incidents that the same message reports (see `bundles.py` and `waves.py`).
     other_incidents: tuple[int, ...] = ()
+    # If several nodes with the same fault share the message, the nodes that it is due for.
+    nodes: tuple[str, ...] = ()
 
 
 class _SentRecord(Struct, kw_only=True):
@@ -148,6 +153,8 @@ class _SentRecord(Struct, kw_only=True):
     missed: bool = False
     # The keys of the advice (see `_advice`) that the channel has received since the incident opened.
     advice: set[str] = set()
+    # The reported fault, if other nodes with the same fault can share this incident's notifications.
+    member: WaveMember | None = None
 
     @property
     def awaits_end(self) -> bool:
@@ -217,6 +224,9 @@ class NotificationPolicy:
         self.skip_empty_summary = False
         # Maps a channel to the time at which a summary of all open incidents must be sent to the channel.
         self._summaries: dict[str, float] = {}
+        # True in a large fleet, where nodes with the same fault share their notifications.
+        self.shares_messages = False
+        self._waves = Waves()
         self._spikes = Spikes()
         self._obstacles = KnownObstacles()
         # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
@@ -241,11 +251,19 @@ class NotificationPolicy:
         }
 
     def tick(
-        self, changed: Iterable[IncidentReport], now: float, wall: float | None, *, leads: bool, epoch: int = 0
+        self,
+        changed: Iterable[IncidentReport],
+        now: float,
+        wall: float | None,
+        *,
+        leads: bool,
+        epoch: int = 0,
+        new_troubles: Callable[[], Iterable[Trouble]] = tuple,
     ) -> list[Notification]:
         """Return the notifications to send now.
 
-        `wall` is the Unix time, used only for quiet hours, maintenance windows and display.
+        `wall` is the Unix time, used only for quiet hours, maintenance windows and display. `new_troubles` returns the
+        problems that have no incident yet.
         """
         self._apply_changes(list(changed))
         self._track_losses(now)
@@ -260,6 +278,8 @@ class NotificationPolicy:
             for channel in self._channels
             if (notification := self._decide(channel, view, now, wall) or self._warn_of_blips(channel, view, now, wall))
         ]
+        for message in self._waves.release(self._incidents, self._reported_members, new_troubles, now):
+            notifications += filter(None, [self._notify_together(message, now, wall)])
         if leads and not notifications:
             notifications = self._summarise(now, wall)
         latest = {(each.channel, each.incident): each for each in notifications}.values()
@@ -308,6 +328,7 @@ class NotificationPolicy:
     def _apply_changes(self, changed: list[IncidentReport]) -> None:
         merged = {view.id: view.merged_into for view in changed if view.state == "merged"}
         self._incidents |= {view.id: view for view in changed}
+        self._waves.update(changed)
         for incident_id, into in merged.items():
             while into in merged:
                 into = merged[into]
@@ -384,19 +405,36 @@ class NotificationPolicy:
         waits = kind != "over" and blips.is_waiting(view, channel.wait_s, now)
         if waits and view.severity is not Severity.CRITICAL:
             waits = not self._has_overdue_approval(view, set(), blips.full_wait_s(channel.wait_s), now)
+        # A fault that cleared while it waited for a shared message has outlasted the channel's wait, so it is no blip.
+        waits = waits and bool(view.faults or (channel.name, view.id) not in self._waves.held)
         due = self._due(channel, view, kind, severity, wall)
         if reason := suppression_reason(
             msgspec.structs.replace(due, routine_spike=routine, may_be_blip=waits, now=now)
         ):
             if is_unreported:
                 self._explain(channel, view, text.suppressed(channel, reason, ongoing=bool(view.faults)))
+            if reason is Suppression.BLIP:
+                self._waves.expect(channel.name, view)
             return None
         self._explain(channel, view, "")
         if kind != "over" and not view.faults:
             sent = self._sent.setdefault((channel.name, view.id), _unsent(view, now))
             sent.missed, sent.severity = True, view.severity
             return None
+        if self.shares_messages and (member := self._member(view, kind, sent)):
+            self._waves.add(channel.name, view, kind, member)
+            return None
         return self._notify(channel, view, kind, now, wall)
+
+    def _member(self, view: IncidentReport, kind: NotificationKind, sent: _SentRecord | None) -> WaveMember | None:
+        """Return the fault under which a notification can share a message, or None if it needs its own."""
+        if kind == "over" and sent is not None and not sent.missed:
+            return sent.member
+        return None if _advice(view) - (sent.advice if sent else set()) else self._waves.members.get(view.id)
+
+    def _reported_members(self, channel: str) -> dict[int, WaveMember]:
+        records = ((key[1], sent) for key, sent in self._sent.items() if key[0] == channel and not sent.over)
+        return {incident: sent.member for incident, sent in records if sent.member is not None}
 
     def _due(
         self,
@@ -478,11 +516,49 @@ class NotificationPolicy:
     def _notify(
         self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
     ) -> Notification | None:
-        """Record that the channel has been notified of the incident's current state.
+        """Return the notification, or None if this controller is a standby and leaves the sending to the leader."""
+        notification = self._prepare(channel, view, kind, now, wall)
+        return notification if notification and self._claim(notification, view, now) else None
 
-        Return the notification if this controller must send it. Return None if this controller is a standby and leaves
-        the sending to the leader. Also return None for a recovery if the channel has turned off notifications about
-        recoveries.
+    def _notify_together(self, message: SharedMessage, now: float, wall: float | None) -> Notification | None:
+        """Like `_notify`, for one message about all nodes in `message`."""
+        channel = next(each for each in self._channels if each.name == message.channel)
+        if not message.is_shared:
+            return self._notify(channel, message.due[0].view, message.due[0].kind, now, wall)
+        parts = [part for each in message.due if (part := self._prepare(channel, each.view, each.kind, now, wall))]
+        records = [self._sent[channel.name, each.view.id] for each in message.due]
+        if message.phase == "alert":
+            wave = [*records, *(self._sent[channel.name, incident] for incident in message.others)]
+            for sent in wave:
+                sent.member = sent.member and msgspec.structs.replace(sent.member, wave=message.due[0].view.id)
+        if not parts:
+            return None
+        first, recovered = parts[0], tuple(key for each in parts for key in each.recovered)
+        back = sorted(key.partition(":")[2] for key in recovered if key.startswith("liveness:"))
+        title, body = waves_text.describe(message, back, self._still_open(channel), self._site_of, self._url)
+        is_partial = first.what == "over" and bool(message.others)
+        notification = msgspec.structs.replace(
+            first,
+            what="update" if is_partial else first.what,
+            severity=message.due[0].member.fault.severity if is_partial else first.severity,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            faults={key: state for each in parts for key, state in each.faults.items()},
+            recovered=recovered,
+            other_incidents=tuple(each.incident for each in parts[1:]),
+            nodes=tuple(node for each in message.due for node in each.member.nodes),
+        )
+        is_ours = self._claim(notification, self._incidents[first.incident], now)
+        for sent in records:
+            sent.ours, sent.unconfirmed = sent.ours or is_ours, not is_ours
+        return notification if is_ours else None
+
+    def _prepare(
+        self, channel: config.Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
+    ) -> Notification | None:
+        """Record that the channel has been notified of the incident's current state, and return the notification.
+
+        Return None for a recovery if the channel has turned off notifications about recoveries.
         """
         sent = self._sent.setdefault((channel.name, view.id), _unsent(view, now))
         changes = self._changes(channel.name, view, kind, sent, now)
@@ -493,8 +569,7 @@ class NotificationPolicy:
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
         if is_recovery and not channel.recovery and not changes.restarts:
             return None
-        notification = self._compose(channel, view.aged(now), kind, changes, wall)
-        return notification if self._claim(notification, view, now) else None
+        return self._compose(channel, view.aged(now), kind, changes, wall)
 
     def _changes(
         self, channel: str, view: IncidentReport, kind: NotificationKind, sent: _SentRecord, now: float
@@ -527,6 +602,10 @@ class NotificationPolicy:
         sent.over, sent.missed = kind == "over", False
         sent.faults = {} if sent.over else (sent.faults or {}) | _reported_faults(view)
         sent.advice = set() if sent.over else sent.advice | _advice(view)
+        member = None if sent.over else self._waves.members.get(view.id)
+        if member is not None and sent.member is not None and member.fault == sent.member.fault:
+            member = msgspec.structs.replace(member, wave=sent.member.wave)
+        sent.member = member
         sent.updates = 0 if sent.over else sent.updates + (kind == "update")
         for (name, _), other in self._sent.items():
             if name == channel and other.faults:
@@ -541,11 +620,7 @@ class NotificationPolicy:
         changes: IncidentChanges,
         wall: float | None,
     ) -> Notification:
-        still_open = [
-            each
-            for each in self._incidents.values()
-            if each.state == "open" and each.faults and self._is_routed_to(channel, each)
-        ]
+        still_open = self._still_open(channel) if kind == "over" else []
         fixes = self._obstacles.fixes_for(view, self._incidents.values())
         title, body = text.describe(
             view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes
@@ -564,6 +639,10 @@ class NotificationPolicy:
             recovered=changes.recovered,
             advice=tuple(sorted(_advice(view))),
         )
+
+    def _still_open(self, channel: config.Channel) -> list[IncidentReport]:
+        ongoing = (each for each in self._incidents.values() if each.state == "open" and each.faults)
+        return [each for each in ongoing if self._is_routed_to(channel, each)]
 
     def _claim(self, notification: Notification, view: IncidentReport, now: float) -> bool:
         """Return whether this controller sends the notification. If not, keep the notification for a takeover."""
@@ -619,7 +698,8 @@ class NotificationPolicy:
         if not wanted or view.acknowledged_by:
             return None
         confirms = sent.unconfirmed and now - max(sent.at, self._leads_since) >= _CONFIRM_S
-        return "lasts" if confirms or (0 < channel.repeat_s <= now - sent.at and _has_reminders(view)) else None
+        is_due = 0 < channel.repeat_s <= now - sent.at or self._waves.is_reminding(channel.name, view.id)
+        return "lasts" if confirms or (is_due and _has_reminders(view)) else None
 
     def _is_outdated(
         self, channel: config.Channel, view: IncidentReport, sent: _SentRecord, now: float, *, wanted: bool
@@ -790,6 +870,9 @@ class NotificationPolicy:
         else:
             other.faults = (sent.faults or {}) | (other.faults or {})
             other.advice |= sent.advice
+            if other.member and sent.member and other.member.fault == sent.member.fault:
+                nodes = tuple(sorted({*other.member.nodes, *sent.member.nodes}))
+                other.member = WaveMember(other.member.fault, nodes, other.member.wave or sent.member.wave)
             other.ours, other.unconfirmed = other.ours or sent.ours, other.unconfirmed or sent.unconfirmed
 
     def _prune(self, now: float) -> None:
@@ -801,6 +884,7 @@ class NotificationPolicy:
         self._sent = {
             key: sent for key, sent in self._sent.items() if key[1] in self._incidents or now - sent.at < _REMEMBER_S
         }
+        self._waves.prune(self._incidents)
         self._handed_over = {key for key in self._handed_over if key[1] in self._incidents}
         self._silences = {key: each for key, each in self._silences.items() if key in self._incidents}
         self._blips_warned_at = {key: at for key, at in self._blips_warned_at.items() if now - at < _REMEMBER_S}

@@ -45,11 +45,12 @@ from vagus_protocol.messages import RestartState
 from vagus_protocol.path_names import is_tailscale_overlay
 
 QUIET_HOURS: Final = "quiet hours"
-_LABEL: Final = {"worse": "worse, now ", "back": "again, ", "lasts": "still ", "update": "update, "}
+LABEL: Final = {"worse": "worse, now ", "back": "again, ", "lasts": "still ", "update": "update, "}
 _MAX_LISTED: Final = 8
 _IN_TITLE: Final = ("quorum", "stuck")
 # A notification states the age of an incident from this many seconds on. A younger one has only just been found.
 _OLD_S: Final = 180.0
+NOT_SEEN_TO_RECOVER: Final = "vagus has stopped reporting this problem, but has not seen it recover."
 NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
 _SUPPRESSED: Final = {
     Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before",
@@ -90,7 +91,7 @@ def describe(
     if kind == "over":
         title, lines = _recovery(view, changes, still_open)
         return _join(title, [*lines, _reference(view, url)])
-    label = "new problem, still " if kind == "worse" and not changes.more_severe else _LABEL.get(kind, "")
+    label = "new problem, still " if kind == "worse" and not changes.more_severe else LABEL.get(kind, "")
     prefix = f"{label}{view.severity.value}: "
     if view.is_about_machine and view.faults:
         return printable(prefix + view.title), machine_text.describe(view, changes.recovered, url)
@@ -131,7 +132,7 @@ def _recovery(
     if by_hand:
         outcome, lines = f"resolved by {view.resolved_by}", []
     elif not view.recovered:
-        outcome, lines = "closed", ["vagus has stopped reporting this problem, but has not seen it recover."]
+        outcome, lines = "closed", [NOT_SEEN_TO_RECOVER]
     # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
     is_repetition = what == view.title or (is_obvious and not changes.missed)
@@ -250,7 +251,7 @@ def describe_bundle(views: Sequence[IncidentReport], kind: NotificationKind, url
     """Return the title and body of one notification about several faults of a machine."""
     what, body = machine_text.summarise(views, url, is_over=kind == "over")
     if kind != "over":
-        return printable(f"{_LABEL.get(kind, '')}{views[0].severity.value}: {what}"), body
+        return printable(f"{LABEL.get(kind, '')}{views[0].severity.value}: {what}"), body
     outcome = "resolved" if views[0].recovered else "closed"
     return printable(f"{outcome} after {seconds(_age_s(views[0]))}: {what}"), body
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from shlex import quote
 from typing import Any, Final
 
@@ -34,6 +35,16 @@ def title(check: Check[Any], node: str, subject: str) -> str:
 def title_of(code: str, node: str, subject: str) -> str:
     """Return the title of a fault whose facts are not known, for example after a restart."""
     return title(BY_CODE[code], node, subject) if code in BY_CODE else f"{state_name(code) or 'fault'} on {node}"
+
+
+def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -> str:
+    """Return the title of a fault that all of `nodes` have. `template` is the check's title, or "" if it is unknown."""
+    template = template or title_of(code, "{node}", "{subject}")
+    if len(nodes) == 1:
+        return _fill(template, nodes[0], subject)
+    if "on {node}" in template:
+        return _fill(template, f"{len(nodes)} nodes", subject)
+    return f"{len(nodes)} nodes have the same fault: {_fill(template, nodes[0], subject)}"
 
 
 def recovery(code: str, node: str, subject: str) -> str:

@@ -1,0 +1,108 @@
+"""Text for one notification about the same fault on several nodes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from shlex import quote
+from typing import Final
+
+from vagus_controller.core.assessment.places_text import absence
+from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.incidents import notifications_text
+from vagus_controller.core.incidents.incident_text import link_problem
+from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.incidents.waves import SharedFault, SharedMessage, WaveMember
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, printable
+from vagus_controller.models.records import rank
+
+_MAX_NAMES: Final = 4
+
+
+def describe(
+    message: SharedMessage,
+    recovered: Sequence[str],
+    still_open: Sequence[IncidentReport],
+    site_of: Callable[[str], str],
+    url: str,
+) -> tuple[str, str]:
+    """Return the title and body. `recovered` holds the nodes that an update reports as back."""
+    first = message.due[0]
+    fault, views = first.member.fault, [each.view for each in message.due]
+    due, others = _nodes(each.member for each in message.due), _nodes(message.others.values())
+    if message.phase in ("alert", "reminder"):
+        nodes = sorted({*due, *others})
+        kinds = {each.kind for each in message.due}
+        label = notifications_text.LABEL.get(first.kind if len(kinds) == 1 and not others else "update", "")
+        title = f"{label}{fault.severity.value}: {_headline(fault, nodes)}"
+        new = _nodes(each.member for each in message.due if each.kind != "update")
+        parts = {
+            "New": f"{count(len(new), 'node')}: {_names(new)}" if new and new != nodes else "",
+            "Recovered": _names(recovered),
+            "Nodes": _names(nodes),
+            "Sites": _sites(nodes, site_of),
+            **_advice(views, first.member.nodes[0]),
+        }
+    elif others:
+        title = f"update, {fault.severity.value}: {count(len(due), 'node')} recovered; {_headline(fault, others)}"
+        parts = {"Still affected": _names(others), "Recovered": _names(due)}
+    else:
+        outcome = {"recovered": "resolved", "resolved": f"resolved by {join_limited({v.resolved_by for v in views})}"}
+        is_back = (fault.kind, message.phase) == ("liveness", "recovered")
+        what = f"{len(due)} nodes are back" if is_back else _headline(fault, due)
+        lasted_s = max(view.lasted_s or view.duration_s for view in views)
+        title = f"{outcome.get(message.phase, 'closed')} after {seconds(lasted_s)}: {what}"
+        titles = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
+        parts = {
+            "Problem": _headline(fault, due) * is_back,
+            "Recovered" if message.phase == "recovered" else "Nodes": _names(due),
+            "Note": notifications_text.NOT_SEEN_TO_RECOVER * (message.phase == "closed"),
+            "Still open": "; ".join(limit_lines(titles, 3)),
+        }
+    lines = [f"{label}: {part}" for label, part in parts.items() if part]
+    example = next(iter(message.others), first.view.id)
+    lines.append(f"{url}/incidents?like={example}" if url else "To list them, run `vagusctl incidents --all -v`.")
+    return printable(title), "\n".join(map(printable, lines))
+
+
+def _nodes(members: Iterable[WaveMember]) -> list[str]:
+    return sorted({node for each in members for node in each.nodes})
+
+
+def _names(nodes: Iterable[str]) -> str:
+    return join_limited(nodes, _MAX_NAMES)
+
+
+def _sites(nodes: Sequence[str], site_of: Callable[[str], str]) -> str:
+    sizes = Counter(filter(None, map(site_of, nodes)))
+    return join_limited(f"{site} ({number})" for site, number in sizes.most_common())
+
+
+def _headline(fault: SharedFault, nodes: Sequence[str]) -> str:
+    place = nodes[0] if len(nodes) == 1 else count(len(nodes), "node")
+    match fault.kind:
+        case "liveness":
+            return f"{place} {absence(fault.state, len(nodes))}"
+        case "load":
+            return f"load spike on {place}"
+        case "link":
+            path = path_name(fault.subject) if fault.subject else "every path"
+            return f"{path} {link_problem(fault.state)} on {place}"
+    return fault_text.shared_title(fault.title, fault.state, nodes, fault.subject)
+
+
+def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
+    """Return the details and the advice for the first incident, which serves as the example."""
+    facts = next(each.facts for each in views[0].faults.values() if not each.implied)
+    if not isinstance(facts, MachineFault):
+        return {"To do": notifications_text.remedy(views[0])}
+    effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
+    ignore = f"`sudo vagusctl health ignore {quote(facts.subject)}` ignores it on all nodes."
+    return {
+        f"On {node}": fault_text.detail(facts),
+        "Probably as a result": join_limited(filter(None, effects)),
+        "To do": fault_text.advice(facts),
+        "If this is expected": ignore * facts.check.can_be_harmless,
+    }
