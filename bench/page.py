@@ -1,6 +1,7 @@
 """Measure the web page's performance with a large fleet.
 
-1,000 nodes report to a real controller every 5 s, and every value changes in every report.
+Three nodes that fail over and 500 monitored nodes report to a real controller, which chooses their witnesses. The
+agents are models with the settings that a join line writes (`live_agents.py`).
 
   server    time from request to last byte for the page's HTML, and for a stream's first message (the whole
             fleet, built, encoded and compressed): after an idle period, when navigating between pages, and
@@ -15,15 +16,16 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import random
 import re
 import socket
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -34,10 +36,15 @@ from playwright.sync_api import CDPSession, Page
 
 import ingest
 import table
+from live_agents import LiveAgents
 from vagus_controller.api.stream import LINGER_S
+from vagus_controller.settings.loader import read_fleet_key
 from vagus_lab.chromium import chromium
+from vagus_lab.mosquitto import Mosquitto
 
-REPORT_EVERY_S: Final = 5.0
+CLUSTER: Final = 3
+# Seconds within which the fleet must become healthy.
+_READY_S: Final = 300.0
 # Seconds between requests. The controller reuses a snapshot of the fleet for a short time. This pause is longer than
 # that time, so each request gets a new snapshot.
 _REQUEST_GAP_S: Final = 2.3
@@ -47,14 +54,6 @@ _AT_PATTERN: Final = re.compile(rb'"at":([0-9.]+),"nodes"')
 # Milliseconds within which the page has rendered a stream message. The page defers rendering by at most 250 ms.
 _RENDER_WINDOW_MS: Final = 600.0
 _LONG_TASK_MS: Final = 50.0
-
-
-class ChangingNode(ingest.SyntheticNode):
-    """A synthetic node that reports new random values every time."""
-
-    def report(self) -> bytes:
-        self._healthy_template = self._build_template()
-        return super().report()
 
 
 # --- server and stream ---------------------------------------------------------------------------------------------
@@ -293,12 +292,30 @@ def browse(url: str, token: str, seconds: float) -> dict[str, Any]:
 # --- running all measurements ----------------------------------------------------------------------------------------
 
 
+@contextmanager
+def healthy_fleet(monitored: int) -> Iterator[tuple[ingest.ControllerProcess, int]]:
+    """Start a broker, a controller and the agents. Yield the controller and the number of pairs once all is well."""
+    with ExitStack() as stack:
+        broker = stack.enter_context(Mosquitto(options=("max_queued_messages 0",)))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="vagus-page-")))
+        controller = ingest.ControllerProcess(broker.port, folder)
+        stack.callback(controller.stop)
+        key = read_fleet_key(folder / "fleet.key")
+        stack.enter_context(LiveAgents(broker.port, ingest.FLEET, key, CLUSTER, monitored))
+        deadline = time.monotonic() + _READY_S
+        while True:
+            time.sleep(10)
+            fleet = json.loads(controller._get("/api/v1/fleet"))
+            is_complete = len(fleet["nodes"]) == CLUSTER + monitored and len(fleet["pairs"]) >= 2 * monitored
+            if is_complete and all(each["severity"] == "ok" for each in (*fleet["nodes"], *fleet["pairs"])):
+                break
+            if time.monotonic() > deadline:
+                raise SystemExit(f"the fleet is not healthy after {_READY_S:.0f} s: {fleet['summary']}")
+        yield controller, len(fleet["pairs"])
+
+
 def measure(size: int, clients: int, seconds: float, rounds: int) -> dict[str, Any]:
-    ingest.INTERVAL_S = REPORT_EVERY_S  # type: ignore[misc]
-    rng = random.Random(size)
-    nodes = [ChangingNode(number, size, rng) for number in range(size)]
-    with ingest._environment("controller", nodes, rng) as (controller, publisher), publisher.pace():
-        assert isinstance(controller, ingest.ControllerProcess)
+    with healthy_fleet(size) as (controller, pairs):
         url, token = f"http://127.0.0.1:{controller._http_port}", controller._token
         process = psutil.Process(controller.process.pid)
         html_times = time_page_html(controller._http_port, token, rounds)
@@ -320,6 +337,7 @@ def measure(size: int, clients: int, seconds: float, rounds: int) -> dict[str, A
         browser_result = browse(url, token, seconds)
     return {
         "nodes": size,
+        "pairs": pairs,
         "clients": clients,
         "shell_s": table.spread(html_times),
         "picture_s": table.spread([elapsed_s for elapsed_s, _ in first]),
@@ -375,7 +393,7 @@ def show(figures: dict[str, Any]) -> None:
         ],
     ]
     table.show(
-        f"{figures['nodes']:,} nodes, each reports every {REPORT_EVERY_S:.0f} s",
+        f"{CLUSTER} nodes that fail over and {figures['nodes']:,} monitored nodes, in {figures['pairs']:,} pairs",
         ["", "median", "worst or 95 %", "bound"],
         rows,
     )
@@ -398,7 +416,7 @@ def _echo(text: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--nodes", type=int, default=1000)
+    parser.add_argument("--nodes", type=int, default=500, help="monitored nodes (default 500)")
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--seconds", type=float, default=30.0, help="how long to stream and to browse (default 30)")
     parser.add_argument("--rounds", type=int, default=9, help="number of first snapshots to time (default 9)")

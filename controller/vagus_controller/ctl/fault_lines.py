@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from rich.console import Console
 
 from vagus_controller.ctl.prose import NO_ACTION, explain, with_stop
+from vagus_controller.ctl.site_summary import SMALL_FLEET_NODES
 from vagus_controller.ctl.tables import duration
 from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import IncidentView, Severity, rank
@@ -65,7 +66,8 @@ def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
     entries = [
         describe_fault(fleet, fault, node.name)
         for fault in fleet.faults
-        if (node.name in fault.nodes or fault.kind == "controller") and not any(_is_same(fault, own) for own in health)
+        if (node.name in fault.nodes or fault.kind == "controller")
+        and not any(_is_same(fault, node.name, own) for own in health)
     ]
     for own in health:
         details = (own.detail, own.advice, _history(fleet, own), _ignore(node.name, own.subject))
@@ -92,7 +94,10 @@ def _machine_of(fault: FaultView) -> str:
     return fault.nodes[0] if is_own and len(fault.nodes) == 1 else ""
 
 
-def _is_same(fault: FaultView, own: HealthFaultView) -> bool:
+def _is_same(fault: FaultView, node: str, own: HealthFaultView) -> bool:
+    # A line that many machines share has the title of none of them, but the advice of each.
+    if fault.kind == "machine" and fault.advice_by_node.get(node) == own.advice:
+        return True
     shares_incident = own.incident is not None and own.incident == fault.incident
     return fault.kind in ("machine", "incident") and (fault.title.lower() == own.title.lower() or shares_incident)
 
@@ -104,9 +109,15 @@ def _history(fleet: FleetView, fault: FaultView | HealthFaultView) -> str:
         for incident in fleet.incidents
         if incident.id == fault.incident and incident.acknowledged_by
     ]
-    if fault.incident is not None:
+    if fault.incident is not None and isinstance(fault, FaultView) and _has_many_incidents(fleet, fault):
+        notes.append("To list the nodes, run `vagusctl incidents --verbose`.")
+    elif fault.incident is not None:
         notes.append(f"For details, run `vagusctl incident {fault.incident}`.")
     return " ".join(notes)
+
+
+def _has_many_incidents(fleet: FleetView, fault: FaultView) -> bool:
+    return len(fleet.nodes) > SMALL_FLEET_NODES and fault.scope == "node" and len(fault.nodes) > 2
 
 
 def _began(since_s: float) -> str:

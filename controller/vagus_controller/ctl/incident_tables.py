@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 from rich.console import Console
@@ -21,6 +22,7 @@ from vagus_controller.ctl.prose import (
     with_stop,
 )
 from vagus_controller.ctl.ratings import state_label
+from vagus_controller.ctl.site_summary import should_shorten
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_time, table
 from vagus_controller.models.phrases import count, join_and, rescued_packets, sentence
@@ -29,9 +31,17 @@ from vagus_controller.models.views import ChannelView, FaultView
 
 
 def print_incidents(
-    console: Console, views: Sequence[IncidentView], about: str | None = None, *, every: bool = False
+    console: Console,
+    views: Sequence[IncidentView],
+    about: str | None = None,
+    *,
+    every: bool = False,
+    max_rows: int | None = None,
 ) -> None:
-    """Print a list of incidents. `every` is whether closed incidents were requested too."""
+    """Print a list of incidents. `every` is whether closed incidents were requested too.
+
+    With `max_rows`, a long list is shortened: nodes with the same fault share a row, and the worst rows come first.
+    """
     if not views:
         print_wrapped(
             console, empty_message("There are no incidents" if every else "There are no open incidents", about)
@@ -48,11 +58,27 @@ def print_incidents(
         *(TableColumn("id"), TableColumn("state"), TableColumn("started (UTC)", 1), TableColumn("lasted", 2)),
         TableColumn("what", wraps=True),
     )
-    rows = [
-        (str(view.id), _state_cell(view), format_time(view.at), duration(view.duration_s), _describe(view))
-        for view in views
-    ]
+    groups = [[view] for view in views]
+    if max_rows is not None and should_shorten(console, len(views)):
+        groups = _by_fault(views)[:max_rows]
+    rows = []
+    for view, *same in groups:
+        more = f"; the same in {count(len(same), 'more incident')}" if same else ""
+        what = f"{view.title}{more}" if same else _describe(view)
+        rows.append((str(view.id), _state_cell(view), format_time(view.at), duration(view.duration_s), what))
     table(console, columns, rows, "")
+    if len(rows) < len(views):
+        hint(console, "To list every incident, add --verbose.")
+
+
+def _by_fault(views: Sequence[IncidentView]) -> list[list[IncidentView]]:
+    """Group the incidents in which nodes have the same fault, worst first."""
+    groups = defaultdict(list)
+    for view in sorted(views, key=lambda view: -rank(view.severity)):
+        cause, name = view.cause, next((each.name for each in view.troubles if each.is_cause), "")
+        same = (cause.kind, cause.state, cause.path, name, view.severity, bool(view.acknowledged_by))
+        groups[same if cause.scope == "node" else view.id].append(view)
+    return list(groups.values())
 
 
 def print_incident(

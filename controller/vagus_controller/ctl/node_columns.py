@@ -12,8 +12,9 @@ from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import explain, print_wrapped, verb
+from vagus_controller.ctl.prose import explain, hint, print_wrapped, verb
 from vagus_controller.ctl.ratings import current_system, is_stale, node_label, node_severity, state_label
+from vagus_controller.ctl.site_summary import MAX_ROWS, at_site, print_sites, should_shorten
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table
 from vagus_controller.models.phrases import count, join_names, limit_lines
@@ -134,13 +135,44 @@ def describe_problems(node: NodeView) -> list[str]:
     return [*notes, *limit_lines(titles, _MAX_FAULTS), *(f"drift: {item}" for item in node.drift)]
 
 
-def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
-    """Print which nodes need attention, the table of all nodes, and the traffic that they relay."""
+def print_nodes(console: Console, nodes: Sequence[NodeView], *, every: bool = False, site: str | None = None) -> None:
+    """Print which nodes need attention, the table of the nodes, and the traffic that they relay.
+
+    A large fleet is summarised by site, unless `every` or `site` is set.
+    """
     if not nodes:
         print_wrapped(console, "No node has reported yet. To add one, run `vagusctl nodes add NAME`.")
         return
+    nodes = nodes if site is None else at_site(nodes, site)
     _print_summary(console, nodes)
     console.print()
+    if should_shorten(console, len(nodes)):
+        nodes = sorted(nodes, key=lambda node: -rank(node_severity(node)))
+        if not every and site is None:
+            _print_large_fleet(console, nodes)
+            return
+    _print_table(console, nodes)
+    print_relays(console, nodes)
+    if 0 < sum(node.monitored for node in nodes) < len(nodes):
+        console.print()
+        print_wrapped(console, "Monitored nodes have no backup. To change one, run `vagusctl nodes failover on NAME`.")
+
+
+def _print_large_fleet(console: Console, worst_first: Sequence[NodeView]) -> None:
+    if troubled := [node for node in worst_first if node_severity(node) is not Severity.OK]:
+        # Show one node with each condition first, so that forty nodes with the same fault hide no other fault.
+        examples = {node_label(node): node.name for node in reversed(troubled)}.values()
+        names = list(dict.fromkeys([*examples, *(node.name for node in troubled)]))[:MAX_ROWS]
+        _print_table(console, [node for node in troubled if node.name in names])
+        if hidden := len(troubled) - len(names):
+            print_wrapped(console, f"{count(hidden, 'more node')} {verb(hidden, 'is', 'are')} affected.")
+        console.print()
+    print_sites(console, worst_first)
+    print_relays(console, worst_first)
+    hint(console, "To list more, run `vagusctl nodes --site SITE` or `vagusctl nodes --all`.")
+
+
+def _print_table(console: Console, nodes: Sequence[NodeView]) -> None:
     columns = [column for column in COLUMNS if column.drop_order is not None and column.is_used_by(nodes)]
     headings = (
         TableColumn("node"),
@@ -149,10 +181,6 @@ def print_nodes(console: Console, nodes: Sequence[NodeView]) -> None:
     )
     rows = ((node.name, *(column.cell(node) for column in columns), _note(node)) for node in nodes)
     table(console, headings, rows, "")
-    print_relays(console, nodes)
-    if 0 < sum(node.monitored for node in nodes) < len(nodes):
-        console.print()
-        print_wrapped(console, "Monitored nodes have no backup. To change one, run `vagusctl nodes failover on NAME`.")
 
 
 def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:

@@ -15,6 +15,7 @@ from vagus_controller.ctl.client import CtlError, decode
 
 T = TypeVar("T")
 
+UNLIMITED_WIDTH: Final = 1_000_000
 _UNITS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 Json = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
@@ -30,7 +31,7 @@ def show(json: bool, data: bytes, kind: type[T], render: Callable[[Console, T], 
 
 def new_console(*, stderr: bool = False) -> Console:
     # In a pipe or file, use an unlimited width so that each row is one line with all its columns.
-    width = None if (sys.stderr if stderr else sys.stdout).isatty() or "COLUMNS" in os.environ else 1_000_000
+    width = None if (sys.stderr if stderr else sys.stdout).isatty() or "COLUMNS" in os.environ else UNLIMITED_WIDTH
     return Console(stderr=stderr, width=width, highlight=False, markup=False, emoji=False)
 
 

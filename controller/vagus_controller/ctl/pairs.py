@@ -8,18 +8,20 @@ from typing import Final
 
 from rich.console import Console
 
-from vagus_controller.ctl.prose import NO_ACTION, explain, heading, print_wrapped, verb
+from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, verb
 from vagus_controller.ctl.ratings import pair_severity, pair_summary
+from vagus_controller.ctl.site_summary import MAX_ROWS, should_shorten
 from vagus_controller.ctl.tables import NO_PAIRS, print_copies, print_links, print_verdicts
 from vagus_controller.models.phrases import count, join_and, join_names, path_name
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import PairView
 
-# The most kinds of problem that are described in sentences. The table below them lists every pair.
+# The most kinds of problem that are described in sentences. The table below them lists the pairs.
 _MAX_PROBLEMS: Final = 5
 
 
-def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = False) -> None:
+def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = False, every: bool = False) -> None:
+    """Print the pairs. Of a large fleet, only the worst ones are listed, unless `every` is set."""
     if not pairs:
         print_wrapped(console, NO_PAIRS)
         return
@@ -31,13 +33,19 @@ def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = 
         print_problems(console, pairs)
     else:
         explain(console, _describe_paths(pairs), Severity.OK, NO_ACTION)
-    console.print()
-    print_links(console, worst_first(pairs))
+    is_short = not every and should_shorten(console, len({node for pair in pairs for node in pair.nodes}))
+    listed = troubled(pairs)[:MAX_ROWS] if is_short else worst_first(pairs)
+    if listed:
+        console.print()
+        print_links(console, listed)
     if any(pair.copies for pair in pairs):
         console.print()
         print_copies(console, pairs)
     if verbose:
         print_link_evidence(console, pairs)
+    if is_short:
+        rest = count(len(pairs) - len(listed), "other pair" if listed else "pair")
+        hint(console, f"To list the {rest}, run `vagusctl links --all`, or choose a site with --site SITE.")
 
 
 def troubled(pairs: Sequence[PairView]) -> list[PairView]:

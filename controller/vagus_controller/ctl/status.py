@@ -11,6 +11,7 @@ from rich.console import Console
 from vagus_controller.ctl.fault_lines import fleet_faults, print_faults
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, with_stop
 from vagus_controller.ctl.ratings import is_stale, path_severity
+from vagus_controller.ctl.site_summary import MAX_ROWS, should_shorten
 from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts
 from vagus_controller.models.guide import GuideView
 from vagus_controller.models.hours import with_zone
@@ -23,7 +24,7 @@ _URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
 
 
 def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
-    print_overview(console, fleet)
+    print_overview(console, fleet, every=verbose)
     # Controllers before release 0.3 send no faults, so their findings are the only explanation.
     if verbose or (not fleet.faults and fleet.severity in _URGENT):
         _print_evidence(console, fleet)
@@ -40,10 +41,16 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
         hint(console, "Moves need your approval, because the failover mode is 'recommend'.")
 
 
-def print_overview(console: Console, fleet: FleetView) -> None:
-    """Print each fault with its advice, and whatever keeps this controller from moving traffic."""
+def print_overview(console: Console, fleet: FleetView, *, every: bool = False) -> None:
+    """Print each fault with its advice, and whatever keeps this controller from moving traffic.
+
+    Of a large fleet, only the worst faults are printed, unless `every` is set.
+    """
     if faults := fleet_faults(fleet):
-        print_faults(console, faults)
+        shown = faults[:MAX_ROWS] if not every and should_shorten(console, len(fleet.nodes)) else faults
+        print_faults(console, shown)
+        if hidden := len(faults) - len(shown):
+            hint(console, f"To see {count(hidden, 'more fault')}, run `vagusctl status --verbose`.")
     elif fleet.faults:
         print_wrapped(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
     else:

@@ -7,7 +7,7 @@ as its worst problem. This module rates nothing itself: a line without a problem
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_controller.core.assessment.conditions import KUBERNETES_KINDS
@@ -15,6 +15,8 @@ from vagus_controller.core.assessment.places import has_failed
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.machine import text as machine_text
+from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet import access, access_text
@@ -29,6 +31,8 @@ from vagus_controller.views.size_faults import size_faults
 _MAX_TARGETS: Final = 200
 _MAX_INCIDENTS: Final = 20
 _MAX_IN_SUMMARY: Final = 3
+# In a large fleet, a machine's fault gets one line for all its nodes if at least this many have it.
+_MIN_SHARED: Final = 3
 
 
 def find_faults(
@@ -51,7 +55,9 @@ def find_faults(
     drafts += _cluster_faults(engine)
     # Problems with access rules can last for months, so they come after any other fault of the same severity.
     drafts = [*with_etcd(engine, _worst_first(drafts), now), *_access_faults(engine), *size_faults(engine, now)]
-    return tuple(_view(engine, draft, now) for draft in _worst_first(_with_incidents(engine, drafts, incidents, now)))
+    drafts = _worst_first(_with_incidents(engine, drafts, incidents, now))
+    acknowledged = {each.id for each in incidents if each.acknowledged_by}
+    return tuple(_view(engine, draft, now, acknowledged) for draft in drafts)
 
 
 def headline(engine: Engine, faults: Sequence[FaultView]) -> tuple[str, Severity]:
@@ -85,7 +91,9 @@ def _worst_first(drafts: list[FaultDraft]) -> list[FaultDraft]:
     return sorted(drafts, key=lambda draft: -SEVERITY_ORDER.index(draft.severity))
 
 
-def _view(engine: Engine, fault: FaultDraft, now: float) -> FaultView:
+def _view(engine: Engine, fault: FaultDraft, now: float, acknowledged: Container[int] = ()) -> FaultView:
+    # A line with several incidents counts as acknowledged only if all of them are.
+    incident = min(_incidents(engine, fault), key=acknowledged.__contains__, default=None)
     return FaultView(
         kind=fault.kind,
         severity=fault.severity,
@@ -99,7 +107,7 @@ def _view(engine: Engine, fault: FaultDraft, now: float) -> FaultView:
         path=fault.path,
         pairs=fault.pairs,
         since_s=None if fault.started_at is None else max(now - fault.started_at, 0.0),
-        incident=fault.incident.id if fault.incident else next(_incidents(engine, fault), None),
+        incident=fault.incident.id if fault.incident else incident,
         advice_by_node=dict(fault.advice_by_node) if len(fault.nodes) > 1 else {},
     )
 
@@ -179,14 +187,27 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[FaultDraft]:
     for same in _by_state(current(each for each in engine.load.verdicts.values() if each.severity in ALERTING)):
         by_node = {verdict.subject: text.load([verdict]).advice for verdict in same}
         yield _node_fault(engine, "load", same, text.load(same))._replace(advice_by_node=by_node)
-    for each in current(each for node in sorted(engine.fleet.nodes) for each in engine.machines.verdicts(node)):
-        node, problems = (each.subject,), _problems(engine, "machine", [each.key[1]])
-        yield FaultDraft("machine", problems, text.machine(each), "node", node, node, each.since)
+    verdicts = current(each for node in sorted(engine.fleet.nodes) for each in engine.machines.verdicts(node))
+    for same in _same_faults(verdicts) if engine.incidents.tracker.is_large_fleet else ([each] for each in verdicts):
+        nodes, problems = tuple(each.subject for each in same), _problems(engine, "machine", (x.key[1] for x in same))
+        by_node = {x.subject: machine_text.advice(x.facts) for x in same if isinstance(x.facts, MachineFault)}
+        since = min(each.since for each in same)
+        yield FaultDraft("machine", problems, text.machine(same), "node", nodes, nodes, since, advice_by_node=by_node)
     if drift := list(engine.assessment.of_kind("drift")):
         nodes = tuple(problem.verdict.subject for problem in drift)
         wording = text.drift(nodes, drift[0].verdict)
         by_node = {problem.verdict.subject: problem.verdict.facts.remedy for problem in drift}
         yield FaultDraft("drift", drift, wording, "node", nodes, nodes, advice_by_node=by_node)
+
+
+def _same_faults(verdicts: Iterable[Verdict]) -> Iterator[list[Verdict]]:
+    """Yield the machines' faults in groups that share a line."""
+    groups = defaultdict(list)
+    for each in verdicts:
+        assert isinstance(each.facts, MachineFault)
+        groups[each.facts.check.title, each.facts.subject, each.state, each.severity].append(each)
+    for same in groups.values():
+        yield from [same] if len(same) >= _MIN_SHARED else ([each] for each in same)
 
 
 def _cluster_faults(engine: Engine) -> Iterator[FaultDraft]:

@@ -10,7 +10,8 @@ from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.machine.text import state_name
+from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.detect.machine.text import shared_title, state_name
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict
 from vagus_controller.core.fleet import unprotected_text
@@ -355,8 +356,14 @@ def load(verdicts: Sequence[Verdict]) -> FaultText:
     return FaultText(f"Load spike on {nodes}", advice, label="Load spike")
 
 
-def machine(verdict: Verdict) -> FaultText:
-    cause, advice = (phrases.sentence(each, [verdict.subject]) for each in (verdict.facts.brief, verdict.facts.remedy))
+def machine(verdicts: Sequence[Verdict]) -> FaultText:
+    """Describe a fault that one or more machines have. The advice is that for the first one."""
+    verdict, nodes, facts = verdicts[0], [each.subject for each in verdicts], verdicts[0].facts
+    brief = facts.brief
+    if len(nodes) > 1 and isinstance(facts, MachineFault):
+        title = shared_title(facts.check.title, verdict.state, nodes, facts.subject)
+        brief = f"{title} ({phrases.join_limited(nodes)})"
+    cause, advice = (phrases.sentence(each, [verdict.subject]) for each in (brief, facts.remedy))
     return FaultText(cause.removesuffix("."), advice, label=_capitalize(state_name(verdict.state)))
 
 

@@ -50,13 +50,13 @@ class _ModelledLink:
 class ModelledAgent:
     """Set `has_power` to False for a dead machine, `is_running` for a crashed agent, `has_overlay` for Tailscale.
 
-    `failed_units`, `disk_used`, `temperature_c` and `has_dns` give the machine its faults.
+    `failed_units`, `disk_used` and `temperature_c` give the machine its faults.
     """
 
     def __init__(self, world: AgentWorld, config: Config, key: bytes) -> None:
         self.has_power = self.is_running = self.has_overlay = True
         self.failed_units: tuple[str, ...] = ()
-        self.disk_used, self.temperature_c, self.has_dns = 0.31, 48.0, True
+        self.disk_used, self.temperature_c = 0.31, 48.0
         self.config = self._file_config = config
         self.name = config.node
         self.roster: m.Roster | None = None
@@ -148,7 +148,7 @@ class ModelledAgent:
             message = m.Report(
                 v=1, node=self.name, session=self.name, seq=self._seq, boot_id=self._id.hexdigest()[:32], system=system,
                 links=tuple(self._describe(*key) for key in keys), event_seq=self._event_seq, unprotected=(),
-                dns=self.has_dns, units=m.Units(failed=self.failed_units),
+                dns=True, units=m.Units(failed=self.failed_units),
                 tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
                 clock=round(self._world.wall), **timing._asdict(),
             )  # fmt: skip

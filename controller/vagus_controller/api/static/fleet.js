@@ -2,7 +2,7 @@
 
 import { offer } from './addnode.js';
 import * as api from './api.js';
-import { redraw, replaceChildren } from './dom.js';
+import { h, redraw, replaceChildren } from './dom.js';
 import { loadGuide } from './guide.js';
 import { drawHeadline } from './headline.js';
 import { onRuleClick } from './health.js';
@@ -16,6 +16,8 @@ import { heldList, onPauseClick } from './pauses.js';
 import { drawQuorum, hasEtcd } from './quorum.js';
 import { page } from './shell.js';
 import { drawMap } from './sitemap.js';
+import { isShownBySite } from './sites.js';
+import { drawSiteTiles } from './sitetiles.js';
 import { drawNow, drawSoon, listen } from './store.js';
 import { Strip } from './strip.js';
 import { unreportedNodes } from './unreported.js';
@@ -29,7 +31,10 @@ const TOOLS_FROM = 8;
 // With fewer nodes, the map only repeats the table of links, so it appears only while traffic is cut off.
 const MAP_FROM = 4;
 
-const ui = { filter: '', sites: null, all: false };
+// Each click on "Show more" adds this many rows of pairs.
+const MORE_PAIRS = 40;
+
+const ui = { filter: '', site: new URLSearchParams(location.search).get('site'), allSites: false, sites: null, all: false, morePairs: 0 };
 let ledger = [];
 
 const place = (id) => document.getElementById(id);
@@ -109,12 +114,33 @@ function draw(fleet) {
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
   redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
-  nodes.draw(fleet, ui.filter);
-  if (!place('map-card').hidden) drawMap(place('map'), fleet, (width ||= mapWidth()));
+  place('chosen-site').hidden = ui.site === null;
+  redraw(place('chosen-site'), [ui.site], () => [h('span.grow', {}, 'Only ', h('strong', {}, ui.site), '.'), h('button.small', { type: 'button', 'data-action': 'site' }, 'Show all nodes')]);
+  nodes.draw(fleet, ui);
+  if (isShownBySite(fleet)) drawSiteTiles(place('map'), fleet, ui);
+  else if (!place('map-card').hidden) drawMap(place('map'), fleet, (width ||= mapWidth()));
   strip.follow(fleet);
 }
 
+// The address names the chosen site, so that the browser's Back button returns to it from a node's page.
+function chooseSite(site) {
+  Object.assign(ui, { site, morePairs: 0 });
+  history.replaceState(null, '', site === null ? location.pathname : `?${new URLSearchParams({ site })}`);
+}
+
 const actions = {
+  site({ site = null }) {
+    chooseSite(site === ui.site ? null : site);
+    ui.filter = place('filter').value = '';
+    place('nodes-card').focus({ preventScroll: true });
+    if (place('nodes-card').getBoundingClientRect().top < 0) place('nodes-card').scrollIntoView();
+  },
+  allSites() {
+    ui.allSites = true;
+  },
+  morePairs() {
+    ui.morePairs += MORE_PAIRS;
+  },
   sites({ a, b }) {
     ui.sites = ui.sites && ui.sites[0] === a && ui.sites[1] === b ? null : [a, b];
   },
@@ -143,6 +169,8 @@ document.addEventListener('click', onRuleClick);
 
 place('filter').addEventListener('input', (event) => {
   ui.filter = event.target.value;
+  // A search covers the whole fleet.
+  if (ui.site !== null) chooseSite(null);
   drawSoon();
 });
 

@@ -13,6 +13,8 @@ import { faultLink } from './summary.js';
 
 // Maximum number of extra fault rows shown unfolded. More would push the fleet below the fold.
 const MOST_ROWS = 2;
+// Maximum number of folded rows. The Incidents page has the rest.
+const MOST_FOLDED = 30;
 // A machine with more faults than this gets one row for all but its worst, so that it cannot hide other nodes' faults.
 const MOST_OF_A_MACHINE = 3;
 
@@ -29,6 +31,8 @@ export function drawHeadline(target, fleet) {
   const extras = faults.map((fault) => [acknowledgedBy(fleet, fault), ignorable(fleet, fault)]).join();
   redraw(target, [severity, fleet.summary, signature, extras, empty], () => {
     const others = otherRows(fleet, faults);
+    const folded = others.slice(MOST_ROWS, MOST_ROWS + MOST_FOLDED);
+    const rest = countFaults(others.slice(MOST_ROWS + MOST_FOLDED));
     const advice = first?.advice || empty || (severity === 'ok' ? '' : 'nothing.');
     const who = first && acknowledgedBy(fleet, first);
     return [
@@ -47,7 +51,7 @@ export function drawHeadline(target, fleet) {
           first && [faultLink(first), ignoreButton(fleet, first)],
         ),
         others.length > 0 && h('ul.faults', {}, others.slice(0, MOST_ROWS)),
-        others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, others.slice(MOST_ROWS))),
+        others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, folded), rest > 0 && h('a', { href: '/incidents' }, `${rest} more under Incidents`)),
       ),
     ];
   });

@@ -7,47 +7,53 @@ import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
 import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
-import { OTHER_NODES, siteNames } from './sites.js';
+import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { transport, transportLines } from './transports.js';
 
 // Above this many pairs only those that need attention are listed, below a matrix.
 export const MANY_PAIRS = 40;
 const MOST_ROWS = 30;
+// The rows of pairs that a fleet that is shown by site gets at first.
+const FEW_ROWS = 10;
 const MOST_SITES = 100;
 const MOST_CELLS = 10_000;
 
 const MOOD_WORDS = { __proto__: null, ok: 'healthy', info: 'moved', warning: 'needs attention', critical: 'critical', unknown: 'unknown' };
 
 // Draws into `place(id)` what is another: count, sites, nodes (of two sites) and pairs.
-// `ui`: {filter: text, sites: null | [site, site], all: bool}
+// `ui`: {filter: text, site: null | site, sites: null | [site, site], all: bool, morePairs: rows}
 export function drawLinks(place, fleet, ui) {
   const many = fleet.pairs.length > MANY_PAIRS;
+  const bySite = isShownBySite(fleet);
+  const isSelection = Boolean(ui.filter || ui.sites) || ui.site !== null;
   learnSites(fleet.nodes);
   // A fault of many pairs is one row, until somebody asks for its pairs.
-  const folded = many && !ui.all && !ui.filter && !ui.sites ? fleet.faults.filter((fault) => fault.scope !== 'pair' && ['link', 'move', 'liveness'].includes(fault.kind)) : [];
+  const folded = many && !ui.all && !isSelection ? fleet.faults.filter((fault) => fault.scope !== 'pair' && ['link', 'move', 'liveness'].includes(fault.kind)) : [];
   const explained = (pair) => folded.some((fault) => covers(fault, pair, sitesOf(pair).replace('\n', '--')));
   replaceChildren(place('links-faults'), ...folded.map(faultRow));
   const wanted = fleet.pairs.filter(
     (pair) =>
-      (!many || ui.all || ui.filter || ui.sites || (needsAttention(pair) && !explained(pair))) &&
+      (!many || ui.all || isSelection || (needsAttention(pair) && !explained(pair))) &&
+      (ui.site === null || pair.nodes.some((name) => siteOf(name) === ui.site)) &&
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
       (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),
   );
-  const words = counted(fleet.pairs, ui.filter || ui.sites ? wanted.length : 0);
+  const words = counted(fleet.pairs, isSelection ? wanted.length : 0);
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
   replaceChildren(place('links-transports'), transportLines(fleet));
-  const cells = many ? siteCells(fleet.pairs) : null;
+  const cells = many && !bySite ? siteCells(fleet.pairs) : null;
   redraw(place('links-sites'), [cells && signature(cells), String(ui.sites)], () => [cells && siteMatrix(cells, ui)]);
   const two = ui.sites ?? (ui.filter ? null : onlySite(cells));
   const inner = !many || !two ? [] : ui.sites ? wanted : fleet.pairs;
   redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => [inner.length > 0 && nodeMatrix(inner, two), ui.sites && chosen(ui.sites)]);
   if (many) wanted.sort((a, b) => rank(b.severity) - rank(a.severity));
-  const shown = many ? wanted.slice(0, MOST_ROWS) : wanted;
+  const shown = many ? wanted.slice(0, (bySite ? FEW_ROWS : MOST_ROWS) + ui.morePairs) : wanted;
   const left = wanted.length - shown.length;
-  redraw(place('links-pairs'), [many, ui.filter, left, folded.length, ...shown], () => [
+  redraw(place('links-pairs'), [many, bySite, isSelection, left, folded.length, ...shown], () => [
     shown.length > 0 && pairTable(shown),
-    left > 0 && h('p.empty', { 'data-key': 'rest' }, `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`),
-    fleet.pairs.length > 0 && !shown.length && !folded.length && h('p.empty', { 'data-key': 'none' }, ui.filter ? 'No pair matches the filter.' : 'No pair needs attention.'),
+    left > 0 && bySite && h('button.older', { type: 'button', 'data-key': 'more', 'data-action': 'morePairs' }, `Show more (${left} left)`),
+    left > 0 && !bySite && h('p.empty', { 'data-key': 'rest' }, `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`),
+    fleet.pairs.length > 0 && !shown.length && !folded.length && h('p.empty', { 'data-key': 'none' }, isSelection ? 'No pair matches the filter.' : 'No pair needs attention.'),
   ]);
 }
 

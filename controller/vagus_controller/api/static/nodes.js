@@ -4,12 +4,13 @@ import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
 import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, text } from './format.js';
 import { matches } from './pairs.js';
+import { isShownBySite, OTHER_NODES, siteNames, SMALL_FLEET } from './sites.js';
 import { store } from './store.js';
 import { Table } from './table.js';
 import { unreportedNodes } from './unreported.js';
 
-// So many nodes fit on a screen, and each keeps its place; of more, the troubled come first.
-const FEW_NODES = 20;
+// The rows that the table shows at first: of a fleet that is shown by site, and of a smaller fleet or a selection.
+const [FEW_ROWS, MANY_ROWS] = [12, 40];
 // The table names this many faults of a machine. Its page lists them all.
 const MOST_FAULTS = 3;
 
@@ -75,14 +76,17 @@ export class Nodes {
     this.#table?.again();
   }
 
-  draw(fleet, filter) {
+  draw(fleet, { filter, site }) {
     const all = [...fleet.nodes, ...unreportedNodes(fleet)];
     this.#chooseColumns(all);
-    const found = all.filter((node) => matches(filter, node.name, node.site));
+    const sites = site === null ? null : siteNames(fleet.nodes);
+    const found = all.filter((node) => matches(filter, node.name, node.site) && (!sites || (sites.get(node.name) ?? OTHER_NODES) === site));
     const places = placesOf(all);
-    const ranks = new Map(found.map((node) => [node, all.length > FEW_NODES ? rank(node.severity) : 0]));
+    // A small fleet fits on a screen, so each node keeps its place. In a large one, the troubled nodes come first.
+    const ranks = new Map(found.map((node) => [node, all.length > SMALL_FLEET ? rank(node.severity) : 0]));
     found.sort((a, b) => ranks.get(b) - ranks.get(a) || places.get(a.name) - places.get(b.name));
-    this.#table.none = filter && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
+    this.#table.none = (filter || sites) && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
+    this.#table.first = isShownBySite(fleet) && !sites ? FEW_ROWS : MANY_ROWS;
     this.#table.show(found);
     const marks = JSON.stringify([fleet.quorum.leader, fleet.quorum.members.map(({ node }) => node)]);
     if (marks !== this.#marks) this.#table.again();

@@ -13,7 +13,12 @@ import { unreportedNodes } from './unreported.js';
 const MOST_INCIDENTS = 5;
 
 // Return the open incidents, except those of machine faults: the headline says all there is to say about these.
-export const unlistedIncidents = ({ incidents, faults }) => incidents.filter(({ id }) => !faults.some(({ kind, incident }) => kind === 'machine' && incident === id));
+export function unlistedIncidents({ incidents, faults }) {
+  const listed = faults.filter(({ kind }) => kind === 'machine');
+  const ids = new Set(listed.map(({ incident }) => incident));
+  const sharing = new Set(listed.flatMap(({ nodes }) => (nodes.length > 1 ? nodes : [])));
+  return incidents.filter(({ id, cause }) => !ids.has(id) && !(cause.kind === 'machine' && sharing.has(cause.target)));
+}
 
 // Open incidents, the worst first.
 export function incidentsBody(fleet, incidents) {

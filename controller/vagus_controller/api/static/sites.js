@@ -18,6 +18,8 @@ const WORST_FIRST = ['dead', 'backup', 'impaired', 'relayed', 'direct', 'unknown
 export const MOST_LINKED = 8;
 // Up to this many nodes without a site are shown under their own names. More would crowd out the real sites.
 const MOST_UNGROUPED = 3;
+// A fleet of more nodes than this is large: its lists start with what is wrong, and are cut short.
+export const SMALL_FLEET = 20;
 export const OTHER_NODES = 'other nodes';
 // Below this width in pixels, the map uses its phone layout.
 export const NARROW = 480;
@@ -45,6 +47,13 @@ function stateOf(pair) {
   }
   return found;
 }
+
+/**
+ * Return whether a fleet is shown site by site, without a map or a matrix. Those need most nodes to be peers, but each
+ * monitored node of a large fleet has only a few.
+ * @param {Api.FleetView} fleet
+ */
+export const isShownBySite = ({ nodes, pairs }) => nodes.length > SMALL_FLEET && pairs.length < (nodes.length * (nodes.length - 1)) / 4;
 
 /**
  * Map each node's name to the site under which it is shown.

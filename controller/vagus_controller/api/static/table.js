@@ -1,5 +1,5 @@
-// A table that sorts, keeps its rows, and builds them only as far as one has scrolled: a thousand nodes cost what can be
-// seen of them. A row is built anew only when its item is another object.
+// A table that sorts, keeps its rows, and builds only the first ones until the user asks for more: a thousand nodes cost
+// what can be seen of them. A row is built anew only when its item is another object.
 
 import { h, place, replaceChildren } from './dom.js';
 
@@ -11,7 +11,9 @@ export class Table {
   #columns;
   #key;
   #below;
-  #most = BATCH;
+  // How many rows are shown at first, and how many more the user has asked for.
+  first = BATCH;
+  #extra = 0;
   #items = [];
   #rows = new Map();
   #sort = null;
@@ -26,8 +28,9 @@ export class Table {
     this.table = h('table.cards', { role: 'table', 'aria-label': label }, h('thead', { role: 'rowgroup' }, this.head));
     if (className) this.table.classList.add(className);
     this.rest = h('p.empty', { hidden: true });
-    root.replaceChildren(this.table, this.rest);
-    new IntersectionObserver((seen) => seen.some((one) => one.isIntersecting) && this.#more(), { rootMargin: '600px' }).observe(this.rest);
+    this.more = h('button.older', { type: 'button', hidden: true });
+    this.more.addEventListener('click', () => this.#more());
+    root.replaceChildren(this.table, this.rest, this.more);
   }
 
   #heading(column, index) {
@@ -47,12 +50,12 @@ export class Table {
       const way = this.#sort?.index === at ? this.#sort.way : null;
       cell.setAttribute('aria-sort', way === 'asc' ? 'ascending' : way === 'desc' ? 'descending' : 'none');
     });
-    this.#most = BATCH;
+    this.#extra = 0;
     this.show(this.#items);
   }
 
   #more() {
-    this.#most += BATCH;
+    this.#extra += Math.max(BATCH, this.#extra);
     this.show(this.#items);
   }
 
@@ -65,7 +68,7 @@ export class Table {
   // The items in the order in which they stand while no column is chosen.
   show(items) {
     this.#items = items;
-    const shown = this.#sorted().slice(0, this.#most);
+    const shown = this.#sorted().slice(0, this.first + this.#extra);
     const names = new Set();
     const bodies = shown.map((item) => {
       const name = this.#key(item);
@@ -95,9 +98,11 @@ export class Table {
       this.#body = bodies;
     }
     const left = items.length - shown.length;
-    this.rest.hidden = left === 0 && items.length > 0;
+    this.more.hidden = left === 0;
+    this.more.textContent = `Show more (${left} left)`;
+    this.rest.hidden = items.length > 0;
     this.table.hidden = items.length === 0;
-    this.rest.textContent = left ? `${left} more` : items.length ? '' : this.none;
+    this.rest.textContent = items.length ? '' : this.none;
   }
 
   #sorted() {

@@ -405,8 +405,10 @@ class NotificationPolicy:
         waits = kind != "over" and blips.is_waiting(view, channel.wait_s, now)
         if waits and view.severity is not Severity.CRITICAL:
             waits = not self._has_overdue_approval(view, set(), blips.full_wait_s(channel.wait_s), now)
-        # A fault that cleared while it waited for a shared message has outlasted the channel's wait, so it is no blip.
-        waits = waits and bool(view.faults or (channel.name, view.id) not in self._waves.held)
+        if (channel.name, view.id) in self._waves.held and not any(fault.is_cause for fault in view.faults.values()):
+            # The cause ended while it waited for a shared message, so it was no blip. Report it once its side effects
+            # have ended too, or have moved to incidents of their own.
+            waits = kind != "over" and bool(view.faults)
         due = self._due(channel, view, kind, severity, wall)
         if reason := suppression_reason(
             msgspec.structs.replace(due, routine_spike=routine, may_be_blip=waits, now=now)
@@ -430,6 +432,8 @@ class NotificationPolicy:
         """Return the fault under which a notification can share a message, or None if it needs its own."""
         if kind == "over" and sent is not None and not sent.missed:
             return sent.member
+        if kind != "over" and not any(fault.is_cause for fault in view.faults.values()):
+            return None
         return None if _advice(view) - (sent.advice if sent else set()) else self._waves.members.get(view.id)
 
     def _reported_members(self, channel: str) -> dict[int, WaveMember]:

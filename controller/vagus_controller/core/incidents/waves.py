@@ -146,7 +146,7 @@ class Waves:
         for view in changed:
             if member := member_of(view):
                 self.members[view.id] = member
-            elif view.faults:
+            elif any(fault.is_cause for fault in view.faults.values()):
                 self.members.pop(view.id, None)
 
     def prune(self, incidents: Mapping[int, IncidentReport]) -> None:
