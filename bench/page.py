@@ -307,7 +307,7 @@ def healthy_fleet(monitored: int) -> Iterator[tuple[ingest.ControllerProcess, in
             time.sleep(10)
             fleet = json.loads(controller._get("/api/v1/fleet"))
             is_complete = len(fleet["nodes"]) == CLUSTER + monitored and len(fleet["pairs"]) >= 2 * monitored
-            if is_complete and all(each["severity"] == "ok" for each in (*fleet["nodes"], *fleet["pairs"])):
+            if is_complete and all(each["severity"] in ("ok", "info") for each in (*fleet["nodes"], *fleet["pairs"])):
                 break
             if time.monotonic() > deadline:
                 raise SystemExit(f"the fleet is not healthy after {_READY_S:.0f} s: {fleet['summary']}")

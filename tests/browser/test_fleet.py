@@ -173,14 +173,13 @@ def test_node_row_keeps_the_keyboard_focus_when_the_table_is_reordered(page: Pag
     expect(link).to_be_focused()
 
 
-def test_table_of_a_thousand_nodes_renders_rows_as_the_user_scrolls(page: Page, site: SiteHarness) -> None:
+def test_table_of_a_thousand_nodes_renders_more_rows_on_request(page: Page, site: SiteHarness) -> None:
     site.publish("fleet", samples.ring())
     expect(page.get_by_role("heading", level=1)).to_contain_text("1000 nodes")
     rows = page.locator("#nodes tbody")
-    expect(rows).to_have_count(40)
-    expect(page.locator("#nodes")).to_contain_text("960 more")
-    page.locator("#nodes .empty").scroll_into_view_if_needed()
-    expect(rows).not_to_have_count(40)
+    expect(rows).to_have_count(12)
+    page.get_by_role("button", name="Show more (988 left)").click()
+    expect(rows).to_have_count(52)
     page.get_by_label("Find a node or site").fill("node-0777")
     expect(rows).to_have_count(1)
 

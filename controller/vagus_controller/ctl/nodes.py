@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json as codec
 from enum import StrEnum
+from functools import partial
 from typing import Annotated
 from urllib.parse import quote
 
@@ -11,6 +12,7 @@ import typer
 
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
+from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.ctl.output import Json, show
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
@@ -29,10 +31,12 @@ def _client(context: typer.Context) -> ApiClient:
 
 
 @nodes.callback()
-def nodes_list(context: typer.Context, json: Json = False) -> None:
+def nodes_list(context: typer.Context, every: ListAll = False, site: OnlySite = None, json: Json = False) -> None:
     """List the nodes with their state and load, or add or remove one."""
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], print_nodes)
+        check_site_option(site, json=json)
+        render = partial(print_nodes, every=every, site=site)
+        show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], render)
 
 
 @nodes.command("add")

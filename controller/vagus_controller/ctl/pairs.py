@@ -38,9 +38,10 @@ def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = 
     if listed:
         console.print()
         print_links(console, listed)
-    if any(pair.copies for pair in pairs):
+    with_copies = [pair for pair in pairs if len(pair.paths) > 1] if is_short else pairs
+    if any(pair.copies for pair in with_copies):
         console.print()
-        print_copies(console, pairs)
+        print_copies(console, with_copies)
     if verbose:
         print_link_evidence(console, pairs)
     if is_short:

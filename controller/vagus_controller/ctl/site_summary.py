@@ -37,6 +37,11 @@ def should_shorten(console: Console, nodes: int) -> bool:
     return nodes > SMALL_FLEET_NODES and console.width < UNLIMITED_WIDTH
 
 
+def check_site_option(site: str | None, *, json: bool) -> None:
+    if json and site is not None:
+        raise CtlError("--json always prints the whole fleet: leave out --site", 2)
+
+
 def at_site(nodes: Sequence[NodeView], site: str) -> list[NodeView]:
     """Return the site's nodes. Raise `CtlError` if it has none."""
     if found := [node for node in nodes if same_name(node.site, site)]:

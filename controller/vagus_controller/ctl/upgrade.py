@@ -13,6 +13,8 @@ import typer
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, EXIT_UNREACHABLE, ApiClient, CtlError, decode
 from vagus_controller.ctl.output import new_console, parse_duration
 from vagus_controller.ctl.prose import print_wrapped
+from vagus_controller.ctl.site_summary import MAX_ROWS, SMALL_FLEET_NODES
+from vagus_controller.models.phrases import join_limited
 from vagus_controller.models.upgrades import UpgradesView
 from vagus_controller.models.views import JoiningView
 from vagus_controller.upgrade import advice, health_gate
@@ -58,6 +60,10 @@ def upgrade(
         raise
 
 
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names) if len(names) <= SMALL_FLEET_NODES else join_limited(names, MAX_ROWS)
+
+
 def _echo(text: str) -> None:
     indent = " " * (len(text) - len(text.lstrip()))
     print_wrapped(new_console(), text.lstrip(), first=indent, rest=indent)
@@ -93,14 +99,15 @@ class RolloutRunner:
         snapshot, (version, states) = self._fetch_snapshot(), self._fetch_upgrades()
         fleet_nodes = [node["name"] for node in snapshot["fleet"]["nodes"]]
         if unknown := [name for name in requested if name not in fleet_nodes]:
-            raise CtlError(f"there is no node {unknown[0]}; there are: {', '.join(fleet_nodes) or 'none'}")
+            raise CtlError(f"there is no node {unknown[0]}; there are: {_listed(fleet_nodes) or 'none'}")
         names = list(requested) or fleet_nodes
         if rollback:
             queue, skipped = self._plan_rollback(names, states)
         else:
             queue, skipped = self._plan_upgrade(names, states, snapshot, version)
         if queue:
-            self._echo(f"{'Rolling back' if rollback else f'Upgrading to {version}'}: {', '.join(queue)}")
+            plan = ", ".join(queue) if dry_run else _listed(queue)
+            self._echo(f"{'Rolling back' if rollback else f'Upgrading to {version}'}: {plan}")
         if queue and dry_run and not rollback:
             self._check_ready(snapshot, queue)
         for number, name in enumerate(() if dry_run else queue, 1):
@@ -122,9 +129,12 @@ class RolloutRunner:
             reason = "they do not allow remote upgrades"
             joined = {node.name for node in decode(self._client.request("GET", "/joining"), JoiningView).nodes}
             remedies = [advice.how_to_upgrade(name, versions[name], joined_by_line=name in joined) for name in names]
-        for remedy in remedies:
+        is_long = len(remedies) > SMALL_FLEET_NODES
+        for remedy in remedies[:1] if is_long else remedies:
             self._echo(remedy)
-        return f"these nodes were left out, because {reason}: {', '.join(names)}."
+        if is_long:
+            self._echo("For another node's steps, repeat this command with its name and --dry-run.")
+        return f"these nodes were left out, because {reason}: {_listed(names)}."
 
     def _plan_upgrade(
         self, names: list[str], states: dict[str, State], snapshot: health_gate.ApiSnapshot, version: str

@@ -1,6 +1,7 @@
 // Relates the controller's faults to nodes, pairs and pages. The faults come from views/faults.py.
 
-import { rank } from './format.js';
+import { rank, SMALL_FLEET } from './format.js';
+import { store } from './store.js';
 
 /**
  * Return whether a node is down or offline. Its links then say nothing about the network.
@@ -45,8 +46,9 @@ export function covers(fault, pair, sites) {
  * @param {Api.FaultView} fault
  * @returns {{href: string, words: string} | null}
  */
-export function details({ kind, incident, scope, targets }) {
+export function details({ kind, incident, scope, targets, nodes }) {
   if (kind === 'approval' || kind === 'pause') return { href: '/failover', words: 'Failover page' };
+  if (incident !== null && scope === 'node' && nodes.length > 2 && (store.fleet?.nodes.length ?? 0) > SMALL_FLEET) return { href: `/incidents?like=${incident}`, words: 'List all' };
   if (incident !== null) return { href: `/incidents/${incident}`, words: `Incident ${incident}` };
   if (targets.length !== 1 || (scope !== 'node' && scope !== 'pair')) return null;
   return { href: `/${scope}s/${encodeURIComponent(targets[0])}`, words: 'Details' };
@@ -73,7 +75,10 @@ export function inOrder(fleet, faults) {
  * Return the entry of `node.health` that describes the same fault as the fleet's `fault`, if there is one.
  * @param {Api.NodeView} node @param {Api.FaultView} fault
  */
-export function healthFaultOf({ health }, fault) {
+export function healthFaultOf({ name, health }, fault) {
   if (fault.kind !== 'machine' && fault.kind !== 'incident') return undefined;
+  // A line that many machines share has the title of none of them, but the advice of each.
+  const shared = fault.kind === 'machine' && health.find(({ advice }) => advice === fault.advice_by_node[name]);
+  if (shared) return shared;
   return health.find(({ title }) => title.toLowerCase() === fault.title.toLowerCase()) ?? health.find(({ incident }) => incident !== null && incident === fault.incident);
 }

@@ -2,6 +2,9 @@
 
 import { pathLabel } from './pathlabels.js';
 
+// A fleet of more nodes than this is large: its lists start with what is wrong, and are cut short.
+export const SMALL_FLEET = 20;
+
 export const ABSENT = '—';
 
 const absent = (value) => value === null || value === undefined || Number.isNaN(value);

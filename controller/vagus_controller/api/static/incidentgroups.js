@@ -1,4 +1,4 @@
-// Lists the incidents of a large fleet. Nodes with the same fault share one entry, which unfolds into their incidents.
+// Lists the incidents of a large fleet. Nodes with the same fault share one entry, which links to their incidents.
 
 import { h, icon, withCode } from './dom.js';
 import { closed, plural, sentence } from './format.js';

@@ -1,15 +1,21 @@
 // Incidents: those that are open, and those that were, back as far as the store goes.
 
 import * as api from './api.js';
-import { replaceChildren } from './dom.js';
-import { rank } from './format.js';
+import { redraw } from './dom.js';
+import { closed, plural, rank, SMALL_FLEET } from './format.js';
 import { merged } from './history.js';
+import { faultKey, groupedList } from './incidentgroups.js';
 import { incidentList } from './incidentlines.js';
 import { Period } from './period.js';
 import { page } from './shell.js';
-import { drawSoon, listen } from './store.js';
+import { drawSoon, listen, store } from './store.js';
+import { toast } from './toast.js';
 
 const PAGE = 30;
+// The most incidents that the API returns at once.
+const MOST = 1000;
+// Many incidents often change together, so one request covers the changes of this many milliseconds.
+const RELOAD_MS = 500;
 
 const place = (id) => document.getElementById(id);
 const subject = place('subject');
@@ -19,23 +25,32 @@ let all = [];
 let heard = performance.now();
 // whether the store has older ones
 let more = false;
+let oldest;
 let trouble = '';
 let asked = 0;
+let reload = 0;
+// A notification about many nodes links to the incidents that have the same fault as this one.
+let like = Number(new URLSearchParams(location.search).get('like')) || 0;
 
 // Those that are open and the newest that were; or, before the id `before`, older ones.
 async function load(before) {
   asked += 1;
   const mine = asked;
   const words = { subject: subject.value.trim(), ...period.query, overlapping: true };
+  // The newest incidents may all be open, so ask for enough to fill a page of past ones too.
+  const openCount = store.fleet?.incidents.length ?? 0;
+  const limit = like ? MOST : Math.min(PAGE + (before || openCount < SMALL_FLEET ? 0 : openCount), MOST);
   try {
-    const [open, found] = await Promise.all([before ? [] : api.incidents({ ...words, show: 'open', limit: 500 }), api.incidents({ ...words, show: 'all', limit: PAGE, before })]);
+    const [open, found] = await Promise.all([before ? [] : api.incidents({ ...words, show: 'open', limit: MOST }), api.incidents({ ...words, show: 'all', limit, before })]);
+    const key = like && faultKey([...open, ...found].find(({ id }) => id === like) ?? (await api.incident(like)));
     if (mine !== asked) return;
     if (!before) {
       all = [];
       heard = performance.now();
     }
-    all = merged(all, [...found, ...open]);
-    more = found.length === PAGE;
+    all = merged(all, [...found, ...open].filter((one) => !key || faultKey(one) === key));
+    oldest = found.at(-1)?.id;
+    more = found.length === limit;
     trouble = '';
   } catch (error) {
     trouble = error.message;
@@ -43,9 +58,15 @@ async function load(before) {
   drawSoon();
 }
 
-listen('incident', () => load());
+listen('incident', () => {
+  reload ||= setTimeout(() => {
+    reload = 0;
+    load();
+  }, RELOAD_MS);
+});
 
 function search() {
+  like = 0;
   period.remember(subject.value.trim());
   load();
 }
@@ -56,7 +77,20 @@ place('search').addEventListener('submit', (event) => {
   search();
 });
 subject.addEventListener('search', search);
-place('older').addEventListener('click', () => load(all.at(-1)?.id));
+place('older').addEventListener('click', () => load(oldest));
+
+const unacknowledged = () => all.filter((one) => one.state === 'open' && !one.acknowledged_by);
+
+place('acknowledge-all').addEventListener('click', async () => {
+  place('acknowledge-all').disabled = true;
+  try {
+    for (const { id } of unacknowledged()) await api.acknowledge(id);
+  } catch (error) {
+    toast(closed(error.message), 'critical');
+  }
+  await load();
+  place('acknowledge-all').disabled = false;
+});
 
 function draw(fleet) {
   const options = place('subjects');
@@ -65,8 +99,13 @@ function draw(fleet) {
   place('trouble').hidden = trouble === '';
   const about = subject.value.trim() && ` about ${subject.value.trim()}`;
   const open = all.filter((one) => one.state === 'open').sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
-  replaceChildren(place('open'), incidentList(open, `No open incidents${about}${period.suffix}.`, heard));
-  replaceChildren(place('past'), incidentList(all.filter((one) => one.state !== 'open'), `No past incidents${about}${period.suffix}.`, heard));
+  const list = fleet.nodes.length > SMALL_FLEET && !like && !about ? groupedList : incidentList;
+  const inputs = [all, list, about, period.suffix];
+  redraw(place('open'), inputs, () => [list(open, `No open incidents${about}${period.suffix}.`, heard)]);
+  redraw(place('past'), inputs, () => [list(all.filter((one) => one.state !== 'open'), `No past incidents${about}${period.suffix}.`, heard)]);
+  place('like').hidden = !like;
+  place('acknowledge-all').hidden = !like || !unacknowledged().length;
+  place('acknowledge-all').textContent = `Acknowledge ${plural(unacknowledged().length, 'incident')}`;
   place('older').hidden = !more;
 }
 

@@ -30,10 +30,12 @@ export function drawLinks(place, fleet, ui) {
   // A fault of many pairs is one row, until somebody asks for its pairs.
   const folded = many && !ui.all && !isSelection ? fleet.faults.filter((fault) => fault.scope !== 'pair' && ['link', 'move', 'liveness'].includes(fault.kind)) : [];
   const explained = (pair) => folded.some((fault) => covers(fault, pair, sitesOf(pair).replace('\n', '--')));
+  // A pair of witnesses has no backup by design, which is no reason to list it.
+  const isNotable = bySite ? (pair) => rank(pair.severity) > rank('info') || moved(pair) : needsAttention;
   replaceChildren(place('links-faults'), ...folded.map(faultRow));
   const wanted = fleet.pairs.filter(
     (pair) =>
-      (!many || ui.all || isSelection || (needsAttention(pair) && !explained(pair))) &&
+      (!many || ui.all || isSelection || (isNotable(pair) && !explained(pair))) &&
       (ui.site === null || pair.nodes.some((name) => siteOf(name) === ui.site)) &&
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
       (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),

@@ -2,9 +2,9 @@
 
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
-import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, text } from './format.js';
+import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, SMALL_FLEET, text } from './format.js';
 import { matches } from './pairs.js';
-import { isShownBySite, OTHER_NODES, siteNames, SMALL_FLEET } from './sites.js';
+import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { store } from './store.js';
 import { Table } from './table.js';
 import { unreportedNodes } from './unreported.js';

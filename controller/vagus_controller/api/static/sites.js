@@ -1,7 +1,7 @@
 // Groups the fleet into sites and links, and computes their positions on the map. This module does not use the DOM.
 
 import { isGone } from './faults.js';
-import { rank } from './format.js';
+import { rank, SMALL_FLEET } from './format.js';
 import { figures, moved } from './pairs.js';
 
 /**
@@ -18,8 +18,6 @@ const WORST_FIRST = ['dead', 'backup', 'impaired', 'relayed', 'direct', 'unknown
 export const MOST_LINKED = 8;
 // Up to this many nodes without a site are shown under their own names. More would crowd out the real sites.
 const MOST_UNGROUPED = 3;
-// A fleet of more nodes than this is large: its lists start with what is wrong, and are cut short.
-export const SMALL_FLEET = 20;
 export const OTHER_NODES = 'other nodes';
 // Below this width in pixels, the map uses its phone layout.
 export const NARROW = 480;

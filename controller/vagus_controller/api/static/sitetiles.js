@@ -9,7 +9,7 @@ import { unreportedNodes } from './unreported.js';
 const MOST_TILES = 30;
 const ORDER = new Intl.Collator('en', { numeric: true });
 
-/** @typedef {{name: string, nodes: number, troubled: number, severity: string, label: string}} Tile */
+/** @typedef {{name: string, nodes: number, troubled: number, severity: string, labels: string[]}} Tile */
 
 /**
  * @param {HTMLElement} target
@@ -34,12 +34,12 @@ function tilesOf(fleet) {
   const tiles = new Map();
   for (const node of [...fleet.nodes, ...unreportedNodes(fleet)]) {
     const name = sites.get(node.name) ?? OTHER_NODES;
-    const found = tiles.get(name) ?? { name, nodes: 0, troubled: 0, severity: 'ok', label: '' };
+    const found = tiles.get(name) ?? { name, nodes: 0, troubled: 0, severity: 'ok', labels: [] };
     tiles.set(name, found);
     found.nodes += 1;
     if (node.severity === 'ok') continue;
     found.troubled += 1;
-    if (rank(node.severity) > rank(found.severity)) found.label = node.label;
+    found.labels = [...new Set(rank(node.severity) > rank(found.severity) ? [node.label, ...found.labels] : [...found.labels, node.label])];
     found.severity = worst([found.severity, node.severity]);
   }
   // A fault between two healthy nodes belongs to no node, so it marks the sites at both ends.
@@ -47,7 +47,7 @@ function tilesOf(fleet) {
   for (const pair of fleet.pairs) {
     if (rank(pair.severity) < rank('warning') || !pair.nodes.every((name) => healthy.has(name))) continue;
     for (const found of pair.nodes.map((name) => tiles.get(sites.get(name) ?? OTHER_NODES))) {
-      if (found && rank(pair.severity) > rank(found.severity)) Object.assign(found, { severity: pair.severity, label: 'Link problem' });
+      if (found && rank(pair.severity) > rank(found.severity)) Object.assign(found, { severity: pair.severity, labels: ['Link problem', ...found.labels] });
     }
   }
   return [...tiles.values()].sort((a, b) => rank(b.severity) - rank(a.severity) || b.troubled - a.troubled || ORDER.compare(a.name, b.name));
@@ -57,12 +57,12 @@ function tilesOf(fleet) {
  * @param {Tile} site
  * @param {string | null} chosen
  */
-function tile({ name, nodes, troubled, severity, label }, chosen) {
+function tile({ name, nodes, troubled, severity, labels }, chosen) {
   return h(
     `button.site.tile.${severity}`,
     { type: 'button', 'data-key': name, 'data-action': 'site', 'data-site': name, 'aria-pressed': String(name === chosen) },
     h('span.site-head', {}, icon(severity === 'ok' ? 'up' : severity, severity, 14), h('strong', { title: name }, name)),
     h('span.site-note.muted', {}, troubled ? `${troubled} of ${plural(nodes, 'node')}` : plural(nodes, 'node')),
-    label && h(`span.site-note.text-${severity}`, { title: label }, label),
+    labels.length > 0 && h(`span.site-note.text-${severity}`, { title: labels.join(', ') }, labels[0], labels.length > 1 && ` +${labels.length - 1}`),
   );
 }

@@ -3,7 +3,7 @@
 
 import { call } from './api.js';
 import { h, icon, redraw, withCode } from './dom.js';
-import { ABSENT } from './format.js';
+import { ABSENT, plural, rank, SMALL_FLEET } from './format.js';
 import { CLUSTER_NOTES } from './metrics.js';
 import { page } from './shell.js';
 import { drawSoon } from './store.js';
@@ -64,6 +64,17 @@ function card(scenario) {
   );
 }
 
+// A large fleet has a scenario for each of its many sites. Only this many of the worst scenarios are shown unfolded.
+const MOST_CARDS = 6;
+
+/** @param {Api.ScenarioView[]} scenarios */
+function scenarioCards(scenarios) {
+  if (scenarios.length <= SMALL_FLEET) return scenarios.map(card);
+  const cards = scenarios.toSorted((a, b) => rank(b.severity) - rank(a.severity) || b.risks.length - a.risks.length).map(card);
+  const rest = cards.splice(MOST_CARDS);
+  return [...cards, h('details.fold', { 'data-key': 'rest' }, h('summary', {}, plural(rest.length, 'more scenario')), h('div.scenarios', {}, rest))];
+}
+
 /** @type {{title: string, cell: (node: Api.KubernetesNodeView) => unknown}[]} */
 const columns = [
   {
@@ -89,7 +100,7 @@ function draw() {
   if (!survival || !kubernetes) return;
   const [{ severity, summary, scenarios, notes }, cluster] = [survival, kubernetes];
   redraw(place('answer'), [survival], () => [h(`p.note.${severity}`, {}, icon(severity, severity, 20), summary)]);
-  redraw(place('scenarios'), [survival], () => scenarios.map(card));
+  redraw(place('scenarios'), [survival], () => scenarioCards(scenarios));
   const hasKubernetes = cluster.nodes.length + cluster.errors.length > 0;
   const hasCluster = hasKubernetes || scenarios.some(({ pods, quorum }) => pods || quorum);
   const shownNotes = notes.filter((note) => hasCluster || !CLUSTER_NOTES.includes(note));

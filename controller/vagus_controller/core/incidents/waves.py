@@ -23,8 +23,10 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
+from vagus_controller.core.assessment.problem import parse_link
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
-from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
 from vagus_controller.models.records import Severity
 
@@ -105,9 +107,17 @@ class _Pace:
     nodes_sent: int = 0
 
 
+def _own_faults(view: IncidentReport) -> list[IncidentFault]:
+    """Return the incident's faults without their obvious effects, such as the links of a node that is returning."""
+    dead = {each.subject for each in view.faults.values() if each.state == LivenessState.DOWN}
+    links = {key for key, each in view.faults.items() if each.kind in ("link", "stuck")}
+    obvious = {key for key in links if not dead.isdisjoint(parse_link(view.faults[key].subject)[0])}
+    return [each for key, each in view.faults.items() if not each.implied and key not in obvious]
+
+
 def member_of(view: IncidentReport) -> WaveMember | None:
     """Return the incident's fault and nodes, or None if the incident has more to report than one fault of its nodes."""
-    cause, faults = view.cause, [fault for fault in view.faults.values() if not fault.implied]
+    cause, faults = view.cause, _own_faults(view)
     if not faults or view.moved or view.awaiting or view.restarts or cause.scope not in ("node", "site"):
         return None
     first = faults[0]

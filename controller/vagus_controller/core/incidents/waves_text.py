@@ -95,7 +95,7 @@ def _headline(fault: SharedFault, nodes: Sequence[str]) -> str:
 
 def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
     """Return the details and the advice for the first incident, which serves as the example."""
-    facts = next(each.facts for each in views[0].faults.values() if not each.implied)
+    facts = next((each.facts for each in views[0].faults.values() if each.is_cause), None)
     if not isinstance(facts, MachineFault):
         return {"To do": notifications_text.remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
