@@ -12,8 +12,8 @@ import typer
 
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
-from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.ctl.output import Json, show
+from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
 
