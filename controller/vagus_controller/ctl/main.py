@@ -50,6 +50,7 @@ from vagus_controller.ctl.settings import (
     warn_unmatched,
     windows,
 )
+from vagus_controller.ctl.site_summary import ListAll, OnlySite, at_site, check_site_option
 from vagus_controller.ctl.status import print_guide, print_mute, print_pause, print_status
 from vagus_controller.ctl.timeline import as_entry, print_timeline
 from vagus_controller.ctl.upgrade import upgrade
@@ -107,8 +108,9 @@ app = typer.Typer(
     context_settings=_CONTEXT_SETTINGS,
 )
 
+_MAX_LIMIT: Final = 1000
 Limit = Annotated[
-    int, typer.Option("--limit", "-n", metavar="N", min=1, max=1000, help="How many to show, up to 1000.")
+    int, typer.Option("--limit", "-n", metavar="N", min=1, max=_MAX_LIMIT, help="How many to show, up to 1000.")
 ]
 FleetOption = Annotated[bool, typer.Option("--fleet", help="All pairs.")]
 
@@ -296,7 +298,9 @@ def status(
 
 
 @app.command()
-def links(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
+def links(
+    context: typer.Context, verbose: Verbose = False, every: ListAll = False, site: OnlySite = None, json: Json = False
+) -> None:
     """Show each pair's path, and whether it can fail over.
 
     The path that a pair is not using is its standby. It is proven if recent tests from both nodes show that it can
@@ -305,10 +309,14 @@ def links(context: typer.Context, verbose: Verbose = False, json: Json = False) 
     client = _client(context)
 
     def render(console: Console, pairs: tuple[PairView, ...]) -> None:
-        print_pairs(console, pairs, verbose=verbose)
+        if site is not None:
+            names = {node.name for node in at_site(decode(client.request("GET", "/nodes"), tuple[NodeView, ...]), site)}
+            pairs = tuple(pair for pair in pairs if not names.isdisjoint(pair.nodes))
+        print_pairs(console, pairs, verbose=verbose, every=every or site is not None)
         if any(path.relayed_by for pair in pairs for path in pair.paths):
             tables.print_relays(console, decode(client.request("GET", "/nodes"), tuple[NodeView, ...]))
 
+    check_site_option(site, json=json)
     show(json, client.request("GET", "/links"), tuple[PairView, ...], render)
 
 
@@ -649,6 +657,9 @@ def incidents(
     since: Since = None,
     until: Until = None,
     limit: Limit = 30,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="List every incident, even if many nodes have the same fault.")
+    ] = False,
     json: Json = False,
 ) -> None:
     """List open incidents, one line per cause.
@@ -658,9 +669,15 @@ def incidents(
     period = parse_period(since, until, datetime.now(UTC))
     query = {"show": "all" if every or period else "open", "overlapping": bool(period) or None, **period}
 
+    source = context.get_parameter_source("limit")
+    max_rows = None if verbose else limit
+    if not json and source is not None and source.name == "DEFAULT" and (verbose or query["show"] == "open"):
+        # Count all open incidents, although the table may leave some out.
+        limit = _MAX_LIMIT
+
     def render(console: Console, views: list[IncidentView]) -> None:
         if views or not period:
-            incident_tables.print_incidents(console, views, subject, every=every)
+            incident_tables.print_incidents(console, views, subject, every=every, max_rows=max_rows)
         if period:
             _describe_period(console, "incidents", len(views), limit, subject)
 
