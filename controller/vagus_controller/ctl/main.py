@@ -330,12 +330,13 @@ def quorum(context: typer.Context, verbose: Verbose = False, json: Json = False)
 
 
 @app.command()
-def survival(context: typer.Context, json: Json = False) -> None:
+def survival(context: typer.Context, every: ListAll = False, json: Json = False) -> None:
     """Show what would happen if Tailscale, a VPS or a site failed."""
     client = _client(context)
 
     def render(console: Console, view: SurvivalView) -> None:
-        survival_tables.print_survival(console, view, decode(client.request("GET", "/kubernetes"), KubernetesView))
+        cluster = decode(client.request("GET", "/kubernetes"), KubernetesView)
+        survival_tables.print_survival(console, view, cluster, every=every)
 
     show(json, client.request("GET", "/survival"), SurvivalView, render)
 

@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.prose import print_wrapped
+from vagus_controller.ctl.prose import hint, print_wrapped
+from vagus_controller.ctl.site_summary import should_shorten
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, table
+from vagus_controller.models.records import rank
 from vagus_controller.models.survival import CLUSTER_NOTES, KubernetesView, RemainingView, RiskView, SurvivalView
 
+_MAX_SCENARIOS: Final = 6
 
-def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesView) -> None:
-    """Print the forecast. A fleet without etcd and Kubernetes gets no columns or notes about them."""
+
+def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesView, *, every: bool = False) -> None:
+    """Print the forecast. A fleet without etcd and Kubernetes gets no columns or notes about them.
+
+    Of a large fleet's many scenarios, only the worst are printed, unless `every` is set.
+    """
     print_wrapped(console, view.summary, view.severity)
     if not view.scenarios:
         return
+    scenarios = list(view.scenarios)
+    if not every and should_shorten(console, len(scenarios)):
+        scenarios = sorted(scenarios, key=lambda each: (-rank(each.severity), -len(each.risks)))[:_MAX_SCENARIOS]
     console.print()
     has_pods = any(scenario.pods is not None for scenario in view.scenarios)
     has_etcd = any(scenario.quorum is not None for scenario in view.scenarios)
@@ -30,7 +41,7 @@ def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesV
             text(scenario.verdict, scenario.severity),
             *map(_remaining_cell, [scenario.pairs] + [scenario.pods] * has_pods + [scenario.quorum] * has_etcd),
         ]
-        for scenario in view.scenarios
+        for scenario in scenarios
     ]
     table(console, columns, rows, "")
     print_wrapped(
@@ -39,7 +50,7 @@ def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesV
         + " POD PAIRS counts the same for the pods on those nodes." * has_pods
         + " A loss of quorum is an outage even if every pair stays connected." * has_etcd,
     )
-    for scenario in view.scenarios:
+    for scenario in scenarios:
         if scenario.risks:
             console.print()
             console.print(text(f"{scenario.title}:"), style="bold")
@@ -50,6 +61,8 @@ def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesV
         console.print()
     for note in notes:
         print_wrapped(console, note)
+    if hidden := len(view.scenarios) - len(scenarios):
+        hint(console, f"To see {hidden} more scenarios, run `vagusctl survival --all`.")
 
 
 def print_kubernetes(console: Console, view: KubernetesView) -> None:
