@@ -19,6 +19,7 @@ from vagus_controller.models.phrases import count, join_limited, limit_lines, pa
 from vagus_controller.models.records import rank
 
 _MAX_NAMES: Final = 4
+_LIST_COMMAND: Final = "On the controller, `sudo vagusctl incidents --all -v` lists them."
 
 
 def describe(
@@ -63,7 +64,7 @@ def describe(
         }
     lines = [f"{label}: {part}" for label, part in parts.items() if part]
     example = next(iter(message.others), first.view.id)
-    lines.append(f"{url}/incidents?like={example}" if url else "To list them, run `vagusctl incidents --all -v`.")
+    lines.append(f"{url}/incidents?like={example}" if url else _LIST_COMMAND)
     return printable(title), "\n".join(map(printable, lines))
 
 
