@@ -9,7 +9,7 @@ from vagus_agent.config import IDLE_INTERVAL_S, Config
 from vagus_agent.links import pace
 from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, LinkMonitor
-from vagus_agent.links.loss_survey import LossSurvey
+from vagus_agent.links.loss import LossSurvey
 from vagus_agent.links.probed_peer import ProbedPeer
 
 

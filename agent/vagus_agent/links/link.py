@@ -25,8 +25,7 @@ from vagus_agent.config import ProbeConfig
 from vagus_agent.links.budget import Priority
 from vagus_agent.links.burst import Burst
 from vagus_agent.links.early_burst import MIN_RTT_S
-from vagus_agent.links.loss import WINDOW_S, LossRecord
-from vagus_agent.links.loss_survey import LossSurvey
+from vagus_agent.links.loss import WINDOW_S, LossRecord, LossSurvey
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
 from vagus_agent.links.round_trip import RoundTrip

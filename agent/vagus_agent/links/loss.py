@@ -7,6 +7,7 @@ from math import inf
 from typing import Final
 
 from vagus_agent.config import ProbeConfig
+from vagus_agent.links.budget import TokenBucket
 from vagus_protocol.messages import LinkState
 
 # The minimum number of probes needed to judge packet loss.
@@ -20,6 +21,25 @@ _STEADY_AFTER_LOSS_S: Final = 20.0
 # Each lost routine probe adds `_LOSS_WEIGHT` to a score, and each answered one subtracts 1, so the score grows if more
 # than one probe in 12 is lost. The loss counts as heavy from `_HEAVY_SCORE` until the score is back at 0.
 _LOSS_WEIGHT, _HEAVY_SCORE, _MAX_SCORE = 11, 36, 80
+
+# The remaining constants belong to `LossSurvey`.
+
+# The extra probes after a retransmission and after a lost probe. Both are common on a mobile line.
+_PROBES_AFTER_RETRANSMISSION, _PROBES_AFTER_LOSS = 3, 8
+# A busy connection retransmits all the time, so retransmissions count only once in this many seconds.
+_RETRANSMISSION_GAP_S: Final = 6.0
+# The excess above which the loss is measured, and from which the link is lossy. They take two and six lost probes.
+_SUSPICIOUS_EXCESS, _LOSSY_EXCESS = 1.0, 5.0
+# A lossy link has recovered after this many answers in a row. A link that loses 5 % passes one such test in 170.
+_RECOVERED_STREAK: Final = 100
+# A lossy link is tested again after this many seconds without loss. This many answers in a row make recovery likely.
+_RETEST_AFTER_S, _PROMISING_STREAK = 30.0, 16
+# The bucket holds this many probes, and gains this many a second, which cost at most 0.8 MB a day.
+_DEPTH, _PER_S = 600, 0.025
+# Weak signs must leave this many tokens, so that slight loss cannot delay the detection of serious loss.
+_RESERVE: Final = 250
+# The share of lost probes is averaged over at most this many.
+_MAX_COUNTED: Final = 240
 
 
 @dataclass(slots=True)
@@ -99,3 +119,77 @@ class LossRecord:
                 del self._buckets[old]
         bucket[0] += count
         bucket[1] += count * lost
+
+
+class LossSurvey:
+    """Measures the packet loss of a pair that cannot fail over, with as few probes as possible.
+
+    Such a pair's routine probes are too rare to measure loss. So it gets extra probes, but only while they can settle
+    whether the link is lossy. The method is a cumulative sum: the *excess* is the number of probes that were lost
+    beyond `degraded_enter_loss`. It grows on a lossy link, and soon returns to zero on any other.
+
+    | sign | extra probes |
+    | --- | --- |
+    | TCP retransmits to the peer | a few |
+    | one lost probe | a few more |
+    | a second lost probe soon afterwards | until the excess has gone, or proves the link lossy |
+    | a lossy link has lost nothing for a while | until it loses a probe, or has recovered |
+
+    Each extra probe takes a token from the link's own bucket, which limits the cost of a line that stays lossy.
+    """
+
+    def __init__(self, settings: ProbeConfig, gap_s: float) -> None:
+        """`gap_s` is the seconds between extra probes."""
+        self.settings, self.gap_s = settings, gap_s
+        self._tokens = TokenBucket(_DEPTH, _PER_S)
+        self._lost_at = self._retransmitted_at = -inf
+        self.restart()
+
+    def restart(self) -> None:
+        """Forget the probes so far. Call this when the link comes up, so that an outage does not count as loss."""
+        self._excess = self._probes = self._lost = 0.0
+        self._streak = self._wanted = 0
+
+    @property
+    def share(self) -> float:
+        """Return the share of probes that were lost since the current loss began."""
+        return self._lost / self._probes if self._probes else 0.0
+
+    def on_result(self, state: LinkState, sent: float, *, lost: bool) -> None:
+        if state is LinkState.UP and not self._excess:
+            self._probes = self._lost = 0.0
+        kept = min((_MAX_COUNTED - 1) / max(self._probes, 1.0), 1.0)
+        self._probes, self._lost = kept * self._probes + 1, kept * self._lost + lost
+        self._excess = min(max(self._excess + lost - self.settings.degraded_enter_loss, 0.0), _LOSSY_EXCESS + 1)
+        self._streak = 0 if lost else self._streak + 1
+        if lost:
+            self._lost_at, self._wanted = sent, _PROBES_AFTER_LOSS
+
+    def on_retransmission(self, now: float) -> bool:
+        """Record that TCP has retransmitted to the peer, and return whether that is news."""
+        if now - self._retransmitted_at < _RETRANSMISSION_GAP_S:
+            return False
+        self._retransmitted_at, self._wanted = now, max(self._wanted, _PROBES_AFTER_RETRANSMISSION)
+        return True
+
+    def claim_probe(self, state: LinkState, now: float) -> bool:
+        """Return whether the link should send an extra probe, and pay for that probe."""
+        if state is LinkState.DEGRADED:
+            is_strong = self._streak >= _PROMISING_STREAK
+            is_weak = now - self._lost_at >= _RETEST_AFTER_S
+        else:
+            is_strong, is_weak = self._excess > _SUSPICIOUS_EXCESS, self._wanted > 0
+        self._wanted = max(self._wanted - 1, 0)
+        if not (is_strong or is_weak) or self._tokens.level(now) < (1 if is_strong else _RESERVE + 1):
+            return False
+        self._tokens.add(-1, now)
+        return True
+
+    def judge(self, state: LinkState) -> tuple[bool, float] | None:
+        """Return whether the link is lossy and its loss, as `LossRecord.judge` does. None means no change."""
+        if state is LinkState.UP and self._excess >= _LOSSY_EXCESS:
+            return True, self.share
+        if state is LinkState.DEGRADED and self._streak >= _RECOVERED_STREAK:
+            self.restart()
+            return False, 0.0
+        return None

@@ -12,7 +12,7 @@ down is probed every `STANDBY_S` instead, so that its recovery is noticed. No li
 `idle_interval_s` allows.
 
 A *monitored* pair cannot fail over, so frequent probes would save none of its traffic. It is never watched. It is
-probed every `MONITORED_BUSY_S` while it has traffic, and like a quiet pair otherwise. `loss_survey.py` adds the probes
+probed every `MONITORED_BUSY_S` while it has traffic, and like a quiet pair otherwise. `LossSurvey` adds the probes
 that it needs to measure loss.
 
 The two ends of a pair may choose different groups, so each echo carries the interval that its sender wants. If one end
