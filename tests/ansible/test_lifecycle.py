@@ -76,7 +76,7 @@ def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited
     follow_docs(fleet, "austin", "recipes/releases.md", "Upgrade from a release")
     fleet.run_on("austin", "vagus-controller setup")
     fleet.join("austin", "--again")
-    assert "autosave_interval 60" in fleet.run_on("austin", "cat /etc/vagus/broker/mosquitto.conf")
+    assert "autosave_interval 900" in fleet.run_on("austin", "cat /etc/vagus/broker/mosquitto.conf")
     assert "2 of 2" in fleet.join("tokyo", "--again", "--site", "Tokyo")
     fleet.wait_for_versions(austin=BUILT_VERSION, tokyo=BUILT_VERSION)
     assert [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")] == keys

@@ -5,11 +5,27 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 
-from vagus_lab.fleet import CONTROLLER, FOUR_HOSTS, HistorySince, assert_holds, both_ends_use, fleet, merge, until
+from vagus_lab.fleet import (
+    CONTROLLER,
+    FOUR_HOSTS,
+    HistorySince,
+    LabMqttClient,
+    assert_holds,
+    both_ends_use,
+    fleet,
+    merge,
+    routing_table,
+    until,
+)
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import PORT
-from vagus_lab.harness.services import Settings, command
+from vagus_lab.harness.services import FLEET, Settings, command
+from vagus_protocol import topics
+from vagus_protocol.codec import decode
+from vagus_protocol.messages import Report, Roster
+from vagus_protocol.signing import node_key, open_roster, seal_roster
 
 OPEN: Settings = {"peers": [], "roster": {"networks": ["10.118.0.0/24", "fd76::/64"]}}
 
@@ -83,3 +99,32 @@ def test_agent_remembers_its_peers_when_it_restarts_while_the_broker_is_down(lab
     lab.start_broker()
     lab.restore("overlay")
     until(lambda: both_ends_use(lab, "overlay", [("pi1", "pi3")]), "traffic is back on the overlay")
+
+
+def test_agent_follows_a_roster_whose_witnesses_change_and_forgets_the_old_ones(lab: Lab) -> None:
+    """The test signs the rosters itself, because a controller chooses witnesses only in a fleet of more than 20."""
+    lab.kill_controller()
+    topic, key, host = topics.roster(FLEET, "pi1"), node_key(lab.fleet_key, "pi1"), lab["pi1"]
+    with LabMqttClient(lab, "controller", topic, topics.node(FLEET, "pi1", "report")) as client:
+        until(lambda: any(message.topic == topic for message in client.received), "the retained roster")
+        roster = open_roster(next(each.payload for each in client.received if each.topic == topic), key, FLEET, "pi1")
+        assert isinstance(roster, Roster)
+        members = {member.name: member for member in roster.members}
+
+        def reported_links() -> set[tuple[str, str, str]]:
+            report = decode(client.received[-1].payload, Report)
+            links = report.links if isinstance(report, Report) else ()
+            return {(link.peer, link.path, link.state) for link in links}
+
+        for witness, former in (("pi2", "pi3"), ("pi3", "pi2")):
+            entry = replace(members[witness], paths={"overlay": members[witness].paths["overlay"]}, tunnels={})
+            roster = replace(roster, generation=roster.generation + 1, members=(members["pi1"], entry, members["vps"]))
+            client.publish(topic, seal_roster(roster, key), retain=True)
+            wanted = {(witness, "overlay", "up"), ("vps", "overlay", "up"), ("vps", "backup", "up")}
+            until(lambda wanted=wanted: reported_links() == wanted, lambda: f"the new links: {reported_links()}")
+            assert routing_table(lab, "pi1", witness)
+            assert not routing_table(lab, "pi1", former)
+            until(
+                lambda former=former: lab[former].key["backup"].public not in host.run(["wg", "show", "wg0"]).stdout,
+                "the former peer has left the backup",
+            )
