@@ -13,6 +13,7 @@ import typer
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.output import Json, show
+from vagus_controller.ctl.shared_lines import lines
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
@@ -23,6 +24,7 @@ nodes = typer.Typer(
     rich_markup_mode=None,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
+nodes.add_typer(lines, name="lines")
 
 
 def _client(context: typer.Context) -> ApiClient:
