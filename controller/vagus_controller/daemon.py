@@ -64,6 +64,7 @@ from vagus_controller.notify.service import NotificationService
 from vagus_controller.settings.loader import ConfigError
 from vagus_controller.settings.reloader import reload_settings
 from vagus_controller.settings.store import SettingsStore
+from vagus_controller.upgrade.checklist import Checklist
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
 from vagus_controller.views.delivery import with_delivery_faults
@@ -181,6 +182,12 @@ class Controller:
         )
         self.state = StatePersistence(self._store, self._engine, self._availability)
         self._guide = self.state.guide
+        self._checklist = Checklist(
+            self._engine,
+            lambda state: self._store.save_state("upgrade-steps", state),
+            is_settled=lambda: self.broker.settled,
+            joined_by_line=lambda: self._joiner.names,
+        )
         self.notifications = NotificationService(
             config.notify, self._engine.incidents, self._outbox, self.state.wait_for_incidents
         )
@@ -284,6 +291,8 @@ class Controller:
             self._apply_config(self._settings.config)
         else:
             settings.add_done_callback(lambda _done: self._apply_config(self._settings.config))
+        load_state = self._store.load_state
+        self._checklist.restore(load_state("upgrade-steps"), first_start=load_state("controller") is None)
         self.state.restore()
         self._deliveries.restore(self._settings.url_set_at(), self.operator.incidents())
         if restored.done() and restored.result():
@@ -378,6 +387,7 @@ class Controller:
             heartbeat=self._heartbeat,
             availability=self._availability,
             guide=self._guide,
+            checklist=self._checklist,
             upgrades=self._upgrades,
             rollout=RolloutProcess(http, self._outbox.decision),
         )

@@ -15,8 +15,10 @@ import doc_commands
 from joined_fleet import JoinedFleet, joined_fleet
 from other_version import BUILT_VERSION as NEW
 from playbook_fleet import build_release, extract_source
+from vagus_lab.polling import until
 
 RELEASE_0_6, OLD = "919882350aa3", "0.6.0"
+ALLOW_RESTARTS = "sudo vagus-agent setup --repair-tailscale"
 PAIR = "austin--tokyo"
 # A command that hashes what a node must keep: its settings, its keys and the tunnel's interface index, which would
 # change if the tunnel were recreated.
@@ -69,6 +71,14 @@ def fail_over_and_back(fleet: JoinedFleet) -> None:
     fleet.until(lambda: pair_is_on("overlay"))
 
 
+def wait_for_steps(fleet: JoinedFleet, expected: dict[str, list[str]]) -> None:
+    def steps() -> dict[str, list[str]] | None:
+        view = get(fleet, "/api/v1/upgrades/steps")
+        return view and {step["code"]: step["nodes"] for step in view["steps"]}
+
+    until(lambda: steps() == expected, lambda: f"{expected}, not {steps()}", every_s=2)
+
+
 def add_user(fleet: JoinedFleet, name: str) -> None:
     fleet.run_on("austin", f"echo a-long-test-password | vagus-controller users add {name} --role viewer")
 
@@ -100,10 +110,19 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
     before = stored_data(fleet)
 
     [step] = doc_commands.steps("recipes/releases.md", "Upgrade from a release", ("on the controller",))
-    fleet.run_on("austin", step.commands)
+    assert "sudo vagusctl upgrade --steps" in fleet.run_on("austin", step.commands)
     assert_running(fleet, austin=NEW, tokyo=OLD)
-    fleet.run_on("tokyo", "vagus-agent upgrade")
+    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"], "allow-restarts": ["austin"]})
+    # scripts/set-up-controller ends with this command.
+    assert "sudo vagus-agent upgrade" in fleet.run_on("austin", f"cd vagus-{NEW}; vagus-controller setup")
+    # Release 0.6 runs this upgrade, and prints the notes of the new release's installer.
+    assert ALLOW_RESTARTS in fleet.run_on("tokyo", "vagus-agent upgrade")
     assert_running(fleet, austin=NEW, tokyo=NEW)
+    wait_for_steps(fleet, {"allow-restarts": ["austin", "tokyo"]})
+    assert ALLOW_RESTARTS in fleet.run_on("austin", "vagusctl upgrade")
+    fleet.run_on("tokyo", ALLOW_RESTARTS.removeprefix("sudo "))
+    fleet.run_on("austin", "vagus-agent setup --no-repair-tailscale")
+    wait_for_steps(fleet, {})
     step, _ = doc_commands.steps("reference/upgrade-notes.md", "From 0.5 to 0.6", ("on each node", "on the node"))
     for name in fleet.hosts:
         # On a node that came from release 0.5, the unit is installed but not enabled.
@@ -119,6 +138,7 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
 
 def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet) -> None:
     add_user(fleet, "kenji")
+    fleet.run_on("austin", "vagusctl upgrade --dismiss few-peers")
     before = stored_data(fleet)
 
     fleet.run_on("tokyo", "vagus-agent rollback")

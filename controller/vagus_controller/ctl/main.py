@@ -54,6 +54,7 @@ from vagus_controller.ctl.site_summary import ListAll, OnlySite, at_site, check_
 from vagus_controller.ctl.status import print_guide, print_mute, print_pause, print_status
 from vagus_controller.ctl.timeline import as_entry, print_timeline
 from vagus_controller.ctl.upgrade import upgrade
+from vagus_controller.ctl.upgrade_steps import fetch_steps, print_steps
 from vagus_controller.ctl.why import print_why
 from vagus_controller.models.guide import GuideView
 from vagus_controller.models.names import parse_pair
@@ -293,6 +294,7 @@ def status(
         print_status(console, fleet, verbose=verbose)
         with contextlib.suppress(UnknownRoute):
             print_guide(console, decode(client.request("GET", "/guide"), GuideView))
+        print_steps(console, fetch_steps(client))
 
     show(json, client.request("GET", "/fleet"), FleetView, render)
 

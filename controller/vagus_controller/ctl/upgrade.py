@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Final
 
 import typer
@@ -14,6 +16,7 @@ from vagus_controller.ctl.client import EXIT_FORBIDDEN, EXIT_UNREACHABLE, ApiCli
 from vagus_controller.ctl.output import new_console, parse_duration
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.site_summary import MAX_ROWS, SMALL_FLEET_NODES
+from vagus_controller.ctl.upgrade_steps import fetch_steps, print_outcome, print_steps
 from vagus_controller.models.phrases import join_limited
 from vagus_controller.models.upgrades import UpgradesView
 from vagus_controller.models.views import JoiningView
@@ -45,6 +48,13 @@ def upgrade(
     timeout: Annotated[
         str, typer.Option("--timeout", metavar="DURATION", help="How long to wait for a node to become healthy.")
     ] = "3m",
+    steps: Annotated[bool, typer.Option("--steps", help="Only show what is left to do after an upgrade.")] = False,
+    dismiss: Annotated[
+        str | None,
+        typer.Option(
+            "--dismiss", metavar="STEP", help="Only hide one of those steps, or `all`, until the next upgrade."
+        ),
+    ] = None,
 ) -> None:
     """Upgrade nodes to the controller's release, one by one.
 
@@ -52,12 +62,36 @@ def upgrade(
     each node with `sudo vagus-agent upgrade --allow-remote`.
     """
     limits = parse_duration(steady, "--steady"), parse_duration(timeout, "--timeout")
-    rollout = RolloutRunner(context.obj.client(), _echo, *limits, force=force.strip())
+    if (steps or dismiss is not None) and (nodes or rollback or dry_run or force):
+        raise CtlError("--steps and --dismiss upgrade nothing, so they take no nodes and no other options", 2)
+    if dismiss is not None and not re.fullmatch(r"[a-z-]+", dismiss):
+        raise CtlError("--dismiss: expected `all`, or a step that `sudo vagusctl upgrade --steps` lists", 2)
+    client = context.obj.client()
+    if dismiss is not None:
+        client.request("DELETE", f"/upgrades/steps/{dismiss}")
+    if steps or dismiss is not None:
+        print_outcome(new_console(), fetch_steps(client, wait=steps))
+        return
+    rollout = RolloutRunner(client, _echo, *limits, force=force.strip())
     try:
         rollout.run(list(dict.fromkeys(nodes or ())), rollback=rollback, dry_run=dry_run)
     except KeyboardInterrupt:
         _echo(f"Interrupted. Run it again to continue; otherwise a node on trial {_AUTO_ROLLBACK_NOTE}.")
         raise
+    except NodesLeftOut:
+        _print_remaining(client, unless=rollback or dry_run)
+        raise
+    _print_remaining(client, unless=rollback or dry_run)
+
+
+class NodesLeftOut(CtlError):
+    """The rollout has finished, but some nodes could not take part."""
+
+
+def _print_remaining(client: ApiClient, *, unless: bool) -> None:
+    # The rollout's own result must stand, even if the controller does not answer now.
+    with suppress(CtlError):
+        print_steps(new_console(), None if unless else fetch_steps(client, wait=True))
 
 
 def _listed(names: Sequence[str]) -> str:
@@ -117,7 +151,7 @@ class RolloutRunner:
             else:
                 self._upgrade(name, version, queue[number - 1 :])
         if skipped:
-            raise CtlError(self._explain_skipped(skipped, snapshot, rollback=rollback))
+            raise NodesLeftOut(self._explain_skipped(skipped, snapshot, rollback=rollback))
         self._echo("Dry run: nothing was changed." if dry_run else "Done." if queue else "Nothing to do.")
 
     def _explain_skipped(self, names: list[str], snapshot: health_gate.ApiSnapshot, *, rollback: bool) -> str:

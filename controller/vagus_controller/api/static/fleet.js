@@ -4,6 +4,7 @@ import { offer } from './addnode.js';
 import * as api from './api.js';
 import { h, redraw, replaceChildren } from './dom.js';
 import { loadGuide } from './guide.js';
+import { loadUpgradeSteps } from './upgradesteps.js';
 import { drawHeadline } from './headline.js';
 import { onRuleClick } from './health.js';
 import { aboutFleet, foldedLedger, merged } from './history.js';
@@ -51,6 +52,7 @@ new ResizeObserver(() => {
 
 function load() {
   loadGuide();
+  loadUpgradeSteps();
   loadHistory();
   strip.load();
 }
