@@ -63,9 +63,12 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
         with record.edit(system) as installed:
             installed.advertised = outside.routes(node.advertised)
 
+    # After failover is turned off, this unit must not add the addresses at the next boot. Users' units may require it.
+    is_emptied = monitoring.is_monitor_only(config) and system.path(f"{UNITS}/{plans.ADDRESSES}.service").exists()
+
     def plan(facts: HostFacts) -> InstallPlan:
         result = plans.node_plan(node, shipped, facts)
-        result = plans.with_addresses_unit(result, addresses) if run.force else result
+        result = plans.with_addresses_unit(result, addresses, even_if_empty=is_emptied) if run.force else result
         removed = (TUNNEL, plans.NFTABLES) if change == "remove" else ()
         obsolete = [PlannedFile(f"{UNITS}/{unit}.service", "") for unit in removed]
         return result._replace(obsolete=[*result.obsolete, *obsolete])

@@ -173,9 +173,9 @@ def address_units(addresses: Iterable[str]) -> list[str]:
     return [f"vagus-address@{address}.service" for address in addresses]
 
 
-def with_addresses_unit(plan: InstallPlan, addresses: Sequence[str]) -> InstallPlan:
+def with_addresses_unit(plan: InstallPlan, addresses: Sequence[str], *, even_if_empty: bool = False) -> InstallPlan:
     """Add vagus-addresses.service to the plan, because users' own systemd units may name it in `After=`."""
-    if not addresses:
+    if not (addresses or even_if_empty):
         return plan
     file = PlannedFile(f"{UNITS}/{ADDRESSES}.service", _ADDRESSES_UNIT.format(units=" ".join(address_units(addresses))))
     return plan._replace(files=[*plan.files, file], units=[ADDRESSES, *plan.units])

@@ -20,7 +20,7 @@ from vagus_lab.tailscale.fleet import HERE
 from vagus_lab.tailscale.flows import PORT
 
 BOTH = ["overlay", "backup"]
-FAILOVER_UNITS = "vagus-tunnel vagus-names vagus-addresses"
+FAILOVER_UNITS = "vagus-tunnel vagus-names"
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +72,7 @@ def assert_only_monitored(fleet: PlaybookFleet, without_vagus: list[object]) -> 
     kiosk = fleet.hosts["kiosk"]
     assert "peers" not in tomllib.loads(kiosk.ssh("cat /etc/vagus/agent.toml").stdout)
     assert "active" not in kiosk.ssh(f"systemctl is-active {FAILOVER_UNITS}", check=False).stdout.split()
+    assert "vagus-address@" not in kiosk.ssh("systemctl show -p Wants vagus-addresses").stdout
     assert "vagus" not in kiosk.run(["nft", "list", "tables"]).stdout
     until(lambda: network(fleet, "kiosk") == without_vagus, lambda: f"{without_vagus}, not {network(fleet, 'kiosk')}")
 

@@ -114,7 +114,7 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
     assert_running(fleet, austin=NEW, tokyo=OLD)
     wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"], "allow-restarts": ["austin"]})
     # scripts/set-up-controller ends with this command.
-    assert "sudo vagus-agent upgrade" in fleet.run_on("austin", f"cd vagus-{NEW}; vagus-controller setup")
+    assert "sudo vagus-agent upgrade" in fleet.run_on("austin", "vagus-controller setup")
     # Release 0.6 runs this upgrade, and prints the notes of the new release's installer.
     assert ALLOW_RESTARTS in fleet.run_on("tokyo", "vagus-agent upgrade")
     assert_running(fleet, austin=NEW, tokyo=NEW)

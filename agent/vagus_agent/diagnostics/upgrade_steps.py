@@ -13,6 +13,7 @@ import tomllib
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
+from ipaddress import ip_network
 from math import inf
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from vagus_agent.diagnostics import saved_firewall
+from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.schedule import periods, ticks
 from vagus_protocol.json_text import from_json
 from vagus_protocol.upgrade_steps import FIRST_RELEASE_WITH_STEPS, REMEDIES, UpgradeStepCode
@@ -57,7 +59,9 @@ def _failover_settings(etc: Path) -> Mapping[str, Any]:
 def _names_are_off(etc: Path) -> bool:
     units = etc / "systemd/system"
     is_off = (units / "vagus-names.service").is_file() and not any(units.glob("*.wants/vagus-names.service"))
-    return is_off and bool(_failover_settings(etc))
+    # The names lead to Tailscale's addresses, so they are worth keeping only if vagus protects those.
+    addresses = _failover_settings(etc).get("addresses", ())
+    return is_off and any(in_tailscale_range(ip_network(address)) for address in addresses)
 
 
 def _access_is_off(etc: Path) -> bool:

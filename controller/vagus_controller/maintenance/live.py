@@ -64,11 +64,12 @@ def wait_until_started(config: Config) -> FleetView:
 
 
 def print_upgrade_steps(config: Config) -> None:
-    """Print what an upgrade has left to do, if anything. Raises `Refused` on failure."""
+    """Print what an upgrade has left to do, if anything. A failure here does not fail the setup."""
+    console = new_console()
     try:
-        print_steps(new_console(), fetch_steps(_client(config), wait=True))
-    except (CtlError, ConfigError) as error:
-        raise Refused(str(error)) from None
+        print_steps(console, fetch_steps(_client(config), wait=True))
+    except (CtlError, ConfigError):
+        console.print("To see what is left to do after an upgrade, run `sudo vagusctl upgrade --steps`.")
 
 
 def is_reporting(node: NodeView) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import httpx
@@ -14,11 +16,19 @@ from vagus_protocol import topics
 from vagus_protocol.codec import encode
 
 COMMAND = "    sudo ./install-release --release . --upgrade\n"
+END_OF_SETUP = """
+import pathlib, sys
+from vagus_controller.maintenance import live
+from vagus_controller.settings.loader import load
+live.print_upgrade_steps(load(pathlib.Path(sys.argv[1])))
+"""
 
 
 def test_step_is_shown_until_it_is_dismissed(broker: Mosquitto, tmp_path: Path) -> None:
     with MqttRecorder(broker.port) as node:
-        node.publish(topics.node("lab", "a", "presence"), encode(build.presence("a", version="0.6.0")), retain=True)
+        node.publish(
+            topics.node("lab", "a", "presence"), encode(build.presence("a", version="0.6.0", online=False)), retain=True
+        )
     controller = CtlController(broker, tmp_path)
     controller.write_settings("")
     url, headers = f"http://127.0.0.1:{controller.port}/api/v1/upgrades/steps", {"Authorization": f"Bearer {TOKEN}"}
@@ -26,6 +36,9 @@ def test_step_is_shown_until_it_is_dismissed(broker: Mosquitto, tmp_path: Path) 
         controller.start()
         assert COMMAND in controller.ctl("upgrade", "--steps")
         assert COMMAND in controller.ctl("status")
+        # Setup ends with this call. A node that is offline keeps it from waiting for reports.
+        argv = [sys.executable, "-c", END_OF_SETUP, tmp_path / "controller.toml"]
+        assert COMMAND in subprocess.run(argv, check=True, capture_output=True, text=True).stdout
         [step] = httpx.get(url, headers=headers, timeout=DEFAULT_TIMEOUT_S).json()["steps"]
         assert (step["code"], step["nodes"]) == ("reinstall-nodes", ["a"])
         assert httpx.delete(f"{url}/nodes", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 409

@@ -12,7 +12,7 @@ from vagus_agent.schedule import periods
 from vagus_install import repair
 from vagus_protocol.upgrade_steps import REMEDIES, UpgradeStepCode
 
-SETTINGS = '[[paths]]\ntunnel = {}\n[tailscale]\npath = "overlay"\n'
+SETTINGS = 'addresses = ["100.64.0.1"]\n[[paths]]\ntunnel = {}\n[tailscale]\npath = "overlay"\n'
 SAVED_TABLE = "table inet vagus-copies {\n}\n"
 NAMES, ACCESS, RESTARTS = "protect-names", "enforce-access", "allow-restarts"
 
@@ -34,6 +34,7 @@ def etc(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     ("name", "text", "expected"),
     [
+        ("vagus/agent.toml", SETTINGS.replace("100.64", "10.99"), [ACCESS, RESTARTS]),
         ("hosts", "", [NAMES, ACCESS, RESTARTS]),
         ("systemd/system/multi-user.target.wants/vagus-names.service", "", [ACCESS, RESTARTS]),
         ("vagus/agent.toml", f"{SETTINGS}enforce_access = false\n", [NAMES, RESTARTS]),
