@@ -11,8 +11,7 @@ published before the first report, and another after the last report. The result
 subscriber takes from one marker to the other. Afterwards, the controller's API must show the last report of every node,
 with none lost.
 
-A second table uses a steady report rate. It shows the controller's CPU usage and its reaction time. The reaction time
-runs from a link event until both nodes of the pair are assigned a new path.
+The fleet has five nodes that fail over, each a peer of every other. `bench/fleet-size` measures larger fleets.
 """
 
 from __future__ import annotations
@@ -75,6 +74,8 @@ _SEQ_SLOT: Final = b'"seq":%d' % FIRST_SEQ
 _EVENT_SEQ_SLOT: Final = b'"event_seq":%d' % FIRST_SEQ
 # The fraction of reports that come with a link event. Each node's events alternate between degraded and up.
 EVENT_SHARE: Final = 1 / 500
+# A synthetic node has four peers, so a fleet of five has every pair, as setup makes it.
+_NODES: Final = 5
 _CHUNK: Final = 50
 _READY_S: Final = 60.0
 _ROWS: Final = ("paho, counts", "session, counts", "controller")
@@ -134,14 +135,6 @@ class SyntheticNode:
         links = (self._link(peer, "overlay", state), self._link(peer, "backup"))
         return self.event(links, f"overlay to {peer} is {state.value}")
 
-    def link_down_event(self) -> bytes:
-        """Return an MQTT packet that reports the overlay link to this node's last peer as down at both ends."""
-        peer = self.peers[-1]
-        return self.event(
-            (self._link(peer, "overlay", LinkState.DOWN, LinkState.DOWN), self._link(peer, "backup")),
-            f"overlay to {peer} is down: 5 of 5 probes lost",
-        )
-
     def event(self, links: tuple[Link, ...], message: str) -> bytes:
         self.event_seq += 1
         event = Event(
@@ -157,9 +150,7 @@ class SyntheticNode:
         )
         return packet(0x30, encode_string(topics.node(FLEET, self.name, "event")) + encode(event))
 
-    def _link(
-        self, peer: str, path: str, state: LinkState = LinkState.UP, peer_state: LinkState = LinkState.UP
-    ) -> Link:
+    def _link(self, peer: str, path: str, state: LinkState = LinkState.UP) -> Link:
         roll = self._rng.random
         down = state is LinkState.DOWN
         return Link(
@@ -173,7 +164,7 @@ class SyntheticNode:
             loss_10s=round(roll() / 100, 3),
             loss_60s=round(roll() / 100, 3),
             proven_s=round(roll() / 5, 3),
-            peer_state=peer_state,
+            peer_state=LinkState.UP,
             relay=Relay.DIRECT if path == "overlay" else None,
             current=path == "overlay",
         )
@@ -481,10 +472,10 @@ class ControllerProcess:
 
 
 class DesiredListener:
-    """Subscribes to the controller's path assignments (`Desired` messages) and records when each arrives."""
+    """Subscribes to the controller's path assignments (`Desired` messages) and records which nodes have one."""
 
     def __init__(self, port: int) -> None:
-        self._arrived_at: dict[str, float] = {}
+        self._nodes: set[str] = set()
         self._changed = threading.Condition()
         self._client = mqtt.Client(CallbackAPIVersion.VERSION2, protocol=mqtt.MQTTv5)
         ready = threading.Event()
@@ -500,22 +491,11 @@ class DesiredListener:
         topic = topics.parse(message.topic)
         assert isinstance(topic, topics.NodeTopic)
         with self._changed:
-            self._arrived_at[topic.node] = time.monotonic()
+            self._nodes.add(topic.node)
             self._changed.notify_all()
 
     def __len__(self) -> int:
-        return len(self._arrived_at)
-
-    def wait_for_pair(self, nodes: tuple[str, str], since: float) -> float:
-        """Wait until both nodes get new path assignments after `since`, and return the later arrival time."""
-
-        def has_arrived() -> bool:
-            return all(self._arrived_at.get(node, 0.0) > since for node in nodes)
-
-        with self._changed:
-            if not self._changed.wait_for(has_arrived, timeout=10):
-                raise SystemExit(f"no orders for {' and '.join(nodes)} within 10 s of the link event")
-            return max(self._arrived_at[node] for node in nodes)
+        return len(self._nodes)
 
     def wait_for_all(self, nodes: int) -> None:
         with self._changed:
@@ -531,10 +511,10 @@ class DesiredListener:
 # --- measuring -----------------------------------------------------------------------------------------------------
 
 
-def measure_flood(row: str, size: int, reports: int, seed: int) -> dict[str, float]:
+def measure_flood(row: str, reports: int, seed: int) -> dict[str, float]:
     """Flood one subscriber with reports once, and return reports per second and CPU microseconds per report."""
     rng = random.Random(seed)
-    nodes = [SyntheticNode(number, size, rng) for number in range(size)]
+    nodes = [SyntheticNode(number, _NODES, rng) for number in range(_NODES)]
     with _environment(row, nodes, rng) as (subscriber, publisher):
         publisher.send_marker(f"{MARKER} begin")
         process = psutil.Process(subscriber.process.pid)
@@ -547,41 +527,6 @@ def measure_flood(row: str, size: int, reports: int, seed: int) -> dict[str, flo
         subscriber.check(publisher)
         sent = publisher.sent - sent_before
         return {"per_s": sent / seconds, "cpu_us": used / sent * 1e6}
-
-
-def measure_paced(size: int, rate: float, seconds: float, seed: int) -> dict[str, Any]:
-    """Run the controller at `rate` reports per second, and measure its CPU share and its reaction time.
-
-    The reaction time is the milliseconds from a link event until both nodes have their new assignment.
-    """
-    rng = random.Random(seed)
-    nodes = [SyntheticNode(number, size, rng) for number in range(size)]
-    with _environment("controller", nodes, rng) as (subscriber, publisher):
-        assert isinstance(subscriber, ControllerProcess)
-        listener = DesiredListener(publisher.port)
-        try:
-            flood = threading.Thread(target=publisher.flood, args=(int(rate * seconds), rate), daemon=True)
-            process = psutil.Process(subscriber.process.pid)
-            flood.start()
-            time.sleep(1)
-            cpu, started_at = _cpu_s(process), time.monotonic()
-            gaps = []
-            while time.monotonic() - started_at < seconds - 2:
-                time.sleep(0.1 + rng.random() / 5)
-                node = nodes[7 * len(gaps) + 10]
-                event = node.link_down_event()
-                sent = time.monotonic()
-                publisher.send(event)
-                gaps.append((listener.wait_for_pair((node.name, node.peers[-1]), sent) - sent) * 1000)
-            share = (_cpu_s(process) - cpu) / (time.monotonic() - started_at)
-            flood.join()
-        finally:
-            listener.stop()
-        publisher.send_marker(f"{MARKER} end")
-        subscriber.wait_for_marker(f"{MARKER} end")
-        subscriber.check(publisher)
-    ordered = sorted(gaps)
-    return {"cpu_share": share, "moves": len(gaps), "ms": table.spread(gaps), "p95_ms": ordered[int(len(gaps) * 0.95)]}
 
 
 @contextlib.contextmanager
@@ -637,9 +582,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3, help="rounds per row (default 3)")
     parser.add_argument("--reports", type=int, default=60_000, help="reports per round (default 60,000)")
-    parser.add_argument("--nodes", type=int, nargs="+", default=[1000, 10_000], help="fleet sizes to measure")
     parser.add_argument("--rows", nargs="+", choices=_ROWS, default=list(_ROWS))
-    parser.add_argument("--no-pace", action="store_true", help="leave out the second table")
     parser.add_argument("--json", type=Path, metavar="FILE")
     parser.add_argument("--count", choices=("paho", "session"), help=argparse.SUPPRESS)
     parser.add_argument("--port", type=int, help=argparse.SUPPRESS)
@@ -648,21 +591,16 @@ def main() -> None:
         run_counter(options.port, options.count)
         return
     seed = random.randrange(2**32)
-    figures: dict[str, Any] = {"reports": options.reports, "seed": seed, "flood": {}, "paced": {}}
-    for size in options.nodes:
-        samples: dict[str, list[dict[str, float]]] = {row: [] for row in options.rows}
-        for number in range(options.rounds):
-            for row in options.rows:
-                samples[row].append(measure_flood(row, size, options.reports, seed + number))
-                _echo(f"{size} nodes, {row}, round {number + 1}: {samples[row][-1]['per_s']:,.0f} reports/s")
-        figures["flood"][size] = {
-            row: {key: table.spread([sample[key] for sample in rounds]) for key in rounds[0]}
-            for row, rounds in samples.items()
-        }
-    if not options.no_pace:
-        for size, rate in ((1000, 10_000.0), (10_000, 10_000.0)):
-            figures["paced"][f"{size} at {rate:.0f}"] = measure_paced(size, rate, 10.0, seed)
-            _echo(f"{size} nodes at {rate:,.0f} reports/s: done")
+    samples: dict[str, list[dict[str, float]]] = {row: [] for row in options.rows}
+    for number in range(options.rounds):
+        for row in options.rows:
+            samples[row].append(measure_flood(row, options.reports, seed + number))
+            _echo(f"{row}, round {number + 1}: {samples[row][-1]['per_s']:,.0f} reports/s")
+    flood = {
+        row: {key: table.spread([sample[key] for sample in rounds]) for key in rounds[0]}
+        for row, rounds in samples.items()
+    }
+    figures: dict[str, Any] = {"reports": options.reports, "seed": seed, "flood": flood}
     length = sum(len(SyntheticNode(number, 10, random.Random(seed)).report()) for number in range(10)) / 10
     figures["report_bytes"] = length
     show(figures)
@@ -671,42 +609,17 @@ def main() -> None:
 
 def show(figures: dict[str, Any]) -> None:
     rows = []
-    for size, row in figures["flood"].items():
-        base = row.get("session, counts")
-        for name, stats in row.items():
-            rate, cpu = stats["per_s"], stats["cpu_us"]
-            share = f"{rate['median'] / base['per_s']['median']:.0%}" if base else ""
-            rows.append(
-                [
-                    name,
-                    f"{size:,}",
-                    f"{rate['median']:,.0f}",
-                    f"{rate['min']:,.0f} to {rate['max']:,.0f}",
-                    share,
-                    f"{cpu['median']:.1f}",
-                ]
-            )
+    base = figures["flood"].get("session, counts")
+    for name, stats in figures["flood"].items():
+        rate, cpu = stats["per_s"], stats["cpu_us"]
+        share = f"{rate['median'] / base['per_s']['median']:.0%}" if base else ""
+        spread = f"{rate['min']:,.0f} to {rate['max']:,.0f}"
+        rows.append([name, f"{rate['median']:,.0f}", spread, share, f"{cpu['median']:.1f}"])
     table.show(
         f"As fast as it goes: reports of {figures['report_bytes']:.0f} bytes, {figures['reports']:,} a round",
-        ["", "nodes", "reports/s", "range", "of session", "CPU µs a report"],
+        ["", "reports/s", "range", "of session", "CPU µs a report"],
         rows,
     )
-    if figures["paced"]:
-        table.show(
-            "The controller at a steady pace, and a pair that must move",
-            ["", "CPU of one core", "moves", "event to both orders, median", "95 %", "worst"],
-            [
-                [
-                    f"{name} reports/s",
-                    f"{result['cpu_share']:.0%}",
-                    result["moves"],
-                    f"{result['ms']['median']:.1f} ms",
-                    f"{result['p95_ms']:.1f} ms",
-                    f"{result['ms']['max']:.1f} ms",
-                ]
-                for name, result in figures["paced"].items()
-            ],
-        )
 
 
 def _echo(message: str) -> None:

@@ -827,8 +827,10 @@ class Engine:
 
     def on_disk_problems(self, problems: Sequence[str], now: float) -> None:
         """Update the verdict on the controller's own disk. `problems` is empty while the disk works."""
-        self._disk_verdict = store_verdict(self._disk_verdict, self.config.name, problems, now)
-        self._assessor.update([self._disk_verdict], now)
+        previous = self._disk_verdict
+        self._disk_verdict = store_verdict(previous, self.config.name, problems, now)
+        if self._disk_verdict is not previous:
+            self._assessor.update([self._disk_verdict], now)
         self.outbox.verdicts([self._disk_verdict])
 
     def shift_time(self, by_s: float, since: float) -> list[int]:

@@ -2,7 +2,8 @@
 
 The model loads the settings that a join line writes. It uses the agent's own code to choose its peers from the roster,
 to announce them, and to time, shorten and compress its reports. The machine's metrics and the probes are made up: a
-link works if both ends list each other, and a failure is noticed after `NOTICE_S`.
+link works if both ends list each other, and a failure is noticed after `NOTICE_S`. The model makes no move by
+itself, but follows the controller's assignments.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from vagus_agent.wireguard.peers import offers_relay
 from vagus_protocol import __version__, compression, topics
 from vagus_protocol import messages as m
 from vagus_protocol.codec import decode, encode
-from vagus_protocol.signing import open_roster, seal_card
+from vagus_protocol.signing import open_roster, open_sealed, seal_card
 
 # Seconds after which an idle link that gets no replies is down.
 NOTICE_S: Final = 8.0
@@ -65,6 +66,8 @@ class ModelledAgent:
         self._random = random.Random(self.name)
         self._id = sha256(self.name.encode())
         self._links: dict[tuple[str, str], _ModelledLink] = {}
+        # The path to each peer that the controller has assigned.
+        self._paths: dict[str, str] = {}
         self._batcher = ReportBatcher()
         self._calm_load: float | None = None
         self._seq = self._event_seq = 0
@@ -101,6 +104,27 @@ class ModelledAgent:
         self.config, self.refused = roster.merge(self._file_config, received)
         if self.config != before:
             self._announce()
+
+    def on_desired(self, payload: bytes) -> None:
+        if not (self.has_power and self.is_running):
+            return
+        desired = open_sealed(payload, self._key, self.config.fleet, self.name)
+        assert isinstance(desired, m.Desired), desired
+        self._paths = {peer: assignment.path for peer, assignment in desired.assignments.items()}
+        epoch, generation = desired.epoch, desired.generation
+        working = {key for key, link in self._links.items() if link.state is m.LinkState.UP}
+        verifications = {
+            peer: m.Verification(
+                path=path, epoch=epoch, generation=generation, state="verified" if (peer, path) in working else "failed"
+            )
+            for peer, path in self._paths.items()
+            if desired.assignments[peer].trial
+        }
+        observed = m.Observed(
+            v=1, node=self.name, session=self.name, epoch=epoch, generation=generation, state=m.ObservedState.APPLIED,
+            paths=self._paths, verifications=verifications,
+        )  # fmt: skip
+        self._publish("observed", encode(observed), retain=True)
 
     def _publish(self, leaf: topics.NodeLeaf, payload: bytes, *, retain: bool = False) -> None:
         self._world.from_agent(topics.node(self.config.fleet, self.name, leaf), payload, retain=retain)
@@ -195,7 +219,7 @@ class ModelledAgent:
             peer_state=m.LinkState.UP if is_up else None,
             relay=m.Relay.DIRECT if is_up and is_primary else None,
             transport=m.Transport.DIRECT if is_up else "",
-            current=is_primary,
+            current=path == self._paths.get(peer, self.config.paths[0].name),
             every_s=_PROBE_INTERVAL_S,
             unlisted=link.is_hidden,
             pinged_s=None if link.pinged_since is None else round(now - link.pinged_since, 3),

@@ -181,6 +181,8 @@ class ModelledFleet:
                 self.after(_LATENCY_S, agent.on_controller, payload)
         elif topic.endswith("/desired"):
             self.traffic["to nodes"] += size
+            if payload:
+                self.after(_LATENCY_S, self.agents[topic.split("/")[-2]].on_desired, payload)
 
     def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
         for each in notifications:

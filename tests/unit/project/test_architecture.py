@@ -105,8 +105,8 @@ LAYERS = {
     "copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
-    f"{CONTROLLER}.core": "clock fleet detect outbox failover moves repair leader assessment incidents engine_text "
-    "engine commands_text commands survival",
+    f"{CONTROLLER}.core": "clock skipping fleet detect outbox failover moves repair leader assessment incidents "
+    "engine_text engine commands_text commands survival",
     f"{CONTROLLER}.core.detect": "verdict thresholds certificates liveness machine quorum load link kubernetes",
 }
 

@@ -22,7 +22,7 @@ from vagus_controller.core.assessment.problem import (
     nodes_of,
     parse_link,
 )
-from vagus_controller.core.assessment.traffic import PairImpact, measure_pair
+from vagus_controller.core.assessment.traffic import PairImpact, PairImpacts
 from vagus_controller.core.detect.link.status import UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.detector import is_restarting, unwitnessed_since
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -47,6 +47,7 @@ class Assessor:
         self._fleet = fleet
         self._failover = failover
         self._verdicts: dict[Key, Verdict] = {}
+        self._impacts = PairImpacts(fleet, failover)
         self._topology = fleet.topology
 
     def update(self, verdicts: Iterable[Verdict], now: float) -> None:
@@ -58,7 +59,8 @@ class Assessor:
         if self._topology != self._fleet.topology:
             self._topology = self._fleet.topology
             self._verdicts = {key: each for key, each in self._verdicts.items() if not is_removed(self._fleet, key)}
-        self.current = assess(self._verdicts, self._fleet, self._failover, self.current, now)
+            self._impacts.prune()
+        self.current = assess(self._verdicts, self._fleet, self._failover, self._impacts, self.current, now)
 
 
 def is_removed(fleet: Fleet, key: Key) -> bool:
@@ -70,7 +72,12 @@ def is_removed(fleet: Fleet, key: Key) -> bool:
 
 
 def assess(
-    verdicts: Mapping[Key, Verdict], fleet: Fleet, failover: FailoverPolicy, previous: Assessment, now: float
+    verdicts: Mapping[Key, Verdict],
+    fleet: Fleet,
+    failover: FailoverPolicy,
+    traffic: PairImpacts,
+    previous: Assessment,
+    now: float,
 ) -> Assessment:
     """Return the fleet's problems. `verdicts` holds those that are not OK, and `previous` supplies only start times."""
     bad = [verdict for verdict in verdicts.values() if classify_verdict(verdict) == "bad"]
@@ -82,9 +89,7 @@ def assess(
     absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
     pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
     impacts = {
-        pair: measure_pair(verdicts, fleet, failover, pair, now)
-        for pair in pairs
-        if not failover.links.is_hidden(fleet, pair)
+        pair: traffic.measure(verdicts, pair, now) for pair in pairs if not failover.links.is_hidden(fleet, pair)
     }
     # Nobody probes a link between two absent nodes. Listing it withdraws any earlier claim about its traffic.
     unprobed = [

@@ -17,6 +17,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, lost_in_a_move
+from vagus_controller.core.skipping import Results
 from vagus_protocol.usability import ALIVE
 
 # A failover normally takes about a second. After this many seconds on a dead path, the traffic counts as lost.
@@ -31,17 +32,32 @@ class PairImpact(NamedTuple):
     cut_by_move: tuple[UnprotectedAt, ...]
 
 
-def measure_pair(
-    verdicts: Mapping[Key, Verdict], fleet: Fleet, failover: FailoverPolicy, pair: Pair, now: float
-) -> PairImpact:
-    """Return the state of the pair's traffic. A link that is missing from `verdicts` is up."""
-    name = "--".join(pair)
-    links = {path: verdicts.get(("link", f"{name}/{path}")) for path in fleet.paths_of(pair)}
-    in_use = paths_in_use(fleet, failover, pair, now)
-    traffic = _by_pings(verdicts, fleet, pair, in_use, now) or _by_probes(
-        links, in_use, failover.waiting(pair) is None, now
-    )
-    return PairImpact(traffic, in_use, cut_by_move(fleet, pair, in_use))
+class PairImpacts:
+    """Measures the traffic of pairs, and skips those whose inputs have not changed (see `core/skipping.py`)."""
+
+    def __init__(self, fleet: Fleet, failover: FailoverPolicy) -> None:
+        self._fleet = fleet
+        self._failover = failover
+        self._results: Results[Pair, PairImpact] = Results()
+
+    def measure(self, verdicts: Mapping[Key, Verdict], pair: Pair, now: float) -> PairImpact:
+        """Return the state of the pair's traffic. A link that is missing from `verdicts` is up."""
+        fleet, failover, (a, b) = self._fleet, self._failover, pair
+        links = {path: verdicts.get(("link", f"{a}--{b}/{path}")) for path in fleet.paths_of(pair)}
+        liveness = verdicts.get(("liveness", a)), verdicts.get(("liveness", b))
+        may_move = failover.waiting(pair) is None
+        inputs = fleet.inputs_of(pair), links, liveness, failover.intents.get(pair), may_move
+        impact = self._results.get(pair, inputs, now)
+        if impact is None:
+            in_use = paths_in_use(fleet, failover, pair, now)
+            traffic = _by_pings(verdicts, fleet, pair, in_use, now) or _by_probes(links, in_use, may_move, now)
+            impact = PairImpact(traffic, in_use, cut_by_move(fleet, pair, in_use))
+            until = min(fleet.fresh_until(pair, now), fleet.links_current_until(pair, now))
+            self._results.keep(pair, inputs, now if traffic is PairTraffic.MOVING else until, impact)
+        return impact
+
+    def prune(self) -> None:
+        self._results.retain(self._fleet.has)
 
 
 def paths_in_use(fleet: Fleet, failover: FailoverPolicy, pair: Pair, now: float) -> frozenset[str]:

@@ -29,10 +29,14 @@ can arrive in either order, with the same result (see `agent_moves.py`).
 
 An evaluation starts with `_observe`, which updates the policy's state from the reports and the elapsed time. `propose`,
 the checks in `guards.py` and `views/explain.py` only read that state.
+
+A pair at rest is not evaluated again until a message arrives or a timer is due (see `core/skipping.py`). A new rule
+that moves such a pair must add its input to `_evaluate_if_changed`, or its timer to `_rests_until`.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Collection, Iterable
 from typing import Final
@@ -71,15 +75,16 @@ from vagus_controller.core.failover.recovery import PathRecovery
 from vagus_controller.core.failover.trials import Trials
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState, Origin
 from vagus_protocol.usability import Usability
 
 __all__ = ["Decision", "DecisionKind", "FailoverPolicy", "Intent", "Pair", "PolicyState", "Situation"]
 
-# Evaluating a pair takes about 20 µs, so `due` limits how many pairs it returns per call. `_MAX_RECHECKED` is the limit
-# for pairs that have moved or have a problem. `_MAX_SAMPLED` is the limit for all other pairs. The policy evaluates
-# those pairs in turn, to learn their usual round-trip times.
+# Evaluating a pair takes about 0.1 ms, so `due` limits how many pairs it returns per call. `_MAX_RECHECKED` is the
+# limit for pairs that have moved or have a problem. `_MAX_SAMPLED` is the limit for all other pairs. The policy
+# evaluates those pairs in turn, to learn their usual round-trip times.
 _MAX_RECHECKED: Final = 1000
 _MAX_SAMPLED: Final = 100
 
@@ -127,6 +132,8 @@ class FailoverPolicy:
         self._recheck_queue: list[Pair] = []
         self._sample_queue: list[Pair] = []
         self._topology = 0
+        # The pairs whose last evaluation proposed nothing.
+        self._at_rest: Results[Pair, bool] = Results()
 
     def reconfigure(self, settings: config.FailoverConfig) -> None:
         """Apply new settings and keep all assigned paths and counters."""
@@ -211,9 +218,10 @@ class FailoverPolicy:
         if self._topology != fleet.topology:
             self._topology = fleet.topology
             self.quality.prune(fleet)
+            self._at_rest.retain(fleet.has)
         proposals = []
         for pair in pairs:
-            proposal = None if self._is_on_trial(pair) else self._evaluate_pair(fleet, situation, pair, now)
+            proposal = None if self._is_on_trial(pair) else self._evaluate_if_changed(fleet, situation, pair, now)
             if proposal is None or (pair in situation.planned and not proposal.urgent):
                 self._waiting.pop(pair, None)
                 continue
@@ -375,14 +383,32 @@ class FailoverPolicy:
         path = self.intent(fleet, pair).path
         return paths.get(path) or Candidate(self.links.status(fleet, pair, path, now), None)
 
-    def _evaluate_pair(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Decision | None:
-        if len(fleet.paths_of(pair)) < 2:
+    def _evaluate_if_changed(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Decision | None:
+        are_members = situation.members.issuperset(pair)
+        lacks_quorum = are_members and situation.quorum_lost_since is not None
+        inputs = fleet.inputs_of(pair), self.intents.get(pair), self.settings, are_members, lacks_quorum
+        if self._at_rest.get(pair, inputs, now) or len(fleet.paths_of(pair)) < 2:
             return None
         for path in fleet.paths_of(pair):
             self.links.measure(fleet, pair, path, now)
         paths = self.candidates(fleet, pair, now)
         self._observe(fleet, situation, pair, paths, now)
-        return self.propose(fleet, situation, pair, paths, now)
+        proposal = self.propose(fleet, situation, pair, paths, now)
+        until = now if proposal is not None or lacks_quorum else self._rests_until(fleet, pair, paths, now)
+        self._at_rest.keep(pair, inputs, until, proposal is None)
+        return proposal
+
+    def _rests_until(self, fleet: Fleet, pair: Pair, paths: Paths, now: float) -> float:
+        """Return until when evaluating a pair that has no proposal would change nothing, given the same inputs."""
+        current = paths.get(self.intent(fleet, pair).path)
+        if current is None or current.link.outage is not None or _lists_own_move(fleet, pair):
+            return now
+        until = math.inf
+        for path, candidate in paths.items():
+            if candidate.backs_off or self.good_for_s(pair, path, now) is not None:
+                return now
+            until = min(until, self.links.steady_until(fleet, candidate.link))
+        return until
 
     def _observe(self, fleet: Fleet, situation: Situation, pair: Pair, paths: Paths, now: float) -> None:
         """Update the quality of the pair's paths, and track how long each candidate for a failback has been healthy."""
@@ -597,11 +623,7 @@ class FailoverPolicy:
         intent = self.intents.get(pair)
         if intent is not None and "reflex" in (intent.origin, intent.trial_from_origin):
             return True
-        for node, peer in (pair, pair[::-1]):
-            state = fleet.nodes.get(node)
-            if state is not None and state.observed is not None and peer in state.observed.reflex:
-                return True
-        return False
+        return _lists_own_move(fleet, pair)
 
     def blocking_guard(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Guard | None:
         """Return the check, such as a pause, that currently forbids every automatic move of the pair, or None."""
@@ -647,6 +669,15 @@ def preferred_paths(paths: list[str], intent: Intent) -> list[str]:
     if intent.origin == "operator":
         return []
     return paths[: paths.index(intent.path)] if intent.path in paths else paths[:1]
+
+
+def _lists_own_move(fleet: Fleet, pair: Pair) -> bool:
+    """Return whether one of the pair's agents currently reports a move that it made by itself."""
+    for node, peer in (pair, pair[::-1]):
+        state = fleet.nodes.get(node)
+        if state is not None and state.observed is not None and peer in state.observed.reflex:
+            return True
+    return False
 
 
 def _hold_key(decision: Decision) -> tuple[str, str, str]:

@@ -19,6 +19,7 @@ returns the nodes whose reports may be late.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Collection
 from typing import Final, Literal, NamedTuple
@@ -474,6 +475,32 @@ class Fleet:
             names.append(name)
         return names, self._change_count
 
+    def inputs_of(self, pair: Pair) -> tuple[object, ...]:
+        """Return a value that changes whenever anything about the pair's two nodes may have changed.
+
+        Unlike `changed_since`, this counts new measurements too. See `core/skipping.py`.
+        """
+        a, b = self._nodes.get(pair[0]), self._nodes.get(pair[1])
+        return a and a.revision, b and b.revision, self.topology, self.config
+
+    def fresh_until(self, pair: Pair, now: float) -> float:
+        """Return when `is_fresh` next changes for one of the pair's nodes if no message arrives, or infinity."""
+        until = math.inf
+        for name in pair:
+            state = self._nodes.get(name)
+            if state is not None and state.report_at is not None and self.is_fresh(state, now):
+                until = min(until, state.report_at + self.late_after(state))
+        return until
+
+    def links_current_until(self, pair: Pair, now: float) -> float:
+        """Return when `current_link` next changes for one of the pair's links if no message arrives, or infinity."""
+        until = math.inf
+        for node, peer in (pair, pair[::-1]):
+            for path in self.paths_of(pair):
+                if (seen := self.current_link(node, peer, path, now)) is not None:
+                    until = min(until, seen.at + self.silent_after(self._nodes[node]))
+        return until
+
     def overdue(self, now: float) -> list[NodeState]:
         """Return the nodes that may be late or have never reported. All other nodes are certainly on time."""
         limit = now - self.config.liveness.late_intervals * self._min_interval_s
@@ -494,6 +521,7 @@ class Fleet:
                 return None
             state = self._nodes[name] = NodeState(name)
             self._sorted = False
+        state.revision += 1
         if state.first_seen is None:
             state.first_seen = now
             self._update_topology(state)

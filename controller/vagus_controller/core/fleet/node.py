@@ -73,6 +73,7 @@ class NodeState:
         "public_ports",
         "rebooted_at",
         "report_at",
+        "revision",
         "seq",
         "session",
         "session_at",
@@ -81,6 +82,8 @@ class NodeState:
 
     def __init__(self, name: str) -> None:
         self.name = name
+        # Grows with every message from the node, and whenever its deadlines change. See `Fleet.inputs_of`.
+        self.revision = 0
         self.presence: Presence | None = None
         self.presence_at: float | None = None
         # Maps each path on which the node's tunnel has a public endpoint to the endpoint's UDP port.
@@ -226,6 +229,7 @@ class NodeState:
 
     def store_report(self, report: Report, payload: bytes, now: float) -> None:
         """Store `report` as the latest report. `payload` is its encoded form and may be empty."""
+        self.revision += 1
         self.payload = payload
         self._report = None if payload else report
         self.report_at = now
@@ -247,6 +251,7 @@ class NodeState:
 
     def end_hold(self, at: float) -> None:
         """Expect a report from the time `at`, because something has happened that a calm node would report."""
+        self.revision += 1
         if self.report_at is not None:
             self.hold_s = min(self.hold_s, max(at - self.report_at - self.base_interval_s, 0.0))
 

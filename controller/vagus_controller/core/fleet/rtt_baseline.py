@@ -80,6 +80,11 @@ class RttBaseline:
         """Whether Tailscale fell back from a direct connection to a relay in the last `FALLBACK_S`."""
         return self._fallback_at is not None
 
+    @property
+    def fell_back_until(self) -> float:
+        """When the relay will count as the normal connection; infinite unless `fell_back` is true."""
+        return math.inf if self._fallback_at is None else self._fallback_at + FALLBACK_S
+
     def set_connection(self, connection: TunnelConnection, now: float) -> None:
         """Record how the link is connected now: over the LAN, directly or by relay. Call this before `add_sample`."""
         previous = self.connection

@@ -5,10 +5,14 @@ To save CPU time, `evaluate` does not check every pair on every call:
 - A pair whose links are all up is checked when one of its nodes reports a change or goes silent. Apart from that,
   `_sample` checks the pair's measurements now and then. Most pairs are in this group most of the time.
 - Every other pair is checked on every call. If there are very many such pairs, they take turns.
+
+A check is skipped if the pair's links are steady, and neither a message has arrived nor a timer is due since the last
+check (see `core/skipping.py`).
 """
 
 from __future__ import annotations
 
+import math
 from itertools import islice
 from typing import Final
 
@@ -24,6 +28,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
+from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 
@@ -82,6 +87,8 @@ class LinkDetector:
         # pairs that were unhealthy at their last check.
         self._changed: dict[Pair, None] = {}
         self._unhealthy: dict[Pair, None] = {}
+        # Whether all of a pair's links were healthy at its last check.
+        self._results: Results[Pair, bool] = Results()
         self._dead: set[Pair] = set()
         self._hindered: set[Pair] = set()
         self._silent: set[str] = set()
@@ -99,6 +106,10 @@ class LinkDetector:
         cache = self._cache.get((pair, path))
         evaluator = LinkEvaluator(pair, path, self._quality, RttBaseline()) if cache is None else cache.evaluator
         return evaluator.evaluate(fleet, self._settings, now)
+
+    def steady_until(self, fleet: Fleet, link: LinkStatus) -> float:
+        """Return until when a measured link keeps the status `link` if no message arrives."""
+        return self._cache[link.pair, link.path].evaluator.steady_until(fleet, self._settings, link)
 
     def measure(self, fleet: Fleet, pair: Pair, path: str, now: float) -> Ends:
         """Check the link's newest measurements for loss or delay right away, and return both ends' reports."""
@@ -144,7 +155,8 @@ class LinkDetector:
     def evaluate(self, fleet: Fleet, now: float, pair: Pair | None = None) -> dict[Key, Verdict]:
         """Update and return the link verdicts. If `pair` is given, update and return only that pair's."""
         if pair is not None:
-            return self._evaluate_pair(fleet, pair, now)
+            self._check(fleet, pair, now)
+            return {(pair, path): self.verdicts[pair, path] for path in fleet.paths_of(pair)}
         if self._topology != fleet.topology:
             self._topology = fleet.topology
             self._prune_removed(fleet)
@@ -160,7 +172,7 @@ class LinkDetector:
         for queued in self.checked:
             self._changed.pop(queued, None)
             self._unhealthy.pop(queued, None)
-            self._evaluate_pair(fleet, queued, now)
+            self._check(fleet, queued, now)
         self._sample(fleet, now)
         return self.verdicts
 
@@ -173,11 +185,25 @@ class LinkDetector:
         for _ in range(min(batch_size, len(self._sample_queue))):
             pair = self._sample_queue.pop()
             if not (pair in checked or pair in self._changed or pair in self._unhealthy) and fleet.has(pair):
-                self._evaluate_pair(fleet, pair, now)
+                self._check(fleet, pair, now)
 
-    def _evaluate_pair(self, fleet: Fleet, pair: Pair, now: float) -> dict[Key, Verdict]:
-        verdicts: dict[Key, Verdict] = {}
-        healthy = True
+    def _check(self, fleet: Fleet, pair: Pair, now: float) -> None:
+        notes = fleet.repair_notes
+        inputs = fleet.inputs_of(pair), self._settings, notes.get(pair[0]), notes.get(pair[1])
+        healthy = self._results.get(pair, inputs, now)
+        if healthy is None:
+            healthy, until = self._evaluate_pair(fleet, pair, now)
+            self._results.keep(pair, inputs, until, healthy)
+        # Keep checking a pair while one of its nodes is silent. The silent node may have sent a link event after its
+        # last report. Such an event expires later than the report, and the link's state can change when it expires.
+        if not healthy or not self._silent.isdisjoint(pair):
+            self._unhealthy[pair] = None
+        else:
+            self._unhealthy.pop(pair, None)
+
+    def _evaluate_pair(self, fleet: Fleet, pair: Pair, now: float) -> tuple[bool, float]:
+        """Update the pair's verdicts. Return whether its links are healthy, and until when the verdicts are valid."""
+        healthy, dead, hindered, until = True, False, False, math.inf
         for path in fleet.paths_of(pair):
             key = (pair, path)
             link_ends = self.measure(fleet, pair, path, now)
@@ -191,25 +217,26 @@ class LinkDetector:
             if verdict is not cache.verdict:
                 self.verdicts[key] = cache.verdict = verdict
                 self.updates.append(verdict)
-            verdicts[key] = verdict
-            healthy = healthy and cache.healthy
-        if any(verdict.state in DEAD for verdict in verdicts.values()):
+            healthy, dead, hindered = (
+                healthy and cache.healthy,
+                dead or verdict.state in DEAD,
+                hindered or cache.hindered,
+            )
+            until = min(until, cache.evaluator.steady_until(fleet, self._settings, link))
+            if link.outage is not None:
+                until = min(until, tailnet.explanation_valid_until(fleet, link))
+        if dead:
             self._dead.add(pair)
         else:
             self._dead.discard(pair)
-        if any(self._cache[key].hindered for key in verdicts):
+        if hindered:
             self._hindered.add(pair)
         else:
             self._hindered.discard(pair)
-        # Keep checking a pair while one of its nodes is silent. The silent node may have sent a link event after its
-        # last report. Such an event expires later than the report, and the link's state can change when it expires.
-        if not healthy or not self._silent.isdisjoint(pair):
-            self._unhealthy[pair] = None
-        else:
-            self._unhealthy.pop(pair, None)
-        return verdicts
+        return healthy, until
 
     def _prune_removed(self, fleet: Fleet) -> None:
+        self._results.retain(fleet.has)
         gone = [key for key in self._cache if not fleet.has(key[0]) or key[1] not in fleet.paths_of(key[0])]
         for key in gone:
             self._set_connection(key, UNKNOWN)

@@ -15,6 +15,7 @@ The link is working if A got a reply within `proven_within_s`, and one of the fo
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from vagus_controller.core.detect.link.status import (
@@ -28,7 +29,7 @@ from vagus_controller.core.detect.link.status import (
 )
 from vagus_controller.core.detect.link.tailnet import without_refused_probes
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.core.fleet.node import LinkSeen, NodeState
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE, Usability, ceiling, is_black_hole
 
@@ -82,14 +83,27 @@ def missing_proof(
         elif seen.link.state is LinkState.UNKNOWN or seen.link.proven_s is None:
             missing.append(MissingProof(index, ProofGap.NO_REPLY))
         elif (age_s := seen.link.proven_s + now - seen.at) >= within_s:
-            state = fleet.nodes[pair[index]]
-            every_s = state.probe_interval_s(path, seen.link) or 0.0
-            limit_s = max(
-                within_s, _PROOF_PROBE_INTERVALS * every_s, every_s + _PROOF_REPORT_INTERVALS * state.interval_s
-            )
+            limit_s = _proof_lasts_s(fleet.nodes[pair[index]], seen, within_s)
             if age_s >= limit_s:
                 missing.append(MissingProof(index, ProofGap.OLD_REPLY, age_s, limit_s))
     return tuple(missing)
+
+
+def _proof_lasts_s(state: NodeState, seen: LinkSeen, within_s: float) -> float:
+    every_s = state.probe_interval_s(seen.link.path, seen.link) or 0.0
+    return max(within_s, _PROOF_PROBE_INTERVALS * every_s, every_s + _PROOF_REPORT_INTERVALS * state.interval_s)
+
+
+def valid_until(fleet: Fleet, pair: Pair, ends: Ends, within_s: float) -> float:
+    """Return when the first of the ends' reports, or of the replies that prove the link, becomes too old."""
+    until = math.inf
+    for node, seen in zip(pair, ends, strict=True):
+        if seen is not None:
+            state = fleet.nodes[node]
+            until = min(until, seen.at + fleet.silent_after(state))
+            if seen.link.state in ALIVE and seen.link.proven_s is not None:
+                until = min(until, seen.at - seen.link.proven_s + _proof_lasts_s(state, seen, within_s))
+    return until
 
 
 def _proves_both_ends(seen: LinkSeen | None, now: float, within_s: float) -> bool:

@@ -97,7 +97,7 @@ class LinkEvaluator:
         self._states: States = (None, None)
         self._condition = Condition.UNKNOWN
         self._overload: Overload | None = None
-        self._dead_at = -math.inf
+        self._outage_ended_at = -math.inf
         self._impaired_since = math.inf
         self._disagree_since = self._one_sided_since = math.inf
 
@@ -153,12 +153,26 @@ class LinkEvaluator:
             figures=self.classifier.figures,
         )
 
+    def steady_until(self, fleet: Fleet, settings: config.FailoverConfig, link: LinkStatus) -> float:
+        """Return until when `evaluate` gives the status `link` again, apart from ages, if no message arrives.
+
+        Return `link.at` unless the link is in one of the states whose timers are all listed here.
+        """
+        is_healthy = link.proven and link.severity is Severity.OK and None not in link.ends
+        is_down = link.dead and reports.confirmed_outage(link.ends, link.at, settings.confirm_within_s) is not None
+        if not (is_healthy or is_down or link.condition is Condition.HIDDEN or link.ends == (None, None)):
+            return link.at
+        until = reports.valid_until(fleet, link.pair, link.ends, settings.proven_within_s)
+        if link.states == (LinkState.DOWN, LinkState.DOWN) and link.condition is Condition.DOWN:
+            until = min((until, *(seen.at - seen.link.since_s + _DIRECT_CLAIM_S for seen in _claim_direct(link.ends))))
+        return min(until, self.baseline.fell_back_until)
+
     def record(self, fleet: Fleet, link: LinkStatus) -> None:
         now, outage, dead = link.at, link.outage, link.condition in DEAD
+        if self._condition in DEAD:
+            self._outage_ended_at = now
         self._states, self._condition, self._overload = link.states, link.condition, link.overload
         self._impaired_since = min(self._impaired_since, now) if link.condition in _EXCUSABLE else math.inf
-        if dead:
-            self._dead_at = now
         if outage is None or outage.confirmation in CONFIRMS:
             self._disagree_since = self._one_sided_since = math.inf
             return
@@ -203,8 +217,7 @@ class LinkEvaluator:
         if states == (LinkState.DOWN, LinkState.DOWN):
             if self.classifier.figures.receiving_end is not None:
                 return Condition.ONE_WAY
-            direct = (seen for seen in ends if seen is not None and seen.link.relay is Relay.DIRECT)
-            if any(seen.link.since_s + now - seen.at >= _DIRECT_CLAIM_S for seen in direct):
+            if any(seen.link.since_s + now - seen.at >= _DIRECT_CLAIM_S for seen in _claim_direct(ends)):
                 return Condition.DIRECT_BUT_DEAD
         match outage.confirmation:
             case Confirmation.AWAITED:
@@ -242,7 +255,9 @@ class LinkEvaluator:
         if condition is Condition.UP or (condition is Condition.RELAYED and not self.baseline.fell_back):
             return Severity.OK
         if condition is Condition.RELAYED and (
-            now - self._dead_at < _RELAY_GRACE_S or not self._is_relay_harmful(states)
+            self._condition in DEAD
+            or now - self._outage_ended_at < _RELAY_GRACE_S
+            or not self._is_relay_harmful(states)
         ):
             return Severity.INFO
         if condition is Condition.HIDDEN:
@@ -250,6 +265,10 @@ class LinkEvaluator:
         if condition is Condition.UNKNOWN:
             return Severity.UNKNOWN
         return Severity.CRITICAL if condition in UNUSABLE else Severity.WARNING
+
+
+def _claim_direct(ends: Ends) -> list[LinkSeen]:
+    return [seen for seen in ends if seen is not None and seen.link.relay is Relay.DIRECT]
 
 
 def _settled_state(seen: LinkSeen | None, previous: LinkState | None) -> LinkState | None:

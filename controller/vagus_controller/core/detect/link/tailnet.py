@@ -71,6 +71,13 @@ def lockouts(fleet: Fleet, link: LinkStatus) -> tuple[Lockout, ...]:
     return tuple(Lockout(node, kind, is_refused(fleet, node)) for node, kind in kinds if kind is not None)
 
 
+def explanation_valid_until(fleet: Fleet, link: LinkStatus) -> float:
+    """Return until when this module explains the link's outage in the same way, if its nodes send no message."""
+    # A lockout also depends on the reports of other nodes, which can arrive at any time.
+    may_be_locked_out = any(end is not None and end.link.unlisted for end in link.ends) or lockouts(fleet, link)
+    return link.at if may_be_locked_out else fleet.fresh_until(link.pair, link.at)
+
+
 def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | None:
     node, peer_end = link.pair[end], link.ends[1 - end]
     status = _tailscale(fleet, node, link.at)

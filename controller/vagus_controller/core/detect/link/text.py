@@ -124,7 +124,9 @@ def describe(link: LinkStatus) -> tuple[str, str]:
 
 
 def evidence(link: LinkStatus) -> tuple[str, ...]:
-    return tuple(_report(node, seen, link.at) for node, seen in zip(link.pair, link.ends, strict=True))
+    """Describe both ends' reports. Ages count up to the newer report, so the text changes only with a message."""
+    at = max((seen.at for seen in link.ends if seen is not None), default=link.at)
+    return tuple(_report(node, seen, at) for node, seen in zip(link.pair, link.ends, strict=True))
 
 
 def unproven(link: LinkStatus) -> str:

@@ -1,0 +1,180 @@
+"""Tests that skipping unchanged pairs (`core/skipping.py`) changes nothing that the controller does.
+
+Each schedule runs twice, once with every pair evaluated every time. Both runs must give the same messages, events,
+decisions, verdicts and notifications, at the same times. A mutant that forgets an input or a timer must be noticed.
+
+PYTHONPATH=tests .venv/bin/python -m sim.test_skipping 1 500     compares these seeds, and prints those that differ
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import sys
+from collections.abc import Callable, Iterable
+from functools import cache
+from types import ModuleType
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from sim import schedule
+from sim.controller import SimController, SimOutbox
+from sim.world import World
+from vagus_controller.core.assessment import traffic
+from vagus_controller.core.detect.link import detector, ends, evaluation
+from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.failover import policy
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.skipping import Results
+
+Record = list[tuple[object, ...]]
+Mutant = Callable[[pytest.MonkeyPatch], None]
+
+_RELOAD_EVERY_S = 6.0
+
+
+def _reload(world: World, rng: random.Random) -> None:
+    """Give the controllers new values for the reloadable settings that decide a pair's state."""
+    world.scheduler.after(rng.uniform(0, 2 * _RELOAD_EVERY_S), _reload, world, rng)
+    for controller in world.controllers.values():
+        if (engine := controller.engine) is not None and controller.process.awake:
+            config = engine.config
+            failover = replace(config.failover, confirm_within_s=rng.choice((0.5, 1.0, 3.0)))
+            liveness = replace(config.liveness, silent_intervals=rng.choice((3.0, 5.0, 8.0)))
+            engine.reconfigure(replace(config, failover=failover, liveness=liveness))
+
+
+def _state(engine: Engine, now: float) -> tuple[object, ...]:
+    """Return the conclusions that the page shows, and on which later decisions depend."""
+    fleet, failover = engine.fleet, engine.failover
+    paths = [
+        (
+            engine.links.status(fleet, pair, path, now).figures,
+            failover.good_for_s(pair, path, now),
+            failover.quality.troubles(pair, path),
+            failover.waiting(pair),
+        )
+        for pair in fleet.pairs()
+        for path in fleet.paths_of(pair)
+    ]
+    return engine.assessment, engine.links.dead(), engine.links.hindered(), paths
+
+
+def run(seed: int, change: Mutant = lambda _: None) -> Record:
+    """Run a schedule of the simulation, and return all that the controllers did. Every third one has reloads."""
+    record: Record = []
+    world = World(schedule.draw(seed, probed=seed % 5 == 0), lambda *line: record.append(line))
+    publish, tick = SimController.publish, Engine.tick
+
+    def note(*what: object) -> None:
+        record.append((world.scheduler.now, *what))
+
+    def noting_publish(self: SimController, topic: str, payload: bytes) -> None:
+        note(topic, payload)
+        publish(self, topic, payload)
+
+    def noting_verdicts(_: SimOutbox, verdicts: Iterable[Verdict]) -> None:
+        note(*verdicts)
+
+    def noting_tick(self: Engine, now: float, wall: float | None = None) -> None:
+        tick(self, now, wall)
+        note(*_state(self, now))
+
+    if seed % 3 == 0:
+        world.scheduler.after(schedule.WARM_UP_S, _reload, world, random.Random(seed))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(SimController, "publish", noting_publish)
+        patch.setattr(SimOutbox, "verdicts", noting_verdicts)
+        patch.setattr(SimOutbox, "event", _noting(SimOutbox.event, note))
+        patch.setattr(SimOutbox, "decision", _noting(SimOutbox.decision, note))
+        patch.setattr(Engine, "tick", noting_tick)
+        change(patch)
+        violation = world.run()
+    assert violation is None or violation.name != "no-exception", violation
+    return record
+
+
+def _noting(method: Callable[..., object], note: Callable[..., None]) -> Callable[..., object]:
+    def noted(self: object, *arguments: object, **options: object) -> object:
+        note(*arguments, options)
+        return method(self, *arguments, **options)
+
+    return noted
+
+
+@cache
+def run_without_skipping(seed: int) -> Record:
+    return run(seed, lambda patch: patch.setattr(Results, "get", lambda *_: None))
+
+
+def first_difference(seed: int, change: Mutant = lambda _: None) -> str:
+    expected, actual = run_without_skipping(seed), run(seed, change)
+    for without, skipping in zip([*expected, "the end"], [*actual, "the end"], strict=False):
+        if without != skipping:
+            return f"seed {seed}\nwithout skipping: {without}\nwith skipping: {skipping}"
+    return ""
+
+
+def _ignores_input(module: ModuleType, position: int) -> Mutant:
+    class Forgetful(Results[Any, Any]):
+        def get(self, subject: Any, inputs: tuple[object, ...], now: float) -> Any:
+            return super().get(subject, inputs[:position] + inputs[position + 1 :], now)
+
+        def keep(self, subject: Any, inputs: tuple[object, ...], until: float, result: Any) -> None:
+            super().keep(subject, inputs[:position] + inputs[position + 1 :], until, result)
+
+    return lambda patch: patch.setattr(module, "Results", Forgetful)
+
+
+def _ignores_part_of_fleet(position: int) -> Mutant:
+    inputs_of = Fleet.inputs_of
+
+    def mutant(self: Fleet, pair: tuple[str, str]) -> tuple[object, ...]:
+        return tuple(each for index, each in enumerate(inputs_of(self, pair)) if index != position)
+
+    return lambda patch: patch.setattr(Fleet, "inputs_of", mutant)
+
+
+def _ignores_timer(owner: object, name: str) -> Mutant:
+    return lambda patch: patch.setattr(owner, name, lambda *_: math.inf)
+
+
+# Each mutant with a seed that exposes it.
+MUTANTS: dict[str, tuple[Mutant, int]] = {
+    "messages of the first node": (_ignores_part_of_fleet(0), 0),
+    "messages of the second node": (_ignores_part_of_fleet(1), 0),
+    "topology": (_ignores_part_of_fleet(2), 0),
+    "reloads": (_ignores_part_of_fleet(3), 0),
+    "links: messages": (_ignores_input(detector, 0), 0),
+    "links: old reports": (_ignores_timer(ends, "valid_until"), 0),
+    "links: unsteady states": (_ignores_timer(evaluation.LinkEvaluator, "steady_until"), 0),
+    "policy: messages": (_ignores_input(policy, 0), 0),
+    "policy: assignment": (_ignores_input(policy, 1), 0),
+    "policy: etcd members": (_ignores_input(policy, 3), 0),
+    "policy: quorum": (_ignores_input(policy, 4), 0),
+    "policy: all timers": (_ignores_timer(policy.FailoverPolicy, "_rests_until"), 0),
+    "policy: timers of links": (_ignores_timer(detector.LinkDetector, "steady_until"), 0),
+    "traffic: messages": (_ignores_input(traffic, 0), 0),
+    "traffic: links": (_ignores_input(traffic, 1), 0),
+    "traffic: liveness": (_ignores_input(traffic, 2), 0),
+    "traffic: assignment": (_ignores_input(traffic, 3), 0),
+    "traffic: may move": (_ignores_input(traffic, 4), 0),
+    "traffic: late nodes": (_ignores_timer(Fleet, "fresh_until"), 0),
+    "traffic: old reports": (_ignores_timer(Fleet, "links_current_until"), 0),
+}
+SEEDS = sorted({seed for _, seed in MUTANTS.values()})
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_controller_does_the_same_with_and_without_skipping(seed: int) -> None:
+    assert not first_difference(seed)
+
+
+if __name__ == "__main__":
+    for number in range(int(sys.argv[1]), int(sys.argv[2]) + 1):
+        if difference := first_difference(number):
+            print(difference, flush=True)
+        run_without_skipping.cache_clear()
