@@ -151,6 +151,9 @@ class FailoverPolicy:
 
     def candidates(self, fleet: Fleet, pair: Pair, now: float) -> Paths:
         links = {path: self.links.status(fleet, pair, path, now) for path in fleet.paths_of(pair)}
+        return self._with_trials(fleet, pair, links, now)
+
+    def _with_trials(self, fleet: Fleet, pair: Pair, links: dict[str, LinkStatus], now: float) -> Paths:
         in_use = links.get(self.intent(fleet, pair).path)
         dead = in_use is not None and _loses_traffic(fleet, in_use)
         return {
@@ -389,9 +392,8 @@ class FailoverPolicy:
         inputs = fleet.inputs_of(pair), self.intents.get(pair), self.settings, are_members, lacks_quorum
         if self._at_rest.get(pair, inputs, now) or len(fleet.paths_of(pair)) < 2:
             return None
-        for path in fleet.paths_of(pair):
-            self.links.measure(fleet, pair, path, now)
-        paths = self.candidates(fleet, pair, now)
+        links = {path: self.links.measured_status(fleet, pair, path, now) for path in fleet.paths_of(pair)}
+        paths = self._with_trials(fleet, pair, links, now)
         self._observe(fleet, situation, pair, paths, now)
         proposal = self.propose(fleet, situation, pair, paths, now)
         until = now if proposal is not None or lacks_quorum else self._rests_until(fleet, pair, paths, now)

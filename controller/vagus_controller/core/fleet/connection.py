@@ -41,11 +41,15 @@ def reported_connection(links: list[Link]) -> TunnelConnection:
 
     If the two ends disagree, prefer "relayed" to "direct", and "direct" to "lan".
     """
-    if relayed := [link for link in links if link.transport == Transport.RELAYED or link.relay in RELAYED]:
+    relayed, transports = [], []
+    for link in links:
+        transports.append(link.transport)
+        if link.transport == Transport.RELAYED or link.relay in RELAYED:
+            relayed.append(link)
+    if relayed:
         kind = next((link.relay for link in relayed if link.relay in RELAYED), None)
         names = sorted({link.relayed_by for link in relayed} - {""})
         return TunnelConnection("relayed", tuple(names or ([UNNAMED_RELAY[kind]] if kind else [])), kind)
-    transports = [link.transport for link in links]
     if Transport.DIRECT in transports:
         return _DIRECT
     if Transport.LAN in transports:

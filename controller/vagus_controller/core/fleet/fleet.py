@@ -504,7 +504,9 @@ class Fleet:
     def overdue(self, now: float) -> list[NodeState]:
         """Return the nodes that may be late or have never reported. All other nodes are certainly on time."""
         limit = now - self.config.liveness.late_intervals * self._min_interval_s
-        return [state for state in self._nodes.values() if state.report_at is None or state.report_at < limit]
+        return [
+            state for state in self._nodes.values() if state.report_at is None or state.report_at + state.hold_s < limit
+        ]
 
     # --- internals ---------------------------------------------------------------------------------------------------
 

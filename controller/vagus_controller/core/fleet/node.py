@@ -47,6 +47,7 @@ class NodeState:
     __slots__ = (
         "_duplicate_presence",
         "_events",
+        "_has_diversion",
         "_index",
         "_old_boots",
         "_old_sessions",
@@ -128,12 +129,13 @@ class NodeState:
         # The last report that changed more than just measurements. Each new report is compared with this one to detect
         # changes.
         self._reference: Report | None = None
+        self._has_diversion = False
         # Seconds between the node's reports, as announced, and while the node is not calm.
         self.interval_s = self.base_interval_s = DEFAULT_INTERVAL_S
         # The extra seconds that the next report may take, because the node is calm.
         self.hold_s = 0.0
         # The links in the latest report, by (peer, path). This index is built on first use.
-        self._index: dict[tuple[str, str], Link] | None = None
+        self._index: dict[tuple[str, str], LinkSeen] | None = None
         # The link events that are newer than the latest report, by peer. Each value is (sequence number, time, links).
         self._events: dict[str, tuple[int, float, tuple[Link, ...]]] = {}
 
@@ -218,14 +220,18 @@ class NodeState:
             for link in event[2]:
                 if link.path == path:
                     return LinkSeen(link, event[1])
-        if self.report_at is None:
-            return None
         index = self._index
         if index is None:
+            if (at := self.report_at) is None:
+                return None
             links = self.report.links if self.report is not None else ()
-            index = self._index = {(link.peer, link.path): link for link in links}
-        reported = index.get((peer, path))
-        return None if reported is None else LinkSeen(reported, self.report_at)
+            index = self._index = {(link.peer, link.path): LinkSeen(link, at) for link in links}
+        return index.get((peer, path))
+
+    @property
+    def may_report_diversion(self) -> bool:
+        """False if no link has `diverted_to`. A change of that field always makes a report the new reference."""
+        return self._has_diversion or bool(self._events)
 
     def store_report(self, report: Report, payload: bytes, now: float) -> None:
         """Store `report` as the latest report. `payload` is its encoded form and may be empty."""
@@ -248,6 +254,7 @@ class NodeState:
     def set_reference(self, report: Report) -> None:
         """Remember `report`, so that `only_metrics_changed` can compare later reports with it."""
         self._reference = report
+        self._has_diversion = any(link.diverted_to for link in report.links)
 
     def end_hold(self, at: float) -> None:
         """Expect a report from the time `at`, because something has happened that a calm node would report."""

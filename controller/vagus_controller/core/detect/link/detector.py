@@ -105,7 +105,12 @@ class LinkDetector:
         """Return the link's status from the newest reports, without changing any state."""
         cache = self._cache.get((pair, path))
         evaluator = LinkEvaluator(pair, path, self._quality, RttBaseline()) if cache is None else cache.evaluator
-        return evaluator.evaluate(fleet, self._settings, now)
+        return evaluator.evaluate(fleet, self._settings, ends.current_ends(fleet, pair, path, now), now)
+
+    def measured_status(self, fleet: Fleet, pair: Pair, path: str, now: float) -> LinkStatus:
+        """Call `measure`, and return the link's status."""
+        link_ends = self.measure(fleet, pair, path, now)
+        return self._cache[pair, path].evaluator.evaluate(fleet, self._settings, link_ends, now)
 
     def steady_until(self, fleet: Fleet, link: LinkStatus) -> float:
         """Return until when a measured link keeps the status `link` if no message arrives."""
@@ -209,7 +214,7 @@ class LinkDetector:
             link_ends = self.measure(fleet, pair, path, now)
             cache = self._cache[key]
             cache.evaluator.classifier.update_counters(link_ends)
-            link = cache.evaluator.evaluate(fleet, self._settings, now)
+            link = cache.evaluator.evaluate(fleet, self._settings, link_ends, now)
             cache.evaluator.record(fleet, link)
             if link.connection != cache.connection:
                 self._set_connection(key, link.connection)

@@ -140,7 +140,7 @@ def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
         if seen is None:
             continue
         link = seen.link
-        if not link.diverted_to and not link.current:
+        if not (link.diverted_to or link.current) and fleet.nodes[pair[index]].may_report_diversion:
             siblings = fleet.nodes[pair[index]].links_to(link.peer)
             seen = next((sibling for sibling in siblings if sibling.link.diverted_to), seen)
         max_usability = ceiling(is_black_hole(link.large_lost_s, link.loss_10s), link.blocked_ports)
@@ -148,7 +148,7 @@ def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
             defects.append(Defect(Usability.DIVERTED, index, seen))
         elif max_usability is not Usability.PROVEN:
             defects.append(Defect(max_usability, index, seen))
-    return min(defects, default=None)
+    return min(defects) if defects else None
 
 
 def find_overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:

@@ -101,9 +101,8 @@ class LinkEvaluator:
         self._impaired_since = math.inf
         self._disagree_since = self._one_sided_since = math.inf
 
-    def evaluate(self, fleet: Fleet, settings: config.FailoverConfig, now: float) -> LinkStatus:
+    def evaluate(self, fleet: Fleet, settings: config.FailoverConfig, ends: Ends, now: float) -> LinkStatus:
         pair, path = self._pair, self._path
-        ends = reports.current_ends(fleet, pair, path, now)
         states = (_settled_state(ends[0], self._states[0]), _settled_state(ends[1], self._states[1]))
         connected = current_connection(ends)
         missing = reports.missing_proof(fleet, pair, path, ends, now, settings.proven_within_s)
@@ -236,8 +235,9 @@ class LinkEvaluator:
         figures = self.classifier.figures
         if connected.tailscale_relay and self._is_relay_harmful(states):
             return Condition.RELAYED
-        if any(seen is not None and seen.link.relay is Relay.RIDING_BACKUP for seen in ends):
-            return Condition.RIDING_BACKUP
+        for seen in ends:
+            if seen is not None and seen.link.relay is Relay.RIDING_BACKUP:
+                return Condition.RIDING_BACKUP
         if LinkState.DEGRADED in states:
             return self._loss_condition
         if figures.step:

@@ -17,6 +17,9 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from vagus_controller import config
 from vagus_controller.core.detect.link.reading import Reading, combine_readings
 from vagus_controller.core.detect.thresholds import Limits
@@ -24,7 +27,7 @@ from vagus_controller.core.detect.verdict import Hysteresis
 from vagus_controller.core.fleet.connection import NOT_CONNECTED
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
-from vagus_protocol.messages import LinkState
+from vagus_protocol.messages import Link, LinkState
 
 # The rates of sent and received probes are exponential averages with this time constant, in seconds. A rate is used
 # only after it has been measured for this long.
@@ -87,7 +90,10 @@ class Excess(NamedTuple):
     rtt_s: tuple[float, float] | None
 
 
-class LinkMetrics(NamedTuple):
+_NO_EXCESS: Final = Excess(None, None)
+
+
+class LinkMetrics(Struct, frozen=True, gc=False):
     # Time of the newest report that these measurements are based on.
     at: float = -math.inf
     reading: Reading | None = None
@@ -183,7 +189,8 @@ class Classifier:
         )
         reorders = _exceeds_with_hysteresis(self.figures.reordering is not None, reordering.share, *_REORDER_THRESHOLDS)
         receiving = first.receiving, second.receiving
-        self.figures = self.figures._replace(
+        self.figures = replace(
+            self.figures,
             reordering=reordering if reorders else None,
             one_way_loss=self._one_way_loss(),
             receiving_end=receiving.index(True) if True in receiving and False in receiving else None,
@@ -203,7 +210,7 @@ class Classifier:
             self._slow.active = self._excess.active = False
             self._slow.reset()
             self._excess.reset()
-            self.figures = previous._replace(at=at, reading=None, impairments=(), step=None, excess=None)
+            self.figures = replace(previous, at=at, reading=None, impairments=(), step=None, excess=None)
             return
         if at - previous.at > _MAX_GAP_S:
             self._slow.reset()
@@ -211,12 +218,10 @@ class Classifier:
         baseline = self._baseline
         baseline.add_sample(reading.rtt_s, at, self._settings)
         slow = self._slow.update(baseline.high, not baseline.high, at)
-        loss = max((link.loss_60s or 0.0 for link in links if link.state not in NOT_CONNECTED), default=0.0)
-        excess = Excess(
-            _excess_over(loss, limits.get("link_loss")), _excess_over(reading.rtt_s, limits.get("link_rtt_s"))
-        )
+        excess = _find_excess(links, reading, limits) if limits else _NO_EXCESS
         exceeds = self._excess.update(any(excess), not any(excess), at)
-        self.figures = previous._replace(
+        self.figures = replace(
+            previous,
             at=at,
             reading=reading._replace(baseline_s=baseline.usual_s),
             impairments=self._classify(reading, etcd_limit_s),
@@ -280,6 +285,11 @@ class Classifier:
         if min(sender.observed_s, receiver.observed_s) < _TAU_S or sender.send_rate < _MIN_PROBE_RATE:
             return None
         return min(max(1.0 - receiver.receive_rate / sender.send_rate, 0.0), 1.0)
+
+
+def _find_excess(links: Sequence[Link], reading: Reading, limits: Limits) -> Excess:
+    loss = max((link.loss_60s or 0.0 for link in links if link.state not in NOT_CONNECTED), default=0.0)
+    return Excess(_excess_over(loss, limits.get("link_loss")), _excess_over(reading.rtt_s, limits.get("link_rtt_s")))
 
 
 def _excess_over(value: float, threshold: float | None) -> tuple[float, float] | None:

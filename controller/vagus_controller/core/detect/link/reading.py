@@ -72,14 +72,18 @@ class Reading(NamedTuple):
 
 def combine_readings(links: list[Link], probes: int) -> Reading | None:
     """Combine both ends' measurements, taking the worse values. Return None if neither has a round-trip time."""
-    rtts = [link.rtt_s for link in links if link.rtt_s is not None]
-    if not rtts:
-        return None
-    return Reading(
-        rtt_s=max(rtts),
-        jitter_s=max(link.jitter_s or 0.0 for link in links),
-        loss_10s=max(link.loss_10s or 0.0 for link in links),
-        loss_60s=max(link.loss_60s or 0.0 for link in links),
-        relayed=any(link.relay in RELAYED for link in links),
-        probes=max(probes, 1),
-    )
+    rtt_s: float | None = None
+    jitter_s = loss_10s = loss_60s = 0.0
+    relayed = False
+    # This runs for every link of every report, and one loop is much faster than a `max` for each field.
+    for link in links:
+        if link.rtt_s is not None and (rtt_s is None or link.rtt_s > rtt_s):
+            rtt_s = link.rtt_s
+        if link.jitter_s and link.jitter_s > jitter_s:
+            jitter_s = link.jitter_s
+        if link.loss_10s and link.loss_10s > loss_10s:
+            loss_10s = link.loss_10s
+        if link.loss_60s and link.loss_60s > loss_60s:
+            loss_60s = link.loss_60s
+        relayed = relayed or link.relay in RELAYED
+    return None if rtt_s is None else Reading(rtt_s, jitter_s, loss_10s, loss_60s, relayed, max(probes, 1))
