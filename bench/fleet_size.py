@@ -31,12 +31,14 @@ from vagus_lab.offline.modelled_fleet import ModelledFleet
 
 # Seconds of virtual time. Nodes are calm after the first period, and the second fills whole rows of chart data.
 SETTLE_S, MEASURE_S, COUNT_S = 120, 60, 20
+# Seconds of virtual time in which the nodes become calm after the start or the cut, and of each measurement.
+CALM_S, OUTAGE_S = 50, 20
 # The folders of a clone that hold the product's code. The models always come from this clone.
 PRODUCT = ("agent", "controller", "install", "protocol", "runtime")
 
 
 def start_fleet(folder: Path, size: int, cluster: int) -> tuple[ModelledFleet, Archive]:
-    """Return a settled fleet with `cluster` nodes that fail over, and `size` monitored nodes."""
+    """Return a new fleet with `cluster` nodes that fail over, and `size` monitored nodes."""
     fleet = ModelledFleet(folder, monitor_only=not cluster)
     archive, meter = Archive(f"sqlite:///{folder}/vagus.db", fleet.config.history), AvailabilityMeter()
 
@@ -53,7 +55,6 @@ def start_fleet(folder: Path, size: int, cluster: int) -> tuple[ModelledFleet, A
     fleet.on_tick = rest_of_tick
     fleet.grow(cluster, monitor_only=False)
     fleet.grow(cluster + size)
-    fleet.run(SETTLE_S)
     return fleet, archive
 
 
@@ -62,8 +63,9 @@ def measure(size: int, cluster: int, show_profile: bool) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         fleet, archive = start_fleet(folder, size, cluster)
+        fleet.run(SETTLE_S)
         charts, traffic = chart_bytes(folder), fleet.traffic.total()
-        cpu = cpu_percent(fleet)
+        cpu = cpu_percent(fleet, MEASURE_S)
         figures = {
             "pairs": len(fleet.engine.fleet.pairs()),
             "most peers of one node": max(len(agent.peers) for agent in fleet.agents.values()),
@@ -87,23 +89,24 @@ def measure(size: int, cluster: int, show_profile: bool) -> dict[str, float]:
 def measure_outage(cluster: int, show_profile: bool) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as name:
         fleet, archive = start_fleet(Path(name), 0, cluster)
-        figures = {"idle: CPU, % of a core": cpu_percent(fleet)}
-        figures["idle: calls a second"] = count_calls(fleet, show_profile) / COUNT_S
+        fleet.run(CALM_S)
+        figures = {"idle": cpu_percent(fleet, OUTAGE_S)}
         for agent in fleet.agents.values():
             agent.has_overlay = False
-        figures["first minute of the outage: CPU, % of a core"] = cpu_percent(fleet)
-        figures["Tailscale down: CPU, % of a core"] = cpu_percent(fleet)
-        figures["Tailscale down: calls a second"] = count_calls(fleet, show_profile) / COUNT_S
+        figures[f"first {CALM_S} s without Tailscale"] = cpu_percent(fleet, CALM_S)
+        figures["Tailscale stays down"] = cpu_percent(fleet, OUTAGE_S)
+        if show_profile:
+            count_calls(fleet, show_profile)
         if not (fleet.engine.assessment.traffic_flows and fleet.engine.links.dead() == fleet.engine.fleet.pairs()):
             raise SystemExit("the measurement is not valid, because some pairs have not failed over")
         archive.stop()
         return figures
 
 
-def cpu_percent(fleet: ModelledFleet) -> float:
+def cpu_percent(fleet: ModelledFleet, seconds: float) -> float:
     cpu_s = fleet.cpu_s
-    fleet.run(MEASURE_S)
-    return 100 * (fleet.cpu_s - cpu_s) / MEASURE_S
+    fleet.run(seconds)
+    return 100 * (fleet.cpu_s - cpu_s) / seconds
 
 
 def compare_outage(cluster: int, other: Path | None, show_profile: bool) -> dict[str, dict[str, float]]:
@@ -125,7 +128,11 @@ def compare_outage(cluster: int, other: Path | None, show_profile: bool) -> dict
         ]
         for name in first
     ]
-    table.show(f"{cluster} nodes that fail over", ["", *columns, *["ratio"] * len(others)], rows)
+    table.show(
+        f"The controller of {cluster} nodes that fail over, in % of a core",
+        ["", *columns, *["ratio"] * len(others)],
+        rows,
+    )
     return columns
 
 

@@ -9,7 +9,6 @@ PYTHONPATH=tests .venv/bin/python -m sim.test_skipping 1 500     compares these 
 from __future__ import annotations
 
 import math
-import random
 import sys
 from collections.abc import Callable, Iterable
 from functools import cache
@@ -19,8 +18,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from sim import schedule
 from sim.controller import SimController, SimOutbox
+from sim.schedule import FaultSchedule, ScheduledFault, draw
 from sim.world import World
 from vagus_controller.core.assessment import traffic
 from vagus_controller.core.detect.link import detector, ends, evaluation
@@ -33,18 +32,60 @@ from vagus_controller.core.skipping import Results
 Record = list[tuple[object, ...]]
 Mutant = Callable[[pytest.MonkeyPatch], None]
 
-_RELOAD_EVERY_S = 6.0
+_SEEDS = (3, 6, 9, 12)
 
 
-def _reload(world: World, rng: random.Random) -> None:
-    """Give the controllers new values for the reloadable settings that decide a pair's state."""
-    world.scheduler.after(rng.uniform(0, 2 * _RELOAD_EVERY_S), _reload, world, rng)
-    for controller in world.controllers.values():
-        if (engine := controller.engine) is not None and controller.process.awake:
-            config = engine.config
-            failover = replace(config.failover, confirm_within_s=rng.choice((0.5, 1.0, 3.0)))
-            liveness = replace(config.liveness, silent_intervals=rng.choice((3.0, 5.0, 8.0)))
-            engine.reconfigure(replace(config, failover=failover, liveness=liveness))
+def _scenario(*steps: tuple[Any, ...], **options: Any) -> FaultSchedule:
+    faults = tuple(ScheduledFault(at, kind, tuple(args)) for at, kind, *args in steps)
+    numbers = tuple(range(len(faults)))
+    return FaultSchedule(
+        1, ("a", "b", "c"), ("north",), False, "off", "healed", faults, numbers, len(faults), **options
+    )
+
+
+SCENARIOS: dict[str, FaultSchedule] = {
+    "flaps, a pause and a pin": _scenario(
+        (7.0, "reload", 2.7, 5.0),
+        *((8.0 + 7 * n + s, kind, "a", "b", "overlay") for n in range(3) for s, kind in ((0, "cut"), (2, "restore"))),
+        (30.0, "command", "pause", "c"),
+        (31.0, "cut", "b", "c", "overlay"),
+        (42.0, "command", "switchover", "a--c", "backup", "ask"),
+        (46.0, "restore", "b", "c", "overlay"),
+        (50.0, "command", "failback", "a--c"),
+    ),
+    "stale nodes, a reload and a restart": _scenario(
+        (7.0, "reload", 4.0, 9.0),
+        (8.0, "cut_everywhere", "overlay"),
+        (14.0, "cut_broker", "b", "c"),
+        (22.0, "reload", 4.0, 3.0),
+        (26.0, "restore_broker", "b", "c"),
+        (34.0, "isolate", "c"),
+        (46.0, "controller_crashes", "north"),
+        (47.0, "controller_starts", "north", "kept"),
+        (54.0, "cut_broker", "a", "b"),
+        (68.0, "nothing"),
+    ),
+    "approvals and a lost quorum": _scenario(
+        (8.0, "cut", "a", "b", "overlay"),
+        (13.3, "command", "approve"),
+        (16.0, "restore", "a", "b", "overlay"),
+        (24.3, "command", "approve"),
+        (26.0, "relayed", "a", "c", True),
+        (30.0, "etcd_stops", "b"),
+        (45.0, "command", "approve"),
+        mode="recommend",
+        etcd=True,
+    ),
+}
+
+
+class ReloadingWorld(World):
+    def reload(self, failback_hold_s: float, silent_intervals: float) -> None:
+        for controller in self.controllers.values():
+            if (engine := controller.engine) is not None:
+                failover = replace(engine.config.failover, failback_hold_s=failback_hold_s)
+                liveness = replace(engine.config.liveness, silent_intervals=silent_intervals)
+                engine.reconfigure(replace(engine.config, failover=failover, liveness=liveness))
 
 
 def _state(engine: Engine, now: float) -> tuple[object, ...]:
@@ -63,10 +104,10 @@ def _state(engine: Engine, now: float) -> tuple[object, ...]:
     return engine.assessment, engine.links.dead(), engine.links.hindered(), paths
 
 
-def run(seed: int, change: Mutant = lambda _: None) -> Record:
-    """Run a schedule of the simulation, and return all that the controllers did. Every third one has reloads."""
+def run(plan: FaultSchedule, change: Mutant = lambda _: None) -> Record:
+    """Run a schedule of the simulation, and return all that the controllers did."""
     record: Record = []
-    world = World(schedule.draw(seed, probed=seed % 5 == 0), lambda *line: record.append(line))
+    world = ReloadingWorld(plan, lambda *line: record.append(line))
     publish, tick = SimController.publish, Engine.tick
 
     def note(*what: object) -> None:
@@ -83,8 +124,6 @@ def run(seed: int, change: Mutant = lambda _: None) -> Record:
         tick(self, now, wall)
         note(*_state(self, now))
 
-    if seed % 3 == 0:
-        world.scheduler.after(schedule.WARM_UP_S, _reload, world, random.Random(seed))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(SimController, "publish", noting_publish)
         patch.setattr(SimOutbox, "verdicts", noting_verdicts)
@@ -106,15 +145,15 @@ def _noting(method: Callable[..., object], note: Callable[..., None]) -> Callabl
 
 
 @cache
-def run_without_skipping(seed: int) -> Record:
-    return run(seed, lambda patch: patch.setattr(Results, "get", lambda *_: None))
+def run_without_skipping(plan: FaultSchedule) -> Record:
+    return run(plan, lambda patch: patch.setattr(Results, "get", lambda *_: None))
 
 
-def first_difference(seed: int, change: Mutant = lambda _: None) -> str:
-    expected, actual = run_without_skipping(seed), run(seed, change)
+def first_difference(plan: FaultSchedule, change: Mutant = lambda _: None) -> str:
+    expected, actual = run_without_skipping(plan), run(plan, change)
     for without, skipping in zip([*expected, "the end"], [*actual, "the end"], strict=False):
         if without != skipping:
-            return f"seed {seed}\nwithout skipping: {without}\nwith skipping: {skipping}"
+            return f"seed {plan.seed}\nwithout skipping: {without}\nwith skipping: {skipping}"
     return ""
 
 
@@ -142,7 +181,7 @@ def _ignores_timer(owner: object, name: str) -> Mutant:
     return lambda patch: patch.setattr(owner, name, lambda *_: math.inf)
 
 
-# Each mutant with a seed that exposes it.
+# Each mutant with the position of the scenario that is tried first, because it is known to expose the mutant.
 MUTANTS: dict[str, tuple[Mutant, int]] = {
     "messages of the first node": (_ignores_part_of_fleet(0), 0),
     "messages of the second node": (_ignores_part_of_fleet(1), 0),
@@ -165,16 +204,27 @@ MUTANTS: dict[str, tuple[Mutant, int]] = {
     "traffic: late nodes": (_ignores_timer(Fleet, "fresh_until"), 0),
     "traffic: old reports": (_ignores_timer(Fleet, "links_current_until"), 0),
 }
-SEEDS = sorted({seed for _, seed in MUTANTS.values()})
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_controller_does_the_same_with_and_without_skipping(seed: int) -> None:
-    assert not first_difference(seed)
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_scenario_runs_the_same_with_and_without_skipping(name: str) -> None:
+    assert not first_difference(SCENARIOS[name])
+
+
+@pytest.mark.parametrize("seed", _SEEDS)
+def test_random_faults_run_the_same_with_and_without_skipping(seed: int) -> None:
+    assert not first_difference(draw(seed, probed=False))
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_forgotten_input_or_timer_changes_a_scenario(name: str) -> None:
+    mutant, first = MUTANTS[name]
+    plans = list(SCENARIOS.values())
+    assert any(first_difference(plan, mutant) for plan in (*plans[first:], *plans[:first]))
 
 
 if __name__ == "__main__":
     for number in range(int(sys.argv[1]), int(sys.argv[2]) + 1):
-        if difference := first_difference(number):
+        if difference := first_difference(draw(number)):
             print(difference, flush=True)
         run_without_skipping.cache_clear()

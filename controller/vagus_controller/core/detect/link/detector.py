@@ -199,6 +199,9 @@ class LinkDetector:
         if healthy is None:
             healthy, until = self._evaluate_pair(fleet, pair, now)
             self._results.keep(pair, inputs, until, healthy)
+        elif pair in self._dead:
+            for path in fleet.paths_of(pair):
+                self._cache[pair, path].evaluator.record_unchanged(now)
         # Keep checking a pair while one of its nodes is silent. The silent node may have sent a link event after its
         # last report. Such an event expires later than the report, and the link's state can change when it expires.
         if not healthy or not self._silent.isdisjoint(pair):

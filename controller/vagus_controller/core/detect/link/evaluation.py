@@ -97,7 +97,7 @@ class LinkEvaluator:
         self._states: States = (None, None)
         self._condition = Condition.UNKNOWN
         self._overload: Overload | None = None
-        self._outage_ended_at = -math.inf
+        self._dead_at = -math.inf
         self._impaired_since = math.inf
         self._disagree_since = self._one_sided_since = math.inf
 
@@ -168,16 +168,20 @@ class LinkEvaluator:
 
     def record(self, fleet: Fleet, link: LinkStatus) -> None:
         now, outage, dead = link.at, link.outage, link.condition in DEAD
-        if self._condition in DEAD:
-            self._outage_ended_at = now
         self._states, self._condition, self._overload = link.states, link.condition, link.overload
         self._impaired_since = min(self._impaired_since, now) if link.condition in _EXCUSABLE else math.inf
+        self.record_unchanged(now)
         if outage is None or outage.confirmation in CONFIRMS:
             self._disagree_since = self._one_sided_since = math.inf
             return
         self._disagree_since = min(self._disagree_since, now)
         one_sided = dead and self._is_only_path_down(fleet, link.ends, outage)
         self._one_sided_since = min(self._one_sided_since, now) if one_sided else math.inf
+
+    def record_unchanged(self, now: float) -> None:
+        """Remember that the last recorded status still applies."""
+        if self._condition in DEAD:
+            self._dead_at = now
 
     def _find_overload(self, fleet: Fleet, now: float) -> Overload | None:
         """Return the overload that may explain why the link is slow or lossy."""
@@ -255,9 +259,7 @@ class LinkEvaluator:
         if condition is Condition.UP or (condition is Condition.RELAYED and not self.baseline.fell_back):
             return Severity.OK
         if condition is Condition.RELAYED and (
-            self._condition in DEAD
-            or now - self._outage_ended_at < _RELAY_GRACE_S
-            or not self._is_relay_harmful(states)
+            now - self._dead_at < _RELAY_GRACE_S or not self._is_relay_harmful(states)
         ):
             return Severity.INFO
         if condition is Condition.HIDDEN:
