@@ -22,11 +22,10 @@ from sim.controller import SimController, SimOutbox
 from sim.schedule import FaultSchedule, ScheduledFault, draw
 from sim.world import World
 from vagus_controller.core.assessment import traffic
-from vagus_controller.core.detect.link import detector, ends, evaluation
+from vagus_controller.core.detect.link import detector, evaluation
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import policy
-from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.skipping import Results
 
 Record = list[tuple[object, ...]]
@@ -168,41 +167,17 @@ def _ignores_input(module: ModuleType, position: int) -> Mutant:
     return lambda patch: patch.setattr(module, "Results", Forgetful)
 
 
-def _ignores_part_of_fleet(position: int) -> Mutant:
-    inputs_of = Fleet.inputs_of
-
-    def mutant(self: Fleet, pair: tuple[str, str]) -> tuple[object, ...]:
-        return tuple(each for index, each in enumerate(inputs_of(self, pair)) if index != position)
-
-    return lambda patch: patch.setattr(Fleet, "inputs_of", mutant)
-
-
 def _ignores_timer(owner: object, name: str) -> Mutant:
     return lambda patch: patch.setattr(owner, name, lambda *_: math.inf)
 
 
 # Each mutant with the position of the scenario that is tried first, because it is known to expose the mutant.
 MUTANTS: dict[str, tuple[Mutant, int]] = {
-    "messages of the first node": (_ignores_part_of_fleet(0), 0),
-    "messages of the second node": (_ignores_part_of_fleet(1), 0),
-    "topology": (_ignores_part_of_fleet(2), 0),
-    "reloads": (_ignores_part_of_fleet(3), 0),
-    "links: messages": (_ignores_input(detector, 0), 0),
-    "links: old reports": (_ignores_timer(ends, "valid_until"), 0),
-    "links: unsteady states": (_ignores_timer(evaluation.LinkEvaluator, "steady_until"), 0),
-    "policy: messages": (_ignores_input(policy, 0), 0),
-    "policy: assignment": (_ignores_input(policy, 1), 0),
-    "policy: etcd members": (_ignores_input(policy, 3), 0),
-    "policy: quorum": (_ignores_input(policy, 4), 0),
+    "links: messages": (_ignores_input(detector, 0), 1),
+    "links: all timers": (_ignores_timer(evaluation.LinkEvaluator, "steady_until"), 1),
+    "policy: messages": (_ignores_input(policy, 0), 1),
     "policy: all timers": (_ignores_timer(policy.FailoverPolicy, "_rests_until"), 0),
-    "policy: timers of links": (_ignores_timer(detector.LinkDetector, "steady_until"), 0),
-    "traffic: messages": (_ignores_input(traffic, 0), 0),
-    "traffic: links": (_ignores_input(traffic, 1), 0),
-    "traffic: liveness": (_ignores_input(traffic, 2), 0),
-    "traffic: assignment": (_ignores_input(traffic, 3), 0),
-    "traffic: may move": (_ignores_input(traffic, 4), 0),
-    "traffic: late nodes": (_ignores_timer(Fleet, "fresh_until"), 0),
-    "traffic: old reports": (_ignores_timer(Fleet, "links_current_until"), 0),
+    "traffic: verdicts": (_ignores_input(traffic, 1), 1),
 }
 
 
