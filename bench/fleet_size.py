@@ -52,7 +52,7 @@ def start_fleet(folder: Path, size: int, cluster: int) -> tuple[ModelledFleet, A
         if fleet.now % 2 == 0:
             summary(fleet.engine, fleet.now)
 
-    fleet.on_tick = rest_of_tick
+    fleet.on_tick, fleet.delivers_assignments = rest_of_tick, True
     fleet.grow(cluster, monitor_only=False)
     fleet.grow(cluster + size)
     return fleet, archive

@@ -56,6 +56,8 @@ class ModelledFleet:
         self.config = load(folder / "controller.toml")
         self.now = self.cpu_s = 0.0
         self.profile: Profile | None = None
+        # Set this before nodes join if pairs must be able to move. Answering each assignment takes time.
+        self.delivers_assignments = False
         self.agents: dict[str, ModelledAgent] = {}
         self.hides: Callable[[str, str], bool] = lambda _a, _b: False
         self.on_tick: Callable[[], object] = lambda: None
@@ -181,7 +183,7 @@ class ModelledFleet:
                 self.after(_LATENCY_S, agent.on_controller, payload)
         elif topic.endswith("/desired"):
             self.traffic["to nodes"] += size
-            if payload:
+            if payload and self.delivers_assignments:
                 self.after(_LATENCY_S, self.agents[topic.split("/")[-2]].on_desired, payload)
 
     def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
