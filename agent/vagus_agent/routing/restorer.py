@@ -27,6 +27,7 @@ from vagus_agent.kernel.interfaces import InterfaceRepair
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_agent.wireguard import interface
+from vagus_protocol.tailscale import TAILSCALE_RANGES
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError
 
@@ -100,7 +101,11 @@ class Restorer:
 
     def _address_repairs(self) -> Iterator[InterfaceRepair]:
         on_lo = {assigned.ip: assigned for assigned in interfaces.addresses(interfaces.LOOPBACK)}
+        is_monitored = not self._config.steering.enabled and all(path.tunnel is None for path in self._config.paths)
         for address in self._config.addresses:
+            if is_monitored and any(address in network for network in TAILSCALE_RANGES):
+                # A monitored node needs no copy of this address. Setup adds one while it turns failover on.
+                continue
             if running := is_address_unit_running(address):
                 self._by_unit.add(address)
             stopped = not running and address in self._by_unit
