@@ -51,9 +51,9 @@ THREE: Sites = home_sites(austin=1, berlin=1, tokyo=1)
 ONE_HOME: Sites = {"berlin": ("pi-1", "pi-2", "pi-3")}
 # A typical owner's machines, for the README's picture.
 HOMELAB: Sites = {
-    "home": ("pihole", "homeassistant", "jellyfin", "nas", "octoprint", "k3s-1", "k3s-2"),
-    "parents": ("offsite-backup", "photoframe"),
-    "cabin": ("weather", "camera"),
+    "home": ("pihole", "homeassistant", "jellyfin", "nas", "octoprint", "retropie"),
+    "parents": ("adguard", "photoframe", "printer", "restic"),
+    "cabin": ("camera", "heating", "solar", "weather"),
     "cloud": ("vps",),
 }
 HUNDRED: Sites = {"cloud": ("vps",), **home_sites(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}

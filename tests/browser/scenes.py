@@ -52,8 +52,8 @@ def node_cut(make_fleet: FleetFactory = _quiet_day, sites: Sites = REFERENCE) ->
 
 
 def homelab() -> SimulatedFleet:
-    fleet = _after_a_day(HOMELAB, 41, "cabin")
-    fleet.set_path("overlay", ["offsite-backup"], cut=True)
+    fleet = _after_a_day(HOMELAB, 41, "parents")
+    fleet.set_path("overlay", ["camera"], cut=True)
     fleet.run(41)
     return fleet
 

@@ -28,7 +28,7 @@ from vagus_lab.chromium import chromium
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 MAX_BYTES = 150_000
 DESKTOP, PHONE = ViewportSize(width=1440, height=900), ViewportSize(width=390, height=844)
-LAPTOP = ViewportSize(width=1200, height=720)
+LAPTOP = ViewportSize(width=1280, height=744)
 # Frames a screenshot of a laptop and one of a phone. The background stays transparent, to suit both themes of a reader.
 SIDE_BY_SIDE = """<body style="margin: 0"><div id="both" style="display: inline-flex; gap: 20px; align-items: start">
 <img src="data:image/png;base64,{}" style="border: 1px solid #b9c1be; border-radius: 12px">
@@ -75,7 +75,7 @@ def add_sample_settings(page: Page, site: SiteHarness) -> None:
 def add_phone(page: Page, file: Path, height: int) -> None:
     """Put a screenshot of the open page on a phone beside the picture in `file`, which is `height` pixels high."""
     # The phone's frame is 14 pixels thicker than the laptop's.
-    page.set_viewport_size(ViewportSize(width=360, height=height - 14))
+    page.set_viewport_size(ViewportSize(width=PHONE["width"], height=height - 14))
     page.emulate_media(color_scheme="dark")
     page.wait_for_timeout(900)
     pictures = [base64.b64encode(picture).decode() for picture in (file.read_bytes(), page.screenshot())]
