@@ -11,7 +11,8 @@ from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.detect.machine.text import shared_title, state_name
+from vagus_controller.core.detect.machine.labels import fault_label
+from vagus_controller.core.detect.machine.text import shared_title
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict
 from vagus_controller.core.fleet import unprotected_text
@@ -364,7 +365,7 @@ def machine(verdicts: Sequence[Verdict]) -> FaultText:
         title = shared_title(facts.check.title, verdict.state, nodes, facts.subject)
         brief = f"{title} ({phrases.join_limited(nodes)})"
     cause, advice = (phrases.sentence(each, [verdict.subject]) for each in (brief, facts.remedy))
-    return FaultText(cause.removesuffix("."), advice, label=_capitalize(state_name(verdict.state)))
+    return FaultText(cause.removesuffix("."), advice, label=fault_label(verdict.state))
 
 
 def drift(nodes: Sequence[str], first: Verdict) -> FaultText:

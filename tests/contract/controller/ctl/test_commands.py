@@ -125,7 +125,7 @@ def test_json_output_matches_the_api_response(
 
 def test_events_and_why_commands_support_json_output(api_server: ApiServer, ctl: CtlRunner) -> None:
     entry = api_server.record_event("pi-1", "news")
-    assert json.loads(ctl("events", "--json").stdout) == [json.loads(msgspec.json.encode(entry))]
+    assert json.loads(ctl("events", "--json").stdout) == [json.loads(msgspec.json.encode(entry)) | {"summary": "news"}]
     assert json.loads(ctl("why", PAIR, "--json").stdout)["subject"] == PAIR
 
 

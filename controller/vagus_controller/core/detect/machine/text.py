@@ -14,18 +14,6 @@ from vagus_controller.models.phrases import printable, sentence
 
 SAVED: Final = "history is on disk"
 _HIDDEN: Final = "vagus cannot check this at the moment"
-_SPELLING: Final = {
-    "cpu": "CPU",
-    "raid": "RAID",
-    "api": "API",
-    "kubernetes": "Kubernetes",
-    "dns": "DNS",
-    "nvme": "NVMe",
-}
-
-
-def state_name(state: str) -> str:
-    return " ".join(_SPELLING.get(word, word) for word in state.split("-")).replace("read only", "read-only")
 
 
 def title(check: Check[Any], node: str, subject: str) -> str:
@@ -34,7 +22,7 @@ def title(check: Check[Any], node: str, subject: str) -> str:
 
 def title_of(code: str, node: str, subject: str) -> str:
     """Return the title of a fault whose facts are not known, for example after a restart."""
-    return title(BY_CODE[code], node, subject) if code in BY_CODE else f"{state_name(code) or 'fault'} on {node}"
+    return title(BY_CODE[code], node, subject) if code in BY_CODE else f"{code.replace('-', ' ') or 'fault'} on {node}"
 
 
 def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -> str:
