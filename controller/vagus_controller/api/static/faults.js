@@ -41,6 +41,8 @@ export function covers(fault, pair, sites) {
   return scope === 'fleet' || targets.includes(scope === 'sites' ? sites : pair.name) || pair.nodes.some((node) => nodes.includes(node));
 }
 
+const fleetSize = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes.length ?? 0;
+
 /**
  * Return a link to the page where the user can read about a fault or act on it, or null if there is none.
  * @param {Api.FaultView} fault
@@ -48,7 +50,7 @@ export function covers(fault, pair, sites) {
  */
 export function details({ kind, incident, scope, targets, nodes }) {
   if (kind === 'approval' || kind === 'pause') return { href: '/failover', words: 'Failover page' };
-  if (incident !== null && scope === 'node' && nodes.length > 2 && (store.fleet?.nodes.length ?? 0) > SMALL_FLEET) return { href: `/incidents?like=${incident}`, words: 'List all' };
+  if (incident !== null && scope === 'node' && nodes.length > 2 && fleetSize() > SMALL_FLEET) return { href: `/incidents?like=${incident}`, words: 'List all' };
   if (incident !== null) return { href: `/incidents/${incident}`, words: `Incident ${incident}` };
   if (targets.length !== 1 || (scope !== 'node' && scope !== 'pair')) return null;
   return { href: `/${scope}s/${encodeURIComponent(targets[0])}`, words: 'Details' };
