@@ -164,12 +164,12 @@ def test_node_row_keeps_the_keyboard_focus_when_the_table_is_reordered(page: Pag
     healthy = samples.ring(30)
     site.publish("fleet", healthy)
     names = page.locator("#nodes tbody .node-name")
-    link = page.locator("#nodes").get_by_role("link", name="node-0017", exact=True)
+    link = page.locator("#nodes").get_by_role("link", name="node-0007", exact=True)
     link.focus()
-    spike = samples.verdict("load", "node-0017", "spike", Severity.WARNING, "5 tasks per core")
-    nodes = tuple(replace(node, load=spike) if node.name == "node-0017" else node for node in healthy.nodes)
+    spike = samples.verdict("load", "node-0007", "spike", Severity.WARNING, "5 tasks per core")
+    nodes = tuple(replace(node, load=spike) if node.name == "node-0007" else node for node in healthy.nodes)
     site.publish("fleet", replace(healthy, nodes=nodes))
-    expect(names.first).to_have_text("node-0017")
+    expect(names.first).to_have_text("node-0007")
     expect(link).to_be_focused()
 
 
