@@ -1,13 +1,12 @@
-"""Measure chart response times and disk usage for a controller with a month of history.
+"""Measure the disk space of the charts, and how fast a controller with a month of history serves them.
 
-The controller's own code fills the database, from one sample every ten seconds. The database then holds two hours of
-raw samples, seven days of per-minute rows and thirty days of per-hour rows.
+The fleets have the settings that setup and the join lines write, and the controller's core chooses their peers. The
+agents are models. Their samples are synthetic: a daily wave, a slow random walk and noise. Six hours are generated for
+a node, and summarised by the controller's own code. Older rows are copies of these.
 
-The samples are synthetic: a daily wave, a slow random walk and noise, for a node with four peers over two paths. One
-day is generated for ten nodes. All other days and nodes are copies, stored in their own rows.
-
-A real controller (`vagus-controller run`) then serves API requests, while every node reports through mosquitto. Each
-request asks for a different node's chart, over a new connection.
+For the disk space, a node with the median number of links stands for its fleet. For the speed, a real
+controller (`vagus-controller run`) serves API requests, while every node reports through mosquitto. Each request asks
+for a different node's chart, over a new connection.
 """
 
 from __future__ import annotations
@@ -20,8 +19,9 @@ import sqlite3
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from itertools import groupby
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from itertools import cycle, groupby
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,14 +30,19 @@ import psutil
 import sqlalchemy as sa
 
 import table
-from ingest import ControllerProcess, Publisher, SyntheticNode
+from ingest import FLEET, ControllerProcess, Publisher, SyntheticNode
+from mqtt_flood import encode_string, packet
 from vagus_controller.config import BrokerConfig, Config, HistoryConfig, MqttConfig
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.history import archive, rollup
 from vagus_controller.history.figures import scaled_values
-from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
+from vagus_controller.history.rollup import HOUR, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_lab.mosquitto import Mosquitto
-from vagus_protocol.codec import decode, encode
+from vagus_lab.offline.modelled_fleet import ModelledFleet
+from vagus_lab.polling import until
+from vagus_protocol import topics
+from vagus_protocol.codec import encode
 from vagus_protocol.messages import Observed, ObservedState, Report
 from vagus_protocol.metrics import METRICS
 
@@ -45,7 +50,13 @@ DAYS: Final = 30
 _CONFIG: Final = Config(
     fleet="bench", name="brain", mqtt=MqttConfig(brokers=(BrokerConfig(host="127.0.0.1"),)), fleet_key_file="/none"
 )
-_GENERATED_NODES: Final = 10
+# The fleets whose disk space is measured, as (nodes that fail over, monitored nodes).
+_FLEETS: Final = ((18, 0), (40, 0), (80, 0), (0, 500))
+# Several nodes share the measured file, because their interleaved rows leave its pages partly empty.
+_COPIES: Final = 2
+# Only this share of each retention time is written, because the size grows in proportion.
+_SHARE: Final = 0.1
+_SETTLE_S: Final = 14
 _CONSTANT_METRICS: Final = (
     "etcd_term",
     "etcd_leads",
@@ -58,12 +69,40 @@ _CONSTANT_METRICS: Final = (
 )
 
 
-class SampleGenerator:
-    """Generates the samples of one synthetic node, at ten-second intervals."""
+class RecordedNode(SyntheticNode):
+    """Repeats the messages of a modelled agent."""
 
-    def __init__(self, number: int, seed: int) -> None:
-        self._rng = random.Random(seed + number)
-        report = _build_report(number, self._rng)
+    def __init__(self, state: NodeState) -> None:
+        assert state.presence is not None
+        assert state.report is not None
+        self.name, self.seq, self.latest = state.name, state.report.seq, state.report
+        self.peers = sorted({link.peer for link in state.report.links})
+        # The card is signed with another fleet's key.
+        self._presence = msgspec.structs.replace(state.presence, card="")
+
+    def presence_packet(self) -> bytes:
+        return packet(0x31, encode_string(topics.node(FLEET, self.name, "presence")) + encode(self._presence))
+
+    def report(self) -> bytes:
+        self.seq += 1
+        report = msgspec.structs.replace(self.latest, seq=self.seq)
+        return packet(0x30, encode_string(topics.node(FLEET, self.name, "report")) + encode(report))
+
+
+def record_fleet(cluster: int, monitored: int) -> list[RecordedNode]:
+    with tempfile.TemporaryDirectory(prefix="vagus-history-") as folder:
+        fleet = ModelledFleet(Path(folder), monitor_only=not cluster)
+        fleet.grow(cluster, monitor_only=False)
+        fleet.grow(cluster + monitored)
+        fleet.run(_SETTLE_S)
+        return [RecordedNode(state) for state in fleet.engine.fleet.nodes.values()]
+
+
+class SampleGenerator:
+    """Generates the samples of one node, at ten-second intervals."""
+
+    def __init__(self, report: Report, seed: int) -> None:
+        self._rng = random.Random(f"{seed} {report.node}")
         paths = {link.peer: "overlay" for link in report.links}
         state = Observed(
             v=1, node=report.node, session="", epoch=1, generation=1, state=ObservedState.APPLIED, paths=paths
@@ -85,29 +124,27 @@ class SampleGenerator:
         return self._sampler.create_sample("", at, values)
 
 
-def _build_report(number: int, rng: random.Random) -> Report:
-    packet = SyntheticNode(number, 1000, rng).report()
-    report = decode(packet[packet.index(b'{"v"') :], Report)
-    assert isinstance(report, Report), report
-    return report
-
-
-def generate_rows(number: int, seed: int, now: int) -> Iterator[tuple[Level, Chunk]]:
-    """Yield all history rows that a controller would have stored for one node at time `now`."""
-    generator = SampleGenerator(number, seed)
-    end = _last_row_end(HOUR, now)
+def generate_rows(report: Report, seed: int, now: int, days: float, share: float) -> list[tuple[Level, Chunk]]:
+    """Return the rows that a controller would hold for one node after `days`, oldest first."""
+    generator, settings = SampleGenerator(report, seed), HistoryConfig()
     raw = [
-        rollup.build_chunk([generator.sample(minute + second) for second in range(0, 60, 10)])
-        for minute in range(end - 86400, _last_row_end(RAW, now), RAW.row_s)
+        rollup.build_chunk([generator.sample(minute + second) for second in range(0, RAW.row_s, RAW.record_s)])
+        for minute in range(0, HOUR.row_s, RAW.row_s)
     ]
-    minutes = _roll_up(raw, MINUTE, _last_row_end(MINUTE, now))
-    hours = _roll_up(minutes, HOUR, end)
-    yield from ((RAW, chunk) for chunk in raw[-120:])
-    yield from ((MINUTE, chunk) for chunk in minutes if chunk.start >= end)
-    for day in range(DAYS):
-        yield from ((HOUR, _days_before(chunk, day)) for chunk in hours)
-        if day < 7:
-            yield from ((MINUTE, _days_before(chunk, day)) for chunk in minutes if chunk.start < end)
+    minutes = _roll_up(raw, MINUTE)
+    kept = (
+        (HOUR, _roll_up(minutes, HOUR), days * 86400),
+        (MINUTE, minutes, settings.minute_days * 86400),
+        (RAW, raw, settings.raw_hours * 3600),
+    )
+    return [
+        (level, msgspec.structs.replace(chunk, start=start))
+        for level, chunks, keep_s in kept
+        for start, chunk in zip(
+            range(_last_row_end(level, now - int(keep_s * share)), _last_row_end(level, now), level.row_s),
+            cycle(chunks),
+        )
+    ]
 
 
 def _last_row_end(level: Level, now: int) -> int:
@@ -115,57 +152,43 @@ def _last_row_end(level: Level, now: int) -> int:
     return now // level.row_s * level.row_s
 
 
-def _days_before(chunk: Chunk, days: int) -> Chunk:
-    return msgspec.structs.replace(chunk, start=chunk.start - days * 86400)
+def _roll_up(finer: Sequence[Chunk], level: Level) -> list[Chunk]:
+    groups = groupby(finer, lambda chunk: _last_row_end(level, chunk.start))
+    return [row for start, group in groups if (row := rollup.roll_up(group, start, level)) is not None]
 
 
-def _roll_up(finer: Sequence[Chunk], level: Level, end: int) -> list[Chunk]:
-    rows = [
-        rollup.roll_up(group, start, level)
-        for start, group in groupby(finer, lambda chunk: _last_row_end(level, chunk.start))
-    ]
-    return [row for row in rows if row is not None and row.start < end]
-
-
-def fill(folder: Path, nodes: int, seed: int) -> dict[str, Any]:
-    """Write a month of history for `nodes` nodes into `folder`, and return the size of the data at each resolution."""
+def fill(folder: Path, reports: Sequence[Report], seed: int, days: float, share: float = 1.0) -> int:
+    """Write `days` of history for the nodes of `reports` into `folder`, and return the size of the file."""
     store = archive.Archive(f"sqlite:///{folder}/vagus.db", HistoryConfig())
     store._open()
-    engine = store._engine
+    engine, now = store._engine, int(time.time())
     assert engine is not None
-    now, size, count = int(time.time()), dict.fromkeys(LEVELS, 0), dict.fromkeys(LEVELS, 0)
-    for template in range(min(_GENERATED_NODES, nodes)):
-        chunks = list(generate_rows(template, seed, now))
-        numbers = range(template, nodes, _GENERATED_NODES)
-        with engine.begin() as connection:
-            for number in numbers:
-                connection.execute(sa.insert(archive._nodes).values(id=number + 1, name=f"node-{number:05}"))
-            for level in LEVELS:
-                for chunk_level, chunk in chunks:
-                    if chunk_level is level:
-                        template_row = archive._row(0, chunk)
-                        size[level] += len(template_row["data"])  # type: ignore[arg-type]
-                        count[level] += 1
-                        store._insert(
-                            connection,
-                            level,
-                            [{**archive._row(number + 1, chunk), "data": template_row["data"]} for number in numbers],
-                        )
-        _echo(f"{len(numbers) * (template + 1)} of {nodes} nodes filled")
     with engine.begin() as connection:
-        until = [{"level": level.name, "until": _last_row_end(level, now)} for level in (MINUTE, HOUR)]
-        connection.execute(sa.insert(archive._marks), until)
+        for first in range(0, len(reports), _COPIES):
+            batch = dict(enumerate(reports[first : first + _COPIES], first + 1))
+            connection.execute(
+                sa.insert(archive._nodes), [{"id": key, "name": each.node} for key, each in batch.items()]
+            )
+            for rows in zip(*(generate_rows(report, seed, now, days, share) for report in batch.values()), strict=True):
+                stored = [archive._row(number, chunk) for number, (_, chunk) in zip(batch, rows, strict=True)]
+                store._insert(connection, rows[0][0], stored)
+        marks = [{"level": level.name, "until": _last_row_end(level, now)} for level in (MINUTE, HOUR)]
+        connection.execute(sa.insert(archive._marks), marks)
     engine.dispose()
     file = folder / "vagus-history.db"
     # Checkpoint the write-ahead log, so that the file size includes all data.
-    with sqlite3.connect(file) as connection:
-        connection.execute("pragma wal_checkpoint(truncate)")
-    connection.close()
-    return {
-        "bytes_a_row": {level.name: size[level] / count[level] for level in LEVELS},
-        "bytes_a_node_and_day": {level.name: size[level] / count[level] * 86400 / level.row_s for level in LEVELS},
-        "file_bytes": file.stat().st_size,
-    }
+    with closing(sqlite3.connect(file)) as database:
+        database.execute("pragma wal_checkpoint(truncate)")
+    return file.stat().st_size
+
+
+def measure_disk(cluster: int, monitored: int, seed: int) -> dict[str, float]:
+    nodes = sorted(record_fleet(cluster, monitored), key=lambda node: len(node.latest.links))
+    typical = nodes[len(nodes) // 2].latest
+    copies = [msgspec.structs.replace(typical, node=f"copy-{number}") for number in range(_COPIES)]
+    with tempfile.TemporaryDirectory(prefix="vagus-history-") as folder:
+        node_mb = fill(Path(folder), copies, seed, HistoryConfig().hour_days, _SHARE) / _SHARE / _COPIES / 1e6
+    return {"links": len(typical.links), "node_mb": node_mb, "fleet_mb": node_mb * len(nodes)}
 
 
 def time_requests(controller: ControllerProcess, paths: Callable[[int], str], requests: int) -> dict[str, Any]:
@@ -191,14 +214,14 @@ def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
     rng = random.Random(seed)
     with tempfile.TemporaryDirectory(prefix="vagus-history-") as name, Mosquitto() as broker:
         folder = Path(name)
-        results = fill(folder, nodes, seed)
-        fleet = [SyntheticNode(number, nodes, rng) for number in range(nodes)]
+        fleet = record_fleet(0, nodes)
+        results: dict[str, Any] = {"file_bytes": fill(folder, [node.latest for node in fleet], seed, DAYS)}
         publisher = Publisher(broker.port, fleet, rng)
         publisher.announce()
         controller = ControllerProcess(broker.port, folder)
         try:
             with publisher.pace():
-                controller.wait_until_healthy(nodes)
+                until(lambda: _all_report(controller, nodes), "every node reports", every_s=2)
                 order = rng.sample(fleet, len(fleet))
 
                 def chart(span: str) -> Callable[[int], str]:
@@ -228,7 +251,11 @@ def measure(nodes: int, requests: int, seed: int) -> dict[str, Any]:
     return results
 
 
-def measure_cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
+def _all_report(controller: ControllerProcess, nodes: int) -> bool:
+    return [node["liveness"]["state"] for node in json.loads(controller._get("/api/v1/nodes"))] == ["fresh"] * nodes
+
+
+def measure_cost(folder: Path, nodes: int) -> dict[str, float]:
     """Measure the CPU microseconds per sample, over 20 simulated minutes with `nodes` reporting nodes.
 
     Work on the controller's event loop is measured separately from the database writer's, which includes all disk
@@ -236,8 +263,7 @@ def measure_cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
     """
     store, fleet = archive.Archive(f"sqlite:///{folder}/cost.db", HistoryConfig()), Fleet(_CONFIG)
     store._open()
-    rng = random.Random(seed)
-    reports = [_build_report(number, rng) for number in range(nodes)]
+    reports = [node.latest for node in record_fleet(0, nodes)]
     started_at, samples, loop, writer = time.time() // 3600 * 3600, 0, 0.0, 0.0
     for second in range(1210):
         if second % 10 == 0:
@@ -257,14 +283,20 @@ def measure_cost(folder: Path, nodes: int, seed: int) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--nodes", type=int, default=300, help="number of nodes (default 300)")
+    parser.add_argument("--nodes", type=int, default=100, help="monitored nodes for the speed (default 100)")
     parser.add_argument("--requests", type=int, default=50, help="requests per chart (default 50)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
+    if options.nodes < 2 or options.requests < 1:
+        parser.error("--nodes must be at least 2, and --requests at least 1")
     seed = random.randrange(2**32)
-    results = {"nodes": options.nodes, "days": DAYS, "seed": seed, "figures": len(METRICS)}
+    results: dict[str, Any] = {"nodes": options.nodes, "days": DAYS, "seed": seed, "figures": len(METRICS)}
+    results["disk"] = {
+        f"{cluster} that fail over" if cluster else f"{monitored} monitored": measure_disk(cluster, monitored, seed)
+        for cluster, monitored in _FLEETS
+    }
     with tempfile.TemporaryDirectory(prefix="vagus-history-") as folder:
-        results["cost"] = measure_cost(Path(folder), 50, seed)
+        results["cost"] = measure_cost(Path(folder), 50)
     results |= measure(options.nodes, options.requests, seed)
     show(results)
     table.write(options.json, results)
@@ -272,15 +304,15 @@ def main() -> None:
 
 def show(results: dict[str, Any]) -> None:
     table.show(
-        f"{results['nodes']} nodes, {results['days']} days: {results['file_bytes'] / 1e6:,.0f} MB on disk",
-        ["", "bytes per row", "kB per node and day"],
+        "Disk space once the default retention times are full",
+        ["nodes", "links of a node", "MB a node", "MB in all"],
         [
-            [level, f"{results['bytes_a_row'][level]:.0f}", f"{size / 1000:.1f}"]
-            for level, size in results["bytes_a_node_and_day"].items()
+            [label, row["links"], f"{row['node_mb']:.1f}", f"{row['fleet_mb']:,.0f}"]
+            for label, row in results["disk"].items()
         ],
     )
     table.show(
-        "A chart, from request to last byte",
+        f"A chart, from request to last byte: {results['nodes']} nodes, {results['file_bytes'] / 1e6:,.0f} MB on disk",
         ["", "median", "range", "CPU", "answer"],
         [
             [
