@@ -51,6 +51,7 @@ SLOW_CONTRACTS: Final = (
     "controller/test_power_cut.py",
     "packaging/",
     "runtime/test_failing_disks.py",
+    "test_rollback.py",
     "test_stored.py",
 )
 

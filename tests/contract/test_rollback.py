@@ -1,0 +1,244 @@
+"""Tests that a rollback to the previous release, and the next upgrade, keep everything that the owner has set up.
+
+The previous release comes from git. docs/contributing/architecture.md has the rule for changing stored data.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+from msgspec.structs import replace
+
+import previous_release
+from contract.controller_process import JOIN_SETTINGS, ControllerProcess
+from contract.recordings import differences
+from contract.rollback import stored_types, usage
+from contract.rollback.api_recorder import ApiRecorder
+from contract.rollback.scripted_nodes import ScriptedNodes
+from contract.stored.record import sign_in
+from contract.webhook_receiver import WebhookReceiver
+from sources import REPOSITORY
+from vagus_controller.history.open_faults import _KNOWN_TO_0_6
+from vagus_controller.joining import provision
+from vagus_controller.settings.loader import load
+from vagus_lab.mosquitto import Mosquitto, MqttRecorder
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port, is_listening
+from vagus_protocol import __version__, topics
+from vagus_protocol.messages import Orders, Peering
+from vagus_protocol.signing import open_orders, orders_key
+
+# The routes that show stored settings, each with the fields that describe the present moment instead.
+SETTINGS: Final = {
+    "/notifications": "service quiet state waiting sent last_sent_at",
+    "/heartbeat": "state last_sent_at",
+    "/thresholds": "",
+    "/health-rules": "",
+    "/windows": "",
+    "/mutes": "",
+    "/pauses": "expires_s",
+    "/settings/versions": "",
+    "/settings/toml": "",
+    "/users": "",
+    "/tokens": "used_at",
+    "/joining": "line_ends_in_s",
+}
+# The routes that show the history, each with the fields of an entry that never change.
+HISTORY: Final = {
+    "/events?limit=1000": "id at source kind subject text severity",
+    "/ledger?limit=1000": "id at who action subject reason evidence",
+    "/incidents?show=all": "id at notes acknowledged_by resolved_by resolution",
+}
+RULE: Final = 'see "Stored formats and protocols" in docs/contributing/architecture.md'
+
+
+@pytest.fixture(scope="module")
+def old_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return previous_release.extract(tmp_path_factory.mktemp("previous"))
+
+
+@pytest.fixture(scope="module")
+def old_schemas(old_tree: Path) -> dict[str, Any]:
+    return stored_types.load_schemas(previous_release.environment(old_tree))
+
+
+def new_schemas(environ: dict[str, str]) -> dict[str, Any]:
+    schemas = stored_types.load_schemas(environ)
+    # The type allows any code here, but the controller puts the newer codes into another list.
+    schemas["saved faults"]["properties"]["machines"]["items"]["properties"]["code"] = {"enum": [*_KNOWN_TO_0_6]}
+    return schemas
+
+
+def test_previous_release_accepts_every_value_of_the_stored_types(old_schemas: dict[str, Any]) -> None:
+    rejected = stored_types.rejections(new_schemas({}), old_schemas)
+    assert not rejected, f"release {previous_release.VERSION} would reject {rejected}: store them elsewhere; {RULE}"
+
+
+def test_new_field_or_value_that_the_previous_release_rejects_is_found(
+    old_schemas: dict[str, Any], tmp_path: Path
+) -> None:
+    package = shutil.copytree(REPOSITORY / "controller/vagus_controller", tmp_path / "vagus_controller")
+    for file, before, after in (
+        ("config.py", "    recovery: bool = True\n", "    recovery: bool = True\n    loud: bool = False\n"),
+        ("config.py", 'Literal["ignore", "require"]', 'Literal["ignore", "require", "restart"]'),
+        ("models/records.py", '"person", "incident"]', '"person", "incident", "repair"]'),
+        # The previous release ignores unknown fields of a node, so this one is allowed.
+        ("joining/registry.py", "    guessed: bool = False\n", "    guessed: bool = False\n    loud: bool = False\n"),
+    ):
+        source = (package / file).read_text()
+        assert before in source
+        (package / file).write_text(source.replace(before, after))
+    rejected = stored_types.rejections(new_schemas({"PYTHONPATH": str(tmp_path)}), old_schemas)
+    assert {problem for problem in rejected if not problem.startswith("saved")} == {
+        "settings.json.kept[].additions.channels[].loud: new field",
+        "settings.json.kept[].additions.health[].action: new value 'restart'",
+        "incidents.timeline[].kind: new value 'repair'",
+    }
+
+
+@pytest.fixture
+def fleet(
+    broker: Mosquitto, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[tuple[ControllerProcess, ScriptedNodes]]:
+    """Provide a controller that accepts new nodes but has not started, and nodes that have not joined."""
+    controller, port, release = ControllerProcess(broker, tmp_path), free_port(), tmp_path / "release"
+    release.mkdir()
+    (release / "SHA256SUMS").touch()
+    # With this mode, a failover waits for the operator's approval.
+    own = 'failover.mode = "recommend"\n'
+    # With a list of nodes, a node can have rules before it has joined.
+    own += 'nodes = ["listed"]\n'
+    own += f'mqtt.ca_file = "{tmp_path}/ca.pem"\n'
+    join = JOIN_SETTINGS.format(port=port, folder=tmp_path).replace("10.99.0.0/24", "100.64.0.0/10")
+    controller.write_settings(own + join + f'keep_addresses = true\nrelease = "{release}"\n')
+    # A joining node gets `mqtt.ca_file`, which is allowed only if some broker has TLS. The second one is never used.
+    file, unused = tmp_path / "controller.toml", f'{{ host = "127.0.0.1", port = {free_port()}, tls = true }}'
+    file.write_text(file.read_text().replace("tls = false }", f"tls = false }}, {unused}"))
+    config = load(file)
+    login = replace(config.mqtt, username="controller", password_file=str(tmp_path / "mqtt-password"))
+    monkeypatch.setattr(provision, "_owners", lambda *names: dict.fromkeys(names, (os.geteuid(), os.getegid())))
+    provision.provision(replace(config, mqtt=login), tmp_path, (), print)
+    with (
+        MqttRecorder(broker.port, "vagus/1/lab/+/+/desired") as mqtt,
+        ScriptedNodes(controller, mqtt, f"https://127.0.0.1:{port}") as nodes,
+    ):
+        try:
+            controller.start()
+            until(lambda: controller.health() and is_listening(port), lambda: controller.log)
+            yield controller, nodes
+        finally:
+            controller.stop(crash=True)
+
+
+def test_rollback_and_second_upgrade_keep_everything(
+    fleet: tuple[ControllerProcess, ScriptedNodes], broker: Mosquitto, webhook: WebhookReceiver, old_tree: Path
+) -> None:
+    controller, nodes = fleet
+    api = ApiRecorder(controller)
+    with ExitStack() as stack:
+        monitor = WebhookReceiver()
+        stack.callback(monitor.stop)
+        usage.break_machines(nodes)
+        usage.join_nodes(api, nodes)
+        secrets = usage.add_accounts(api)
+        usage.add_channels(api, webhook, monitor)
+        usage.add_rules(api)
+        usage.move_traffic(api, nodes)
+        usage.order_upgrades(api, nodes)
+        usage.answer_incidents(api)
+        usage.remove_node(api)
+        until(lambda: controller.log.count("is running for fleet") > 1, "the controller has restarted", every_s=0.1)
+        wait_until_leading(controller, api)
+        assert not api.unused(), f"add {api.unused()} to tests/contract/rollback/usage.py; {RULE}"
+        until(lambda: "gone" not in str([api.get("/mutes"), api.get("/health-rules")]), "the node's rules are gone")
+        until(lambda: read_history(api)["chart"], "the first point of a chart", every_s=0.5)
+        settings, history, rolled_back_at = read_settings(api), read_history(api), time.time()
+        join_lines = api.get("/join-lines")
+
+        switch_release(controller, api, previous_release.VERSION, previous_release.environment(old_tree))
+        # The previous release need not show the fields that it does not know.
+        assert list(differences(read_settings(api), settings)) == []
+        assert_fleet_is_kept(controller, api, history, secrets)
+        assert_alert_is_delivered(nodes, webhook, "/after-rollback")
+        until(lambda: channel(api, "ops")["last_sent_at"], "the delivery is recorded")
+        history = read_history(api)
+        # An incident loses these fields if it is opened again, which depends on how long each release has run.
+        for incident in history["/incidents?show=all"].values():
+            del incident["acknowledged_by"], incident["resolved_by"], incident["resolution"]
+
+        switch_release(controller, api, __version__, {})
+        assert channel(api, "ops")["last_sent_at"] > rolled_back_at
+        assert channel(api, "changed")["state"] == "works"
+        assert read_settings(api) == settings
+        assert api.get("/join-lines") == join_lines
+        assert_fleet_is_kept(controller, api, history, secrets)
+        assert_alert_is_delivered(nodes, webhook, "/after-upgrade")
+        assert published_peering(controller, broker).every_pair is False
+
+
+def channel(api: ApiRecorder, name: str) -> Any:
+    return next(each for each in api.get("/notifications") if each["name"] == name)
+
+
+def published_peering(controller: ControllerProcess, broker: Mosquitto) -> Peering:
+    key = orders_key(bytes.fromhex((controller.folder / "fleet.key").read_text()))
+    with MqttRecorder(broker.port, topics.orders("lab", "brain")) as mqtt:
+        orders = open_orders(mqtt.wait_for(bool, "the leader's orders").payload, key, "lab")
+    assert isinstance(orders, Orders)
+    assert orders.peering is not None
+    return orders.peering
+
+
+def switch_release(controller: ControllerProcess, api: ApiRecorder, version: str, environ: dict[str, str]) -> None:
+    controller.stop()
+    controller.start(environ)
+    wait_until_leading(controller, api)
+    assert api.get("/fleet")["version"] == version
+
+
+def wait_until_leading(controller: ControllerProcess, api: ApiRecorder) -> None:
+    until(lambda: controller.health() and api.get("/fleet")["leads"], lambda: controller.log, every_s=0.1)
+
+
+def read_settings(api: ApiRecorder) -> dict[str, Any]:
+    def without(value: Any, names: list[str]) -> Any:
+        if isinstance(value, dict):
+            return {name: without(part, names) for name, part in value.items() if name not in names}
+        return [without(part, names) for part in value] if isinstance(value, list) else value
+
+    settings = {path: without(api.get(path), changing.split()) for path, changing in SETTINGS.items()}
+    assert all(settings.values()), settings
+    return settings
+
+
+def read_history(api: ApiRecorder) -> dict[str, dict[int, Any]]:
+    chart = api.get(f"/nodes/a/history?step=10&since={int(time.time()) - 3600}")
+    return {"chart": dict.fromkeys(chart["at"])} | {
+        path: {entry["id"]: {name: entry[name] for name in fixed.split()} for entry in api.get(path)}
+        for path, fixed in HISTORY.items()
+    }
+
+
+def assert_fleet_is_kept(
+    controller: ControllerProcess, api: ApiRecorder, history: dict[str, Any], secrets: dict[str, str]
+) -> None:
+    assert list(differences(history, read_history(api))) == []
+    for headers in ({"Cookie": secrets["session"]}, {"Authorization": f"Bearer {secrets['token']}"}):
+        assert api.send("GET", "/me", headers)["role"] == "operator"
+    assert sign_in(api.url, *usage.USER)
+    assert api.get("/links/a--b")["assigned"] == "backup"
+    assert not api.get("/guide")["active"]
+    # A release logs an error for each saved state that it cannot read.
+    assert [line for line in controller.log.splitlines() if " ERROR " in line] == []
+
+
+def assert_alert_is_delivered(nodes: ScriptedNodes, webhook: WebhookReceiver, mount: str) -> None:
+    usage.fill_disk(nodes, "b", mount)
+    until(lambda: any(mount in str(message) for message in webhook.received), lambda: webhook.received, every_s=0.1)
