@@ -352,7 +352,8 @@ class SettingsStore:
     def named_nodes(self) -> set[str]:
         """The nodes for which the stored settings have a rule, a threshold, a maintenance window or a mute."""
         current = self._versions.current
-        entries = (*current.health, *current.thresholds, *current.windows.values(), *self.mutes)
+        entries: list[HealthRule | Threshold | Window | Mute] = [*current.health, *current.thresholds, *self.mutes]
+        entries += current.windows.values()
         return {entry.target for entry in entries if entry.scope == "node"}
 
     async def forget_node(self, node: str) -> None:

@@ -120,7 +120,7 @@ class _EntryReader:
 
     def _valid_options(self, label: str, raw: dict[str, Any], kind: type[Struct]) -> dict[str, Any]:
         """Return the fields of a channel or the heartbeat, without the options that have an invalid value."""
-        valid = {name: raw[name] for name in ("name", "url", "url_file") if name in raw}
+        valid: dict[str, Any] = {name: raw[name] for name in ("name", "url", "url_file") if name in raw}
         if not _is_valid(valid, kind):
             return raw
         for name in sorted(raw.keys() - valid.keys()):
