@@ -29,7 +29,7 @@ _SEARCHED_ENTRIES: Final = 200
 _UNDELIVERED: Final = "it has not accepted the notifications from before the restart yet"
 
 
-class _SavedDeliveries(msgspec.Struct, frozen=True):
+class _DeliveryStatus(msgspec.Struct, frozen=True):
     at: float = 0.0
     channels: dict[str, DeliveryRecord] = {}
     heartbeat: DeliveryRecord = DeliveryRecord()
@@ -51,10 +51,10 @@ class SavedDeliveries:
         `url_set_at` maps each channel to the Unix time at which it got its URL, or to 0 if that is unknown. The
         history may lack the newest steps of `open_incidents`.
         """
-        saved = _SavedDeliveries()
+        saved = _DeliveryStatus()
         records: dict[str, DeliveryRecord] = {}
         try:
-            saved = from_json(self._store.load_state(_STATE_KEY) or b"{}", _SavedDeliveries)
+            saved = from_json(self._store.load_state(_STATE_KEY) or b"{}", _DeliveryStatus)
             records = dict(saved.channels)
             since = {name: max(saved.at, at) for name, at in url_set_at.items()}
             records |= {name: DeliveryRecord() for name, at in url_set_at.items() if at > saved.at}
@@ -90,7 +90,7 @@ class SavedDeliveries:
 
     def save(self) -> None:
         self._saved_outline = self._outline()
-        saved = _SavedDeliveries(self._clock(), self._dispatcher.records(), self._heartbeat.record)
+        saved = _DeliveryStatus(self._clock(), self._dispatcher.records(), self._heartbeat.record)
         self._store.save_state(_STATE_KEY, msgspec.json.encode(saved))
 
     def _outline(self) -> object:
