@@ -75,7 +75,7 @@ def _read_lines(path: str) -> list[bytes]:
         return file.read().splitlines()
 
 
-class TcpSocket(NamedTuple):
+class SocketTraffic(NamedTuple):
     """A connection's totals in both directions. They are 0 if the kernel has no sock_diag."""
 
     cookie: bytes
@@ -87,7 +87,7 @@ class TcpSocket(NamedTuple):
     retransmitted: int
 
 
-def list_connections(selects: Callable[[int, int, int], bool]) -> tuple[dict[bytes, bool], list[TcpSocket]]:
+def list_connections(selects: Callable[[int, int, int], bool]) -> tuple[dict[bytes, bool], list[SocketTraffic]]:
     """Return the remote addresses of this machine's connections in packed form, and the selected TCP sockets.
 
     The value for an address is True if a TCP connection to that address is retransmitting. Raises OSError if the kernel
@@ -106,7 +106,7 @@ def list_connections(selects: Callable[[int, int, int], bool]) -> tuple[dict[byt
             is_retransmitting = timer == _RETRANSMIT_TIMER and timeouts > 0
             (local_port, remote_port), (cookie, user) = _PORTS.unpack_from(message), _OWNER.unpack_from(message)
             if is_tcp and selects(local_port, remote_port, user):
-                selected.append(TcpSocket(cookie, remote, is_retransmitting, *_totals(message)))
+                selected.append(SocketTraffic(cookie, remote, is_retransmitting, *_totals(message)))
             else:
                 retransmitting[remote] = retransmitting.get(remote, False) or is_retransmitting
     return retransmitting, selected

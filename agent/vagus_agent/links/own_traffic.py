@@ -8,7 +8,7 @@ from itertools import chain
 from typing import Final
 
 from vagus_agent.config import Config, Peer
-from vagus_agent.kernel.connections import TcpSocket
+from vagus_agent.kernel.connections import SocketTraffic
 from vagus_protocol.upgrades import DEFAULT_PORT as DOWNLOAD_PORT
 
 # The most bytes that the headers of TCP, IPv6 and WireGuard add to a segment in a tunnel's counters.
@@ -30,13 +30,13 @@ class OwnTraffic:
     def __init__(self) -> None:
         # The bytes so far, for each address of each peer.
         self._carried: dict[bytes, int] = {}
-        self._sockets: dict[tuple[bytes, bytes], TcpSocket] = {}
+        self._sockets: dict[tuple[bytes, bytes], SocketTraffic] = {}
 
     def bytes_to(self, peer: Peer, path: str) -> int:
         """Return how many of the bytes that the path's tunnel has counted for the peer were vagus's own."""
         return sum(self._carried.get(address.packed, 0) for address in {*peer.addresses, *peer.via.get(path, ())})
 
-    def update(self, sockets: Iterable[TcpSocket], peers: Iterable[Peer]) -> set[bytes]:
+    def update(self, sockets: Iterable[SocketTraffic], peers: Iterable[Peer]) -> set[bytes]:
         """Record the open sockets, and return the remote addresses to which any has retransmitted since last time."""
         addresses = (address.packed for peer in peers for address in chain(peer.addresses, *peer.via.values()))
         self._carried = {address: self._carried.get(address, 0) for address in addresses}
@@ -51,6 +51,6 @@ class OwnTraffic:
         return retransmitted
 
 
-def _tunnel_bytes(socket: TcpSocket) -> int:
+def _tunnel_bytes(socket: SocketTraffic) -> int:
     resent = socket.payload * socket.retransmitted // max(socket.segments, 1)
     return socket.payload + resent + _SEGMENT_BYTES * socket.segments

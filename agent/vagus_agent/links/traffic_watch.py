@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.connections import TcpSocket, TcpTotals, interface_totals, list_connections, tcp_totals
+from vagus_agent.kernel.connections import SocketTraffic, TcpTotals, interface_totals, list_connections, tcp_totals
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.links import own_traffic, pace
 from vagus_agent.links.link import LinkMonitor
@@ -262,7 +262,7 @@ def _hosts(addresses: tuple[Address, ...]) -> frozenset[Network]:
 
 def _read_counters(
     interfaces: Sequence[str], is_own: Callable[[int, int, int], bool]
-) -> tuple[dict[bytes, bool] | None, list[TcpSocket], dict[str, list[PeerState]]]:
+) -> tuple[dict[bytes, bool] | None, list[SocketTraffic], dict[str, list[PeerState]]]:
     """Read the remote addresses of other programs' connections, vagus's sockets, and the WireGuard counters.
 
     The addresses are None if the kernel cannot list connections.

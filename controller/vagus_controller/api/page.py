@@ -28,7 +28,7 @@ from litestar.params import FromPath
 from litestar.response import Response
 
 from vagus_controller.config import SshTunnel
-from vagus_controller.core.detect.machine.labels import SUBJECT_LABELS
+from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.models.survival import CLUSTER_NOTES
 from vagus_protocol.metrics import LIMITS, SENSORS
 

@@ -69,7 +69,7 @@ def failover_refusal(join: JoinConfig, registry: Registry, name: str, use: Backu
     if join.monitor_only and not use.nodes:
         return (
             f"This fleet has no backup network yet. `{ENABLE_COMMAND}` creates it, and turns failover on for every "
-            "node except those that you set to monitoring with `sudo vagusctl nodes failover off`."
+            "node except those that you set to monitoring with `sudo vagusctl nodes failover off NAME`."
         )
     if not has_place(registry, name, use):
         return f"The fleet is full: at most {MAX_FAILOVER_NODES} nodes can fail over."

@@ -11,7 +11,7 @@ from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.detect.machine.labels import fault_label
+from vagus_controller.core.detect.machine.label_text import fault_label
 from vagus_controller.core.detect.machine.text import shared_title
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.checks.hardware import HEAT
-from vagus_controller.core.detect.machine.labels import fault_label
+from vagus_controller.core.detect.machine.label_text import fault_label
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import (
     AvailabilitySlot,

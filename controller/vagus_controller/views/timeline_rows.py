@@ -16,7 +16,7 @@ from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.text import CONDITIONS
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import IGNORED
-from vagus_controller.core.detect.machine.labels import SUBJECT_LABELS
+from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.verdict import VerdictKind
 from vagus_controller.models import verdict_event
 from vagus_controller.models.history import DecisionView, EventView

@@ -6,9 +6,9 @@ import os
 from pathlib import Path
 
 import pytest
-from unit.install.system_harness import FakeSystem
 
 from unit.ansible.inventory_samples import valid_fleet
+from unit.install.system_harness import FakeSystem
 from vagus_install import cluster, playbook
 from vagus_install.apply import InstallRun
 from vagus_install.machine import UNITS

@@ -39,6 +39,7 @@ NOT_ADVICE = {
     "agent/vagus_agent/diagnostics/bug_report.py": ("wg show", "nft --terse list ruleset"),
     "ansible/plugins/vagus_inventory/hosts.py": ("modprobe -n -q",),
     "controller/vagus_controller/maintenance/keys.py": ("systemctl restart vagus-agent", "systemctl start"),
+    "install/vagus_install/node.py": ("^vagus-agent routes clear$",),
     "install/vagus_install/remove.py": ("^vagus-agent routes clear$", "`vagus-agent routes clear` failed"),
     "packaging/release/userland.py": ("mount -t proc", "mount --rbind"),
     # These name a command that has already run, or is running.

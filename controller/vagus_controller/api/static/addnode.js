@@ -118,7 +118,7 @@ document.addEventListener('click', (event) => {
     consequence: [
       enabled ? 'The node gets a backup, and its traffic moves there when Tailscale fails.' : 'The node loses its backup, and is cut off when Tailscale fails.',
       'You get a line to paste on the node. Open connections survive the change.',
-      h('p', {}, 'The same in a terminal: ', h('code', {}, `sudo vagusctl nodes failover ${button.dataset.turn} ${name}`)),
+      h('p', {}, 'The same in a terminal: ', h('code', {}, enabled ? `sudo vagusctl nodes failover on ${name}` : `sudo vagusctl nodes failover off ${name}`)),
     ],
     confirm: 'Create line',
     async act() {

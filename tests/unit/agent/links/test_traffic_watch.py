@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from vagus_agent.config import BrokerConfig, CheckConfig, Config, MqttConfig, Peer, ProbeConfig
-from vagus_agent.kernel.connections import TcpSocket, TcpTotals
+from vagus_agent.kernel.connections import SocketTraffic, TcpTotals
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.kernel.wireguard import WireGuardDevice
 from vagus_agent.links import own_traffic, traffic_watch
@@ -33,7 +33,7 @@ class TrafficHarness:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, config: Config = FLEET) -> None:
         self.connections: dict[bytes, bool] | None = {}
         self.sent_bytes = {B: 0, C: 0}
-        self.own_sockets: list[TcpSocket] = []
+        self.own_sockets: list[SocketTraffic] = []
         self.reports = 0
         self.links = {
             peer.name: [LinkMonitor(peer.name, path, 0.25, ProbeConfig(), 0.0, []) for path in ("overlay", "lte")]
@@ -45,7 +45,7 @@ class TrafficHarness:
         monkeypatch.setattr(traffic_watch, "interface_totals", lambda: self.flows)
         monkeypatch.setattr(traffic_watch.wireguard, "read", self._read)
 
-    def _connected(self, _selects: object) -> tuple[dict[bytes, bool], list[TcpSocket]]:
+    def _connected(self, _selects: object) -> tuple[dict[bytes, bool], list[SocketTraffic]]:
         if self.connections is None:
             raise OSError("no such family")
         return self.connections, self.own_sockets
@@ -122,7 +122,7 @@ def test_tunnel_bytes_count_as_traffic_unless_they_are_the_agents_own_probes(mon
 def test_own_connections_are_not_traffic_and_do_not_hide_it(monkeypatch, bytes_per_s, segments_per_s) -> None:
     harness = TrafficHarness(monkeypatch)
     for second in range(30):
-        harness.own_sockets = [TcpSocket(b"1", C.packed, False, second * bytes_per_s, second * segments_per_s, 0)]
+        harness.own_sockets = [SocketTraffic(b"1", C.packed, False, second * bytes_per_s, second * segments_per_s, 0)]
         harness.sent_bytes[C] = second * (bytes_per_s + 100 * segments_per_s) + (100_000 if second == 29 else 0)
         assert harness.poll(float(second)) == ({"c"} if second == 29 else set())
 
@@ -135,7 +135,7 @@ def test_retransmitted_report_is_a_sign_of_loss_but_speeds_up_only_a_pair_that_f
     for now, (is_retransmitting, total, is_news) in enumerate(
         [(False, 0, False), (False, 1, True), (False, 1, False), (True, 2, True)]
     ):
-        harness.own_sockets = [TcpSocket(b"1", C.packed, is_retransmitting, 1000, 10, total)]
+        harness.own_sockets = [SocketTraffic(b"1", C.packed, is_retransmitting, 1000, 10, total)]
         assert harness.poll(now) == (in_use if is_retransmitting else set())
         assert harness.watch.retransmitted == ({"c"} if is_news else set())
 

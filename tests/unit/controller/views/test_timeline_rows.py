@@ -7,7 +7,7 @@ import pytest
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
-from vagus_controller.core.detect.machine.labels import FAULT_LABELS, SUBJECT_LABELS
+from vagus_controller.core.detect.machine.label_text import FAULT_LABELS, SUBJECT_LABELS
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
 from vagus_controller.views.severity import LIVENESS_LABELS
