@@ -416,7 +416,19 @@ class LivenessDetector:
             return None
         if len(names) == 2 and self._have_both_failed(fleet, names, now):
             return None
+        if self._hears_cluster(fleet, names, {name for _, name, _ in silent[: best[0]]}):
+            return None
         return names, reporting + len(silent) - best[0]
+
+    def _hears_cluster(self, fleet: Fleet, silent: list[str], silent_earlier: set[str]) -> bool:
+        """Return whether enough of the nodes that fail over still report to show that the controller has contact.
+
+        Hundreds of monitored nodes can be switched off together, or lose the only network over which they report. That
+        must neither stop the cluster's failover nor hide its faults.
+        """
+        ends = {name for pair in fleet.pairs() if len(fleet.paths_of(pair)) > 1 for name in pair} - silent_earlier
+        cluster = {name for name in ends if name in fleet.nodes and _is_online(fleet.nodes[name])}
+        return len(cluster.intersection(silent)) < self._blind_share * len(cluster)
 
     def _have_both_failed(self, fleet: Fleet, names: list[str], now: float) -> bool:
         """Return whether two silent nodes have failed themselves, because their peers cannot reach them either.
