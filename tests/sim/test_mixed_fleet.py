@@ -49,3 +49,40 @@ def test_cluster_alone_moves_when_tailscale_fails_everywhere(fleet: ModelledFlee
         fleet.run(1)
         moved |= {pair for pair, intent in fleet.engine.failover.intents.items() if intent.path == "backup"}
     assert moved == {pair for pair in fleet.engine.fleet.pairs() if MONITORED.isdisjoint(pair)}
+
+
+@pytest.mark.parametrize("size", [12, 40])
+def test_cluster_still_moves_and_alerts_after_all_monitored_nodes_lose_power(fleet: ModelledFleet, size: int) -> None:
+    cluster = set(fleet.agents) - MONITORED
+    fleet.grow(size)
+    fleet.run(60)
+    for name in fleet.agents.keys() - cluster:
+        fleet.agents[name].has_power = False
+    fleet.run(240)
+    assert fleet.engine.observer.state == "connected"
+    assert "critical" in {notification.severity for _, notification in fleet.delivered}
+
+    fleet.delivered.clear()
+    fleet.delivers_assignments = True
+    fleet.agents["pi-001"].has_overlay = False
+    fleet.run(120)
+    moved = {pair for pair, intent in fleet.engine.failover.intents.items() if intent.path == "backup"}
+    assert moved == {("pi-001", "pi-002"), ("hub", "pi-001")}
+    assert [(each.cause.kind, each.cause.target) for _, each in fleet.delivered] == [("link", "pi-001")]
+
+
+def test_controller_suspects_its_own_line_if_the_cluster_falls_silent_too(fleet: ModelledFleet) -> None:
+    for name in fleet.agents.keys() - {"hub"}:
+        fleet.agents[name].has_power = False
+    fleet.run(120)
+    assert fleet.engine.observer.state == "blind"
+
+
+def test_outage_is_notified_although_moves_that_never_finish_keep_interrupting_it(fleet: ModelledFleet) -> None:
+    for name in MONITORED:
+        fleet.agents[name].has_power = False
+    fleet.run(240)
+    fleet.delivered.clear()
+    fleet.agents["pi-001"].has_overlay = False
+    fleet.run(600)
+    assert [(each.cause.target, each.severity) for _, each in fleet.delivered] == [("pi-001", Severity.CRITICAL)]

@@ -99,6 +99,8 @@ KIND_ORDER: Final = (
 )
 # An outage that returns within this many seconds counts as uninterrupted.
 _RESPITE_S: Final = 10.0
+# So does one that keeps returning within this many seconds while its problem lasts, as when every move is undone.
+_RECURRING_S: Final = 120.0
 
 
 class Trouble:
@@ -135,6 +137,8 @@ class Trouble:
         self.implied_at = -math.inf
         # The start and the latest sighting of the last outage.
         self._outage = (-math.inf, -math.inf)
+        # How many times in a row the outage has returned within `_RECURRING_S`, without the problem ending.
+        self._returns = 0
         self.previous_detected_at = -math.inf
         # When the incident last got this problem's measurements.
         self.described_at = now
@@ -152,7 +156,12 @@ class Trouble:
         if before.implied:
             self.implied_at = now
         if problem.is_outage:
-            if now - self._outage[1] < _RESPITE_S:
+            respite_s = now - self._outage[1]
+            if not was_measured or respite_s >= _RECURRING_S:
+                self._returns = 0
+            elif not before.is_outage and respite_s >= _RESPITE_S:
+                self._returns += 1
+            if respite_s < _RESPITE_S or self._returns >= 2:
                 self.rated_at = min(self.rated_at, self._outage[0])
             self._outage = (self.rated_at, now)
         return not was_measured or before.rating != problem.rating
