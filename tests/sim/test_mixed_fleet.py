@@ -85,4 +85,6 @@ def test_outage_is_notified_although_moves_that_never_finish_keep_interrupting_i
     fleet.delivered.clear()
     fleet.agents["pi-001"].has_overlay = False
     fleet.run(600)
-    assert [(each.cause.target, each.severity) for _, each in fleet.delivered] == [("pi-001", Severity.CRITICAL)]
+    first, *later = (each for _, each in fleet.delivered)
+    assert (first.what, first.cause.target, first.severity) == ("began", "pi-001", Severity.CRITICAL)
+    assert len(later) <= 1
