@@ -23,7 +23,7 @@ def fleet(tmp_path: Path) -> ModelledFleet:
     return fleet
 
 
-def test_monitored_node_is_no_fault_and_is_never_said_to_survive(fleet: ModelledFleet) -> None:
+def test_monitored_node_raises_no_fault_and_counts_as_cut_off_without_tailscale(fleet: ModelledFleet) -> None:
     view = fleet.view()
     assert (view.severity, view.monitor_only) == (Severity.OK, False)
     assert {node.name for node in view.nodes if node.monitored} == MONITORED

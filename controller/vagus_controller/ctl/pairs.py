@@ -21,7 +21,7 @@ _MAX_PROBLEMS: Final = 5
 
 
 def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = False, every: bool = False) -> None:
-    """Print the pairs. Of a large fleet, only the worst ones are listed, unless `every` is set."""
+    """Print the pairs. In a large fleet, only the worst ones are listed, unless `every` is set."""
     if not pairs:
         print_wrapped(console, NO_PAIRS)
         return

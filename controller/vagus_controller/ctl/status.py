@@ -44,7 +44,7 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
 def print_overview(console: Console, fleet: FleetView, *, every: bool = False) -> None:
     """Print each fault with its advice, and whatever keeps this controller from moving traffic.
 
-    Of a large fleet, only the worst faults are printed, unless `every` is set.
+    In a large fleet, only the worst faults are printed, unless `every` is set.
     """
     if faults := fleet_faults(fleet):
         shown = faults[:MAX_ROWS] if not every and should_shorten(console, len(fleet.nodes)) else faults

@@ -22,7 +22,7 @@ _MAX_SCENARIOS: Final = 6
 def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesView, *, every: bool = False) -> None:
     """Print the forecast. A fleet without etcd and Kubernetes gets no columns or notes about them.
 
-    Of a large fleet's many scenarios, only the worst are printed, unless `every` is set.
+    In a large fleet's many scenarios, only the worst are printed, unless `every` is set.
     """
     print_wrapped(console, view.summary, view.severity)
     if not view.scenarios:

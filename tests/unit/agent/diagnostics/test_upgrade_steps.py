@@ -55,7 +55,7 @@ def test_upgrade_prints_a_command_for_each_choice_that_is_still_open(
     assert [code for code in UpgradeStepCode if f"`{REMEDIES[code].command}`" in printed] == expected
 
 
-def test_later_upgrades_only_say_that_the_nodes_follow_the_controller(etc: Path) -> None:
+def test_later_upgrades_print_only_the_note_about_the_nodes(etc: Path) -> None:
     assert upgrade_steps.notes("0.7.0+g1a2b3c4", etc) == []
     put(etc, "vagus/controller.toml")
     [note] = upgrade_steps.notes("0.7.0", etc)
