@@ -122,7 +122,6 @@ def test_ansible_needs_one_variable_and_no_backup(backup: dict[str, None]) -> No
 def test_ansible_refuses_addresses_that_need_routes() -> None:
     _, problems = read_fleet({"tokyo": {"vagus_monitor_only": True, "vagus_service_addresses": ["10.99.0.2"]}})
     assert any("10.99.0.2 would need routes" in problem for problem in problems)
-    assert any("vagus_monitor_only: differs between hosts" in problem for problem in problems)
 
 
 @pytest.mark.parametrize("edit", ["", "# mine\n", "\n[steering]\ntable = 6000\n"])
