@@ -211,7 +211,10 @@ def test_download_is_aborted_if_the_file_shrinks_while_it_is_being_sent(join_ser
 
 @pytest.mark.parametrize(
     ("body", "reason"),
-    [(b'{"x":' + b"[" * 16000, b"nested too deeply"), (b'{"claimant":"\xff"}', b"UTF-8")],
+    [
+        (b'{"x":' + b"[" * 16000, b"invalid join request: .*nested too deeply"),
+        (b'{"claimant":"\xff"}', b"the request body is not valid UTF-8 at byte 14"),
+    ],
     ids=["deep", "not UTF-8"],
 )
 def test_malformed_join_request_is_refused_with_status_400(
@@ -220,7 +223,7 @@ def test_malformed_join_request_is_refused_with_status_400(
     (tmp_path / "body").write_bytes(body)
     line = join_server.create_line("tokyo").replace("-fsSk", "-sSk")
     output = curl(line, "/claim", "--data-binary", f"@{tmp_path}/body", "-w", " %{http_code}")[1]
-    assert re.fullmatch(b"invalid join request: .*%s.* 400" % reason, output)
+    assert re.fullmatch(b"%s.* 400" % reason, output)
 
 
 @pytest.mark.parametrize("manifest", ['{"x":' + "[" * 100_000, "{}", "[", "[]"], ids=["deep", "empty", "cut", "list"])
