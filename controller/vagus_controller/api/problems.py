@@ -16,7 +16,7 @@ from litestar.types import ExceptionHandlersMap
 from vagus_controller.accounts.access import TooManyAttempts, WrongCredentials
 from vagus_controller.accounts.passwords import HasherBusy
 from vagus_controller.api.page import render_template
-from vagus_controller.api.validation import describe_errors
+from vagus_controller.api.validation import describe_errors, wants_page
 from vagus_controller.models.records import Refused, View
 from vagus_runtime.versioned_file import SaveError
 
@@ -101,7 +101,7 @@ def _on_http_error(request: Request[Any, Any, Any], error: HTTPException) -> Res
 
     If the request body was invalid, the exception's `extra` attribute lists the invalid fields.
     """
-    if error.status_code == 404 and _is_browser_request(request):
+    if error.status_code == 404 and wants_page(request):
         return Response(render_template("lost"), status_code=404, media_type="text/html")
     if error.status_code >= 500 and error.__cause__ is not None:
         return _on_internal_error(request, error)
@@ -121,11 +121,6 @@ def _on_http_error(request: Request[Any, Any, Any], error: HTTPException) -> Res
 
 def _max_body_size(request: Request[Any, Any, Any]) -> object:
     return request.route_handler.resolve_request_max_body_size()
-
-
-def _is_browser_request(request: Request[Any, Any, Any]) -> bool:
-    """Return whether the request comes from a browser asking for a page, rather than from an API client."""
-    return not request.url.path.startswith("/api/") and "text/html" in request.headers.get("accept", "")
 
 
 def _on_internal_error(request: Request[Any, Any, Any], error: Exception) -> Response[Problem]:

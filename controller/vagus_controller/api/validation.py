@@ -42,10 +42,18 @@ _MISSING: Final = object()
 _MAX_FORMATTED_S: Final = 1e10
 
 
+def wants_page(request: ApiRequest) -> bool:
+    """Return whether a browser is asking for a web page."""
+    return not request.url.path.startswith("/api/") and "text/html" in request.headers.get("accept", "")
+
+
 async def store_body(request: ApiRequest) -> None:
     """Refuse a request that is not UTF-8. Otherwise store its body, so that `describe_errors` can quote from it."""
     has_body = "content-length" in request.headers or "transfer-encoding" in request.headers
     body = request.state.asked = await request.body() if has_body else b""
+    # For a mistyped address, a browser gets the page that says what was not found.
+    if request.method == "GET" and not body and wants_page(request):
+        return
     if error := encoding_error(request.scope, body):
         raise HTTPException(status_code=400, detail=error)
 
