@@ -55,9 +55,10 @@ def decide(join: JoinConfig, registry: Registry, entry: RegistryEntry, use: Back
         waits = entry.inner or (not use.nodes and has_place(registry, entry.name, use))
         return NodeKind.WAITING if waits else NodeKind.MONITORED
     if reason := failover_refusal(join, registry, entry.name, use):
-        is_new = entry.joined_at is None
-        command = f"add {entry.name} --monitor" if is_new else f"failover off {entry.name}"
-        offer = f" To only monitor it: sudo vagusctl nodes {command}" * (join.keep_addresses and not entry.is_monitored)
+        command = f"sudo vagusctl nodes failover off {entry.name}"
+        if entry.joined_at is None:
+            command = f"sudo vagusctl nodes add {entry.name} --monitor"
+        offer = f" To only monitor it: {command}" if join.keep_addresses and not entry.is_monitored else ""
         raise Refused(f"{entry.name} cannot fail over. {reason}{offer}")
     return NodeKind.FAILOVER
 
