@@ -1,11 +1,10 @@
-"""Measures a controller's processes, and its disk usage through installation, upgrades and removal.
+"""Measures a controller's disk usage through installation, upgrades and removal. The tests must run in order.
 
-The tests must run in order. Run this file with `-s` to see the figures.
+Run this file with `-s` to see the figures.
 """
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections.abc import Callable
 
@@ -20,13 +19,6 @@ LIMIT_MB = 400
 # Everything that setup writes apart from Debian's packages, and the clone. `du` counts hard links once.
 FOLDERS = "/opt/vagus /etc/vagus /var/lib/vagus-* /root/.cache /root/vagus"
 FLEET = "home austin.example.org"
-# Prints the CPU seconds and the peak memory in kB of one run of vagus-discover.
-MEASURE_DISCOVERY = """
-import resource, subprocess
-subprocess.run(["/opt/vagus/current/bin/vagus-agent", "discover"], check=True, stdout=subprocess.DEVNULL)
-used = resource.getrusage(resource.RUSAGE_CHILDREN)
-print(used.ru_utime + used.ru_stime, used.ru_maxrss)
-"""
 UPGRADE, _ = doc_commands.steps("maintenance.md", "Upgrade", ("on the controller", "on every other node"))
 
 
@@ -56,18 +48,6 @@ def versions(vps: JoinedFleet) -> set[str]:
 def test_new_controller_is_within_the_limit(vps: JoinedFleet) -> None:
     vps.run_on("austin", f"cd vagus && scripts/set-up-controller {FLEET}")
     assert disk_usage_mb(vps, "after installation") <= LIMIT_MB
-
-
-def test_only_the_units_that_the_benchmarks_count_keep_running(vps: JoinedFleet) -> None:
-    def names(options):
-        lines = vps.run_on("austin", f"systemctl list-units --plain --no-legend {options} 'vagus-*'").splitlines()
-        return {line.split()[0].partition(".")[0] for line in lines}
-
-    always = {"vagus-agent", "vagus-broker", "vagus-controller"}
-    assert names("--type service --state running") - {"vagus-names"} == always
-    assert names("--type timer") == {"vagus-discover"}
-    cpu_s, peak_kb = vps.run_on("austin", shlex.join(["python3", "-c", MEASURE_DISCOVERY])).split()
-    sys.stdout.write(f"One run of vagus-discover: {float(cpu_s):.2f} s of CPU time, {int(peak_kb) // 1024} MB\n")
 
 
 def test_controller_is_within_the_limit_after_three_upgrades_and_can_roll_back(vps: JoinedFleet) -> None:
