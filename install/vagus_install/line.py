@@ -57,7 +57,7 @@ from vagus_install.system import LocalSystem
 # The controller fills this in when it serves the script. The keys are url, ca, node, fleet, networks, keep (whether to
 # keep the Tailscale addresses), asked (the settings that the operator chose for this node), and the release's version
 # and digest. monitor_only is true if the node must leave its network alone.
-# node is "" in a shared line, until the controller has named the machine.
+# In a shared join line, the parameter `node` is empty, because the controller chooses the name during the join.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"

@@ -59,7 +59,7 @@ def _failover_settings(etc: Path) -> Mapping[str, Any]:
 def _names_are_off(etc: Path) -> bool:
     units = etc / "systemd/system"
     is_off = (units / "vagus-names.service").is_file() and not any(units.glob("*.wants/vagus-names.service"))
-    # The names lead to Tailscale's addresses, so they are worth keeping only if vagus protects those.
+    # MagicDNS names resolve to Tailscale addresses, so they help in an outage only if those addresses fail over.
     addresses = _failover_settings(etc).get("addresses", ())
     return is_off and any(in_tailscale_range(ip_network(address)) for address in addresses)
 

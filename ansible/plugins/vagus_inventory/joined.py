@@ -32,7 +32,7 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
 
 
 def fails_over(entry: RegistryEntry, fleet: InventoryFleet) -> bool:
-    """Return whether a node has joined with a backup."""
+    """Return whether a node that was added with a join line fails over."""
     is_fleet_monitored = not fleet.failover_nodes or bool((fleet.join or {}).get("monitor_only"))
     return entry.joined_at is not None and bool(entry.inner) and not is_fleet_monitored
 

@@ -157,7 +157,7 @@ def remove(registry: Registry, name: str) -> Registry:
 
 
 def with_monitored(registry: Registry, entry: RegistryEntry, *, monitored: bool) -> Registry:
-    """Return the registry in which `entry` is only monitored, or not. A monitored node gives up its backup address."""
+    """Return the registry with `entry` set to monitoring or failover. A monitored node loses its backup address."""
     entry = replace(entry, monitored=monitored)
     return with_entry(registry, replace(entry, inner=(), endpoint="", guessed=False) if monitored else entry)
 

@@ -7,12 +7,12 @@ from vagus_controller.models.views import EventEntry
 
 
 class EventView(EventEntry, frozen=True, kw_only=True):
-    """An event. `text` can start with a state code, and `summary` is the same text with its codes in words."""
+    """An event. `text` can contain state codes. `summary` is the same text with readable labels in their place."""
 
     summary: str = ""
 
 
 class DecisionView(LedgerEntry, frozen=True, kw_only=True):
-    """An entry in the ledger. `summary` is `reason` with the keys of settings in words."""
+    """An entry in the ledger. `summary` is `reason` with a readable label in place of each setting's key."""
 
     summary: str = ""

@@ -89,7 +89,7 @@ def severity(row: EventEntry) -> Severity:
 
 
 def event(row: EventEntry, names: Container[str]) -> str:
-    """Return the event's text with its codes in words. `names` keep their case."""
+    """Return the event's text with readable labels in place of its codes. `names` are never capitalized."""
     if row.source == "controller":
         return _verdict(row, names) if row.kind in get_args(VerdictKind) else row.text
     if row.kind == "tailscale":
