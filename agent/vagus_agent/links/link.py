@@ -266,6 +266,8 @@ class LinkMonitor:
 
     def priority(self, now: float) -> Priority:
         """Return the importance of the next probe."""
+        if not self.in_use and self._may_be_switched_off:
+            return Priority.LOW
         if self.in_use and self.is_recovering:
             return Priority.HIGH
         if self.in_use and (self.burst.left or self.schedule.hurried):
@@ -533,6 +535,12 @@ class LinkMonitor:
         traffic needs fewer replies to come up than the standby. Otherwise the standby could win and cause a failover.
         """
         return self.state is UNKNOWN or (self.state is DOWN and self.carries and not self._has_been_up)
+
+    @property
+    def _may_be_switched_off(self) -> bool:
+        """Return whether the link has missed a probe, and the peer has never been heard or answered on any path."""
+        is_unheard = self.last_reply is None and self.burst.peer_seen is None and self.peer_state is None
+        return is_unheard and self.misses > 0
 
     @property
     def is_monitored(self) -> bool:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from unit.agent.links.network_harness import ProbeNetwork
+from itertools import permutations
+
+import pytest
+
+from unit.agent.links.network_harness import DOWN, ProbeNetwork, config
 from vagus_agent.links.budget import Priority
 
 NODES = tuple("abcdefghij")
@@ -43,3 +47,21 @@ def test_minority_of_silent_peers_gets_whole_bursts() -> None:
     network = cut_without_tokens(NODES[1:5])
     network.run(10)
     assert [reason.startswith("5 of 5 ") for reason in failures(network).values()] == [True] * 4
+
+
+@pytest.mark.slow
+def test_peers_that_never_answered_do_not_delay_the_failure_of_idle_pairs():
+    running, switched_off = ("a", "b", "c"), tuple(f"kiosk-{number}" for number in range(78))
+    network = ProbeNetwork(running, lost=lambda _sender, to, _path: to in switched_off)
+    network.run(3)
+    for name, prober in network.probers.items():
+        peers = tuple(node for node in running + switched_off if node != name)
+        prober.reconfigure(config(name, peers), network.now, 0.5)
+        prober.set_pace((), dict.fromkeys(peers, "overlay"), network.now)
+    network.run(30)
+    network.lost = lambda _sender, to, path: to in switched_off or path == "overlay"
+    network.doubt("a", "b", "overlay")
+    network.run(2)
+    assert {network.state(node, peer, "overlay") for node, peer in permutations(running, 2)} == {DOWN}
+    network.run(300)
+    assert {network.state("a", peer, path) for peer in switched_off for path in ("overlay", "backup")} == {DOWN}
