@@ -35,7 +35,7 @@ from vagus_controller.clock.jumps import handle_clock_jump
 from vagus_controller.clock.timekeeper import Timekeeper
 from vagus_controller.config import Config
 from vagus_controller.core.commands import Commands
-from vagus_controller.core.engine import TICK_S, Engine, next_tick
+from vagus_controller.core.engine import Engine, next_tick
 from vagus_controller.core.incidents.notifications import Notification
 from vagus_controller.history import restore_marker
 from vagus_controller.history.archive import Archive
@@ -240,6 +240,7 @@ class Controller:
         self.restart_requested = False
         self._stop = asyncio.Event()
         self._reload_requested = asyncio.Event()
+        self._session_lost = asyncio.Event()
 
     def _on_message(self, topic: str, payload: bytes, _retained: bool) -> None:
         self._broker_saves.on_message(topic)
@@ -252,6 +253,8 @@ class Controller:
     def _on_session(self, connected: bool, reason: str) -> None:
         self._home_assistant.reset_session()
         self._replica.reset_session()
+        if not connected:
+            self._session_lost.set()
         self._engine.on_session(connected, reason, monotonic())
         self._certificates.check_soon()
 
@@ -397,8 +400,9 @@ class Controller:
         """After each connection to the broker, wait for all retained messages. Then allow the engine to publish."""
         while True:
             await self.broker.barrier()
+            self._session_lost.clear()
             self._engine.on_settled(monotonic())
-            await asyncio.sleep(TICK_S / 5)
+            await self._session_lost.wait()
 
     async def _home_assistant_loop(self) -> None:
         """Update Home Assistant every few seconds. With a hundred nodes, an update on every tick would be too slow."""

@@ -182,7 +182,8 @@ class FailoverPolicy:
         """Return the pairs that must be evaluated even though no new report has arrived.
 
         These are the pairs that were moved, are waiting to move, or have a slow, lossy or relayed path. A few of the
-        other pairs are included in turn. In a large fleet, each call returns only the next batch of pairs.
+        other pairs are included in turn, the quiet ones when the link detector has sampled them. In a large fleet, each
+        call returns only the next batch of pairs.
         """
         queue = self._recheck_queue or list(
             dict.fromkeys((*self.intents, *self._waiting, *sorted(self.quality.impaired_pairs)))
@@ -193,7 +194,8 @@ class FailoverPolicy:
             return queue[:_MAX_RECHECKED]
         sample = self._sample_queue or fleet.pairs()
         self._sample_queue = sample[_MAX_SAMPLED:]
-        return list(dict.fromkeys((*queue[:_MAX_RECHECKED], *sample[:_MAX_SAMPLED])))
+        busy = (pair for pair in sample[:_MAX_SAMPLED] if not self.links.is_quiet(pair))
+        return list(dict.fromkeys((*queue[:_MAX_RECHECKED], *busy, *self.links.sampled)))
 
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
@@ -403,7 +405,7 @@ class FailoverPolicy:
     def _rests_until(self, fleet: Fleet, pair: Pair, paths: Paths, now: float) -> float:
         """Return until when evaluating a pair that has no proposal would change nothing, given the same inputs."""
         current = paths.get(self.intent(fleet, pair).path)
-        if current is None or current.link.outage is not None or _lists_own_move(fleet, pair):
+        if current is None or current.link.outage is not None or fleet.lists_own_move(pair):
             return now
         until = math.inf
         for path, candidate in paths.items():
@@ -625,7 +627,7 @@ class FailoverPolicy:
         intent = self.intents.get(pair)
         if intent is not None and "reflex" in (intent.origin, intent.trial_from_origin):
             return True
-        return _lists_own_move(fleet, pair)
+        return fleet.lists_own_move(pair)
 
     def blocking_guard(self, fleet: Fleet, situation: Situation, pair: Pair, now: float) -> Guard | None:
         """Return the check, such as a pause, that currently forbids every automatic move of the pair, or None."""
@@ -671,15 +673,6 @@ def preferred_paths(paths: list[str], intent: Intent) -> list[str]:
     if intent.origin == "operator":
         return []
     return paths[: paths.index(intent.path)] if intent.path in paths else paths[:1]
-
-
-def _lists_own_move(fleet: Fleet, pair: Pair) -> bool:
-    """Return whether one of the pair's agents currently reports a move that it made by itself."""
-    for node, peer in (pair, pair[::-1]):
-        state = fleet.nodes.get(node)
-        if state is not None and state.observed is not None and peer in state.observed.reflex:
-            return True
-    return False
 
 
 def _hold_key(decision: Decision) -> tuple[str, str, str]:

@@ -453,6 +453,14 @@ class Fleet:
                 self._paths[pair] = paths
         return paths
 
+    def lists_own_move(self, pair: Pair) -> bool:
+        """Return whether one of the pair's agents currently reports a move that it made by itself."""
+        for node, peer in (pair, pair[::-1]):
+            state = self._nodes.get(node)
+            if state is not None and state.observed is not None and peer in state.observed.reflex:
+                return True
+        return False
+
     def watchers(self, node: str) -> list[str]:
         """Return the nodes that list `node` as a peer, sorted."""
         return sorted(self._watchers.get(node, ()))

@@ -293,7 +293,7 @@ def _same_link_states(before: tuple[Link, ...], after: tuple[Link, ...]) -> bool
     for old, new in zip(before, after, strict=True):
         if old.state is not new.state or old.relay is not new.relay or old.path != new.path or old.peer != new.peer:
             return False
-        if old.transport != new.transport or old.relayed_by != new.relayed_by:
+        if old.transport != new.transport or old.relayed_by != new.relayed_by or old.every_s != new.every_s:
             return False
         if old.blocked_ports != new.blocked_ports or old.diverted_to != new.diverted_to:
             return False

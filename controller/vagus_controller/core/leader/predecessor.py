@@ -54,7 +54,7 @@ class Predecessor:
         inherited = set()
         for pair, (_, assignment) in newest.items():
             paths = fleet.paths_of(pair)
-            if assignment.path not in paths or _was_moved_by_agent(fleet, pair):
+            if assignment.path not in paths or fleet.lists_own_move(pair):
                 continue
             inherited.add(pair)
             intent = _intent_from(assignment, failover.intents.get(pair), paths, now)
@@ -107,14 +107,6 @@ def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[st
         trial_from_origin=source.origin,
         drill=assignment.drill,
     )
-
-
-def _was_moved_by_agent(fleet: Fleet, pair: Pair) -> bool:
-    for node, peer in (pair, pair[::-1]):
-        state = fleet.nodes.get(node)
-        if state is not None and state.observed is not None and peer in state.observed.reflex:
-            return True
-    return False
 
 
 def _is_outdated(fleet: Fleet, desired: Desired) -> bool:

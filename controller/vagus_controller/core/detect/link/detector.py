@@ -4,6 +4,7 @@ To save CPU time, `evaluate` does not check every pair on every call:
 
 - A pair whose links are all up is checked when one of its nodes reports a change or goes silent. Apart from that,
   `_sample` checks the pair's measurements now and then. Most pairs are in this group most of the time.
+- A pair without traffic is probed rarely, so most reports repeat its measurements. It is sampled once for each probe.
 - Every other pair is checked on every call. If there are very many such pairs, they take turns.
 
 A check is skipped if the pair's links are steady, and neither a message has arrived nor a timer is due since the last
@@ -42,6 +43,9 @@ _MAX_PAIRS_PER_TICK: Final = 1000
 # pairs, but at most `_MAX_SAMPLED`. In a small fleet, every pair gets its turn once in 5 s.
 _MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
+# A healthy pair is quiet if both ends probe all its paths at least `_QUIET_FROM_S` seconds apart, unless it is a pair
+# of etcd members. It is sampled again after its shortest probe interval, or after `_MAX_QUIET_S`.
+_QUIET_FROM_S, _MAX_QUIET_S = 10.0, 20.0
 
 Key = tuple[Pair, str]
 
@@ -68,7 +72,7 @@ class LinkDetector:
     """Evaluates all links of the fleet.
 
     `verdicts` has one entry for each pair and path. After a call to `evaluate`, `checked` lists the pairs that were
-    checked, and `updates` lists the verdicts that changed.
+    checked, `sampled` the quiet pairs whose turn it was, and `updates` the verdicts that changed.
 
     The attributes `members` and `timers` describe the etcd cluster. The caller must keep both up to date.
     """
@@ -77,6 +81,7 @@ class LinkDetector:
         self._thresholds = thresholds
         self.verdicts: dict[Key, Verdict] = {}
         self.checked: list[Pair] = []
+        self.sampled: list[Pair] = []
         self.updates: list[Verdict] = []
         self.members: frozenset[str] = frozenset()
         self.timers = effective_timers(config.failover.quality)
@@ -95,6 +100,8 @@ class LinkDetector:
         self._by_relay: dict[str, set[Key]] = {}
         # The pairs that are still to be sampled in the current round.
         self._sample_queue: list[Pair] = []
+        # Maps each quiet pair to the time of its next sample.
+        self._quiet: dict[Pair, float] = {}
         self._change_cursor = 0
         self._topology = 0
 
@@ -132,6 +139,9 @@ class LinkDetector:
             etcd_limit_s = self.timers.max_rtt_s if self.members.issuperset(pair) else None
             cache.evaluator.classifier.measure(reports, every_s, self._thresholds.for_pair(*pair), etcd_limit_s)
         return link_ends
+
+    def is_quiet(self, pair: Pair) -> bool:
+        return pair in self._quiet
 
     def dead(self) -> list[Pair]:
         """Return the pairs that have a dead path, sorted."""
@@ -186,10 +196,13 @@ class LinkDetector:
         if not self._sample_queue:
             self._sample_queue = fleet.pairs()[::-1]
         batch_size = min(_MAX_SAMPLED, int(_SAMPLED_SHARE * len(fleet.pairs())) + 1)
-        checked = set(self.checked)
+        checked, self.sampled = set(self.checked), []
         for _ in range(min(batch_size, len(self._sample_queue))):
             pair = self._sample_queue.pop()
-            if not (pair in checked or pair in self._changed or pair in self._unhealthy) and fleet.has(pair):
+            if now < self._quiet.get(pair, now) or pair in checked or pair in self._changed or pair in self._unhealthy:
+                continue
+            if fleet.has(pair):
+                self.sampled += [pair] if pair in self._quiet else []
                 self._check(fleet, pair, now)
 
     def _check(self, fleet: Fleet, pair: Pair, now: float) -> None:
@@ -206,8 +219,21 @@ class LinkDetector:
         # last report. Such an event expires later than the report, and the link's state can change when it expires.
         if not healthy or not self._silent.isdisjoint(pair):
             self._unhealthy[pair] = None
+            self._quiet.pop(pair, None)
         else:
             self._unhealthy.pop(pair, None)
+            self._schedule_sample(fleet, pair, now)
+
+    def _schedule_sample(self, fleet: Fleet, pair: Pair, now: float) -> None:
+        every_s = math.inf
+        for seen in (fleet.link(*end, path) for path in fleet.paths_of(pair) for end in (pair, pair[::-1])):
+            every_s = min(every_s, 0.0 if seen is None else seen.link.every_s or 0.0)
+            if every_s < _QUIET_FROM_S:
+                break
+        if every_s >= _QUIET_FROM_S and not self.members.issuperset(pair):
+            self._quiet[pair] = now + min(every_s, _MAX_QUIET_S)
+        else:
+            self._quiet.pop(pair, None)
 
     def _evaluate_pair(self, fleet: Fleet, pair: Pair, now: float) -> tuple[bool, float]:
         """Update the pair's verdicts. Return whether its links are healthy, and until when the verdicts are valid."""
@@ -252,6 +278,7 @@ class LinkDetector:
             fleet.drop_rtt_baseline(*key)
             self.verdicts.pop(key, None)
             self._unhealthy.pop(key[0], None)
+            self._quiet.pop(key[0], None)
             self._dead.discard(key[0])
             self._hindered.discard(key[0])
             self._changed.pop(key[0], None)
