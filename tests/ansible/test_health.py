@@ -5,7 +5,6 @@ The agent runs under the shipped unit, in a fleet that only monitors. All waitin
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Callable
 
@@ -13,6 +12,7 @@ import pytest
 
 from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
+from notified import alerts, critical_alerts, mention, recoveries
 from playbook_fleet import REPOSITORY
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.polling import until
@@ -53,20 +53,13 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
     return vps
 
 
-def notifications(vps: JoinedFleet) -> str:
-    messages = map(json.loads, (vps.dir / "notified").read_text().splitlines())
-    return "\n".join(f"{message['title']}\n{message['message']}" for message in messages)
+def faults(vps: JoinedFleet) -> dict[str, str]:
+    return {fault["subject"]: fault["code"] for fault in vps.ctl_json("nodes")[0]["health"]}
 
 
-def wait_for(vps: JoinedFleet, *phrases: str) -> None:
-    until(
-        lambda: all(phrase in notifications(vps) for phrase in phrases),
-        lambda: f"{phrases} in {notifications(vps)}",
-        timeout_s=TIMEOUT_S,
-        every_s=1,
-    )
-    sys.stdout.write(notifications(vps))
-    sys.stdout.flush()
+def wait_for(vps: JoinedFleet, kind: Callable[[str], list[str]], *names: str) -> None:
+    read = (vps.dir / "notified").read_text
+    until(lambda: mention(kind(read()), *names), lambda: f"{names} in {read()}", timeout_s=TIMEOUT_S, every_s=1)
 
 
 def test_sandboxed_agent_sees_writable_disks_and_all_units(vps: JoinedFleet) -> None:
@@ -79,25 +72,29 @@ def test_sandboxed_agent_sees_writable_disks_and_all_units(vps: JoinedFleet) -> 
 def test_faults_of_services_and_mounts_are_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "touch /run/fault; systemctl restart broken looping; systemctl stop web")
     vps.run_on("austin", "mount -o remount,ro /mnt/card; umount /mnt/usb; cd /mnt/files; touch $(seq 94)")
-    wait_for(
-        vps,
-        *("broken.service failed", "web.service is not running", "the check site fails"),
-        *("/mnt/card turned read-only", "/mnt/usb is not mounted", "/mnt/files is running out of inodes"),
-    )
+    wait_for(vps, alerts, "broken.service", "web.service", "site", "/mnt/card", "/mnt/usb", "/mnt/files")
+    expected = {
+        "broken.service": "failed-service",
+        "web.service": "failed-service",
+        "check:site": "failing-check",
+        "/mnt/card": "read-only-disk",
+        "/mnt/usb": "missing-mount",
+        "/mnt/files": "low-disk-space",
+    }
+    assert faults(vps).items() >= expected.items()
 
 
 def test_restart_loop_and_full_disk_are_notified(vps: JoinedFleet) -> None:
-    def subjects() -> set[str]:
-        return {fault["subject"] for fault in vps.ctl_json("nodes")[0]["health"]}
-
-    until(lambda: "looping.service" in subjects(), "the restart loop", timeout_s=TIMEOUT_S, every_s=10)
+    until(lambda: "looping.service" in faults(vps), "the restart loop", timeout_s=TIMEOUT_S, every_s=10)
     vps.run_on("austin", "head -c 5M /dev/zero > /mnt/data/ballast", fails=True)
-    wait_for(vps, "critical", "/mnt/data is full", "looping.service keeps restarting")
-    assert subjects() == {"broken.service", "looping.service", "web.service", "check:site", *MOUNTS}
+    wait_for(vps, critical_alerts, "/mnt/data")
+    wait_for(vps, alerts, "looping.service")
+    assert faults(vps)["/mnt/data"] == "full-disk"
+    assert faults(vps).keys() == {"broken.service", "looping.service", "web.service", "check:site", *MOUNTS}
 
 
 def test_recovery_is_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "rm /run/fault; systemctl start broken web")
     vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
-    wait_for(vps, "/mnt/data on austin has room again", "/mnt/card on austin is writable again")
-    until(lambda: not vps.ctl_json("nodes")[0]["health"], "all faults to end", timeout_s=TIMEOUT_S, every_s=10)
+    wait_for(vps, recoveries, "/mnt/data", "/mnt/card")
+    until(lambda: not faults(vps), "all faults to end", timeout_s=TIMEOUT_S, every_s=10)

@@ -96,11 +96,11 @@ def test_joining_node_detects_conflicts_with_networks_and_ports_already_in_use(f
     fleet.run_on("berlin", "ip link add podman0 up type bridge; ip address add 10.88.200.1/16 dev podman0")
     fleet.run_on("berlin", "wireguard-go other >/dev/null 2>&1; wg set other listen-port 51820; ip link set other up")
     line = fleet.run_on("austin", "vagusctl nodes add berlin").strip()
-    assert "overlaps 10.88.0.0/16, which podman0 uses" in fleet.run_on("berlin", line, fails=True)
+    assert "podman0" in fleet.run_on("berlin", line, fails=True)
     fleet.run_on("berlin", "test ! -e /opt/vagus; ip link del podman0")
     output = fleet.run_on("berlin", line)
-    assert "with the service address 10.99.0.3." in output
-    assert "the backup listens on 51822" in output
+    assert "10.99.0.3" in output
+    assert fleet.run_on("berlin", "wg show wg-vagus listen-port").strip() == "51822"
     assert "`sudo tailscale set --accept-routes=true`" in output
     assert json.loads(fleet.run_on("berlin", "tailscale debug prefs"))["RouteAll"] is False
     fleet.run_on("berlin", f"ip link del other; {line} -s -- --yes")
@@ -118,9 +118,8 @@ def test_etcd_is_monitored_even_if_it_is_installed_after_the_agent(fleet):
             fleet.run_on(host.name, f"touch {files}; systemctl is-active vagus-discover.timer")
             fleet.run_on(host.name, "systemctl start vagus-discover")
         fleet.until(lambda: fleet.ctl_json("quorum")["answering"] == 2)
-        assert "answers and serves reads" in " ".join(
-            fleet.run_on("tokyo", "vagus-agent doctor --verbose || true").split()
-        )
+        findings = json.loads(fleet.hosts["tokyo"].ssh("vagus-agent doctor --json", check=False).stdout)["findings"]
+        assert {finding["state"] for finding in findings if finding["subject"] == "etcd"} == {"ok"}
     for host in members:
         fleet.run_on(host.name, f"rm {files}; systemctl start vagus-discover; test ! -e /etc/vagus/etcd.toml")
 
@@ -150,9 +149,7 @@ def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
     fleet.controller = "dallas"
     [install] = doc_commands.steps("recipes/releases.md", "Install the controller's software", ("on austin",))
     fleet.run_on("dallas", install.commands.replace("apt-get update\n", ""))
-    assert "all 3 nodes report" in follow_docs(
-        fleet, "dallas", "recipes/move-controller.md", "Restore on a new machine"
-    )
+    follow_docs(fleet, "dallas", "recipes/move-controller.md", "Restore on a new machine")
     wait_until_proven(fleet, 3)
     restored = fleet.ctl_json("events -n 1000")
     assert events
@@ -175,7 +172,8 @@ def test_key_rotation_replaces_keys_on_every_node(fleet):
 
 
 def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
-    assert "nothing was changed" in fleet.run_on("tokyo", "vagus-agent uninstall", fails=True)
+    fleet.run_on("tokyo", "vagus-agent uninstall", fails=True)
+    fleet.run_on("tokyo", "systemctl is-active vagus-agent")
     for name in ("tokyo", "berlin"):
         follow_docs(fleet, name, "maintenance.md", "Uninstall")
     fleet.run_on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")

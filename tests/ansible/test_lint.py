@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -58,7 +59,7 @@ def test_inventory_check_reports_invalid_and_misplaced_variables(tmp_path: Path)
         (inventory / "group_vars/all.yml").read_text() + "".join(f"{name}: {value}\n" for name, value in given.items())
     )
     output = check_inventory(inventory, tmp_path)
-    assert "vps: vagus_backup_port: must be a whole number, not 'wireguard'" in output
+    assert re.search("vps: vagus_backup_port: [^:]* 'wireguard'", output)
     assert "vagus_rollout_batches: has no effect in the inventory: pass it on the command line with -e" in output
 
     extra = ("-e", '{"vagus_rollout_batches": ["0"], "vagus_backup_port": 51820}')

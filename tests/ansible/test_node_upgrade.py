@@ -35,8 +35,9 @@ def test_one_command_sets_up_controller_from_a_clone(fleet, tmp_path):
         "austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null"
     )
     command = "cd clone && scripts/set-up-controller home austin.example.org --platform x86_64"
-    assert "operator with the password" in fleet.run_on("austin", command)
-    assert "is already installed" in fleet.run_on("austin", command)
+    output = fleet.run_on("austin", command)
+    assert fleet.run_on("austin", "cat /var/lib/vagus-controller/first-password").split()[-1] in output
+    fleet.run_on("austin", command)
     for name in ("austin", "tokyo"):
         fleet.join(name)
     fleet.wait_for_versions(austin=NOW, tokyo=NOW)
@@ -71,7 +72,7 @@ def rollout(fleet, *, fails=False):
 def test_controller_upgrades_a_node_that_allows_remote_upgrades(fleet):
     fleet.run_on("tokyo", "vagus-agent upgrade --allow-remote")
     fleet.until(lambda: fleet.hosts["austin"].ssh("vagusctl upgrade --dry-run --force x", check=False).returncode == 0)
-    assert f"tokyo is healthy on {GOOD}" in rollout(fleet)
+    rollout(fleet)
     fleet.run_on("tokyo", "test ! -L /opt/vagus/trial")
     fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
 
@@ -86,8 +87,8 @@ def test_node_can_be_rolled_back_and_upgraded_again_through_the_api(fleet):
     for body, version in (({"rollback": True}, NOW), ({"force": "a test"}, GOOD)):
         fleet.run_on("austin", f"{api}/rollout --json '{json.dumps(body)}'")
         fleet.until(lambda: last_rollout()["state"] != "running")
-        assert f"  tokyo is healthy on {version}" in last_rollout()["lines"]
-    assert last_rollout()["state"] == "done"
+        assert last_rollout()["state"] == "done"
+        fleet.wait_for_versions(austin=GOOD, tokyo=version)
 
 
 def test_release_that_fails_health_check_is_rolled_back(fleet, tmp_path):
@@ -99,6 +100,6 @@ def test_release_that_fails_health_check_is_rolled_back(fleet, tmp_path):
     fleet.run_on("austin", f"rm -r /opt/vagus/offered && cp -r vagus-{BAD} /opt/vagus/offered")
     fleet.run_on("austin", "systemctl restart vagus-controller")
     fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
-    assert f"{BAD} failed on tokyo, which has {GOOD} now" in rollout(fleet, fails=True)
+    assert BAD in rollout(fleet, fails=True)
     fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
     fleet.run_on("tokyo", "vagus-agent upgrade --deny-remote; test -z \"$(pgrep -f 'upgrade --follo[w]')\"")

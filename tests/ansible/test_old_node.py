@@ -39,7 +39,6 @@ def test_line_and_vagusctl_name_a_command_that_upgrades_the_node(booted: Callabl
 
     joined = fleet.join("berlin", "--site", "Berlin")
     assert "3 of 4" in joined
-    assert "The backup to tokyo needs release 0.3" in joined
     refused = fleet.run_on("austin", "vagusctl upgrade", fails=True)
     assert "vagus-agent upgrade" not in refused
     [command] = {

@@ -143,6 +143,7 @@ def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: Join
 
     fleet.run_on("tokyo", "vagus-agent rollback")
     assert_running(fleet, austin=NEW, tokyo=OLD)
+    assert fleet.run_on("tokyo", "find /etc/systemd /run -name 'vagus-repair*'") == ""
     fleet.run_on("austin", "vagus-agent rollback")
     assert_running(fleet, austin=OLD, tokyo=OLD)
 

@@ -326,7 +326,7 @@ def test_no_playbook_output_ever_contains_a_secret(fleet: PlaybookFleet) -> None
 
 def test_uninstall_playbook_leaves_nothing_behind(fleet: PlaybookFleet, before: dict[str, HostSnapshot]) -> None:
     result = fleet.play("uninstall.yml", "-e", "vagus_uninstall=another", check=False)
-    assert "another is not the fleet's name: nothing was removed" in flat_output(result)
+    assert result.returncode != 0
     assert fleet.hosts["tokyo"].ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
     fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving")
     for name, host in fleet.hosts.items():

@@ -52,7 +52,9 @@ def assert_fails_over(fleet):
 def test_one_command_upgrades_the_controller_host(fleet):
     tunnel = fleet.run_on("austin", "cat /sys/class/net/wg-vagus/ifindex")
     command = f"cd {RELEASE_DIR} && ./install-release --release . --upgrade"
-    assert "Restarting vagus-controller" in fleet.run_on("austin", command)
+    pid = fleet.run_on("austin", "systemctl show -P MainPID vagus-controller")
+    fleet.run_on("austin", command)
+    assert fleet.run_on("austin", "systemctl show -P MainPID vagus-controller").strip() not in (pid.strip(), "0")
     assert fleet.parts("austin") == ["agent", "etcd", "controller"]
     fleet.run_on(
         "austin", f"cd {RELEASE_DIR}/systemd; for u in /etc/systemd/system/vagus-*.service; do cmp $u ${{u##*/}}; done"

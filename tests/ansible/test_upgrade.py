@@ -65,7 +65,7 @@ def test_site_playbook_refuses_to_change_a_fleet_that_still_runs_the_old_release
     assert_backup_works(fleet)
     result = fleet.play("site.yml", check=False)
     assert result.returncode != 0
-    assert "Upgrade with rollout.yml first" in flat_output(result)
+    assert "rollout.yml" in flat_output(result)
     assert set(changed_tasks(result).values()) == {0}
 
 

@@ -5,12 +5,12 @@ The agent and the controller run under their shipped units, and all waiting time
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
+import wording
 from kernel.machine import VirtualMachine, booted
 from kernel.monitored import MOUNT_NAS, RENEW_CERTIFICATE, start_vagus
+from notified import alerts, mention, recoveries
 
 DISKS = """\
 for number in 0 1 2 3; do truncate -s 128M /root/disk$number; losetup /dev/loop$number /root/disk$number; done
@@ -37,16 +37,14 @@ def machine(tmp_path_factory):
         yield machine
 
 
-def wait_for(machine: VirtualMachine, *phrases: str) -> None:
-    """Wait until the notifications since the last call contain all the phrases."""
-    text = ""
+def wait_for(machine: VirtualMachine, kind, *names: str) -> None:
+    """Wait until the notifications of this kind since the last call mention all the names."""
     for _ in range(TIMEOUT_S // 10):
-        messages = map(json.loads, machine.run("sleep 10; cat /root/inbox").split("\n")[:-1])
-        text = "\n".join(f"{message['title']}\n{message['message']}" for message in messages)
-        if all(phrase in text for phrase in phrases):
+        inbox = machine.run("sleep 10; cat /root/inbox")
+        if mention(kind(inbox), *names):
             machine.run(": >/root/inbox")
             return
-    pytest.fail(f"{phrases} not in:\n{text}\n{machine.run('journalctl -n 40')}")
+    pytest.fail(f"{names} not in:\n{inbox}\n{machine.run('journalctl -n 40')}")
 
 
 def test_degraded_raid_and_file_system_errors(machine):
@@ -55,43 +53,36 @@ def test_degraded_raid_and_file_system_errors(machine):
     machine.run("mdadm /dev/md0 --fail /dev/loop1 --remove /dev/loop1")
     machine.run("echo test >/sys/fs/ext4/loop2/trigger_fs_error")
     machine.run(DAMAGE_PHOTO)
-    wait_for(
-        machine,
-        "RAID /dev/md0 is degraded",
-        "/mnt/ext4 turned read-only",
-        "/mnt/btrfs has errors",
-    )
+    wait_for(machine, alerts, "/dev/md0", "/mnt/ext4", "/mnt/btrfs")
     machine.run("mdadm /dev/md0 --add /dev/loop1; rm /mnt/btrfs/photo; btrfs device stats -z /mnt/btrfs")
     machine.run("umount /mnt/ext4; e2fsck -fy /dev/loop2 || [ $? = 1 ]; mount /dev/loop2 /mnt/ext4")
-    wait_for(
-        machine, "/dev/md0 on pi is no longer degraded", "/mnt/ext4 on pi is writable", "/mnt/btrfs on pi reports no"
-    )
+    wait_for(machine, recoveries, "/dev/md0", "/mnt/ext4", "/mnt/btrfs")
 
 
 def test_process_that_is_killed_for_lack_of_memory(machine):
     machine.run("! systemd-run --wait --collect -p MemoryMax=32M python3 -c 'b\"x\" * 10**8'")
-    wait_for(machine, "journalctl -k -g oom")
-    wait_for(machine, "This problem is over")
+    wait_for(machine, alerts, "journalctl -k -g oom")
+    wait_for(machine, recoveries)
 
 
 def test_hanging_network_disk(machine):
     machine.run("touch /run/nas-gone")
-    wait_for(machine, "/mnt/nas")
+    wait_for(machine, alerts, "/mnt/nas")
     machine.run(f"systemctl stop nas; umount --lazy /mnt/nas; rm /run/nas-gone; {MOUNT_NAS}")
-    wait_for(machine, "This problem is over")
+    wait_for(machine, recoveries)
 
 
 def test_load_spike(machine):
     # The tasks wait for a slow disk. Busy ones would take the emulator many minutes.
     readers = "for number in $(seq 24); do dd if=/dev/vda of=/dev/null iflag=direct & done; wait"
     machine.run(f"systemd-run --unit spike -p 'IOReadIOPSMax=/dev/vda 5' sh -c '{readers}'")
-    wait_for(machine, "load spike on pi")
+    wait_for(machine, alerts, wording.LOAD_SPIKE)
     machine.run("systemctl stop spike")
-    wait_for(machine, "This problem is over")
+    wait_for(machine, recoveries)
 
 
 def test_expiring_certificate(machine):
     machine.run(RENEW_CERTIFICATE.format(days=5))
-    wait_for(machine, "127.0.0.1:8883 expires within 5 days")
+    wait_for(machine, alerts, "127.0.0.1:8883")
     machine.run(RENEW_CERTIFICATE.format(days=90))
-    wait_for(machine, "This problem is over")
+    wait_for(machine, recoveries)

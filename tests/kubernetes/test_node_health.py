@@ -6,18 +6,19 @@ There is no kubelet, so the test sets each Node's conditions.
 from __future__ import annotations
 
 from kubernetes.apiserver import ApiServer
-from vagus_lab.fleet import FOUR_WITH_ETCD, THREE_HOSTS, restart_agents, running_fleet, until
+from notified import alerts, critical_alerts, recoveries
+from vagus_lab.fleet import FOUR_WITH_ETCD, THREE_HOSTS, node, restart_agents, running_fleet, until
 from vagus_lab.harness.hosts import HERE
 
 NOTIFY = {"notify": {"channel": [{"name": "owner", "url": "json://127.0.0.1:8300/hook"}]}}
 
 
 def listen(lab):
-    """Start the webhook. Return its inbox, and a function that waits for a phrase in it."""
+    """Start the webhook. Return its inbox, and a function that waits for notifications that mention a name."""
     inbox = lab.dir / "inbox"
 
-    def wait_for(phrase, times=1):
-        until(lambda: inbox.read_text().count(phrase) >= times, inbox.read_text, 600, every_s=2)
+    def wait_for(kind, name="", times=1):
+        until(lambda: sum(name in text for text in kind(inbox.read_text())) >= times, inbox.read_text, 600, every_s=2)
 
     inbox.touch()
     lab["vps"].python(HERE / "webhook.py", 8300, inbox, name="webhook")
@@ -36,17 +37,18 @@ def test_pressure_not_ready_and_a_hung_api_server():
         conditions = [{"type": kind, "status": "True"} for kind in ("DiskPressure", "Ready")]
         server.api("/api/v1/nodes/pi1/status", {"status": {"conditions": conditions}}, method="PATCH")
         server.set_ready("pi2", "False")
-        wait_for("has DiskPressure")
-        wait_for("Kubernetes starts no pods on pi2")
+        wait_for(alerts, "DiskPressure")
+        wait_for(alerts, "pi2")
 
         server.process.freeze()
-        wait_for("vps cannot reach the Kubernetes API")
-        assert "This problem is over" not in inbox.read_text()
+        wait_for(alerts, "Kubernetes API")
+        assert "kubernetes-api-failure" in [fault["code"] for fault in node(lab, "vps")["health"]]
+        assert recoveries(inbox.read_text()) == []
 
         server.process.thaw()
         for name in ("pi1", "pi2"):
             server.set_ready(name, "True")
-        wait_for("This problem is over", times=3)
+        wait_for(recoveries, times=3)
 
 
 def test_lost_quorum_and_a_dead_link():
@@ -54,12 +56,12 @@ def test_lost_quorum_and_a_dead_link():
         _, wait_for = listen(lab)
         for name in ("pi1", "pi2"):
             lab.process(name, "etcd").kill()
-        wait_for("critical: etcd")
+        wait_for(critical_alerts, "etcd")
         for name in ("pi1", "pi2"):
             lab.restart_etcd(name)
-        wait_for("This problem is over")
+        wait_for(recoveries)
 
         lab.cut("overlay", "pi1", "vps")
-        wait_for("moved to the backup")
+        wait_for(alerts, "pi1 and vps")
         lab.restore("overlay")
-        wait_for("This problem is over", times=2)
+        wait_for(recoveries, times=2)

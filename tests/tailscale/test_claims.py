@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from vagus_controller.joining import settings as joining
-from vagus_lab.fleet import SHARED_KERNEL, fleet, until, until_healthy
+from vagus_lab.fleet import SHARED_KERNEL, fleet, node, until, until_healthy
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.routers import RouterSpec
@@ -38,6 +38,10 @@ class FleetAndLaptop(ClusterLab):
         return {word.partition("/")[0] for line in lines if "table 52" not in line for word in line.split()}
 
 
+def is_refused(lab):
+    return "refused-address" in [fault["code"] for fault in node(lab, "pi")["health"]]
+
+
 def test_node_that_claims_the_address_of_a_laptop_is_refused_until_it_gives_up_the_address():
     with FleetAndLaptop() as lab:
         vps, pi, laptop = lab["vps"], lab["pi"], lab["laptop"]
@@ -52,7 +56,7 @@ def test_node_that_claims_the_address_of_a_laptop_is_refused_until_it_gives_up_t
 
         pi.run(["ip", "address", "add", f"{laptop.service}/32", "dev", "lo"])
         lab.restart_agent("pi", addresses=[laptop.service, pi.service6])
-        until(lambda: "Refused address on pi" in json.dumps(fleet(lab)), lambda: fleet(lab)["summary"])
+        until(lambda: is_refused(lab), lambda: fleet(lab)["summary"])
         until(lambda: pi.service not in lab.on_backup_of_vps(), "the VPS has applied the new roster")
         assert laptop.service not in lab.on_backup_of_vps()
         until(lambda: vps.ping(laptop.service, count=1).answered, "the VPS reaches the laptop")
@@ -79,4 +83,4 @@ def test_node_that_claims_the_address_of_a_laptop_is_refused_until_it_gives_up_t
         pi.run(["ip", "address", "del", f"{laptop.service}/32", "dev", "lo"])
         lab.restart_agent("pi")
         until(lambda: lab.proven("backup"), lambda: fleet(lab)["summary"])
-        assert "Refused address" not in json.dumps(fleet(lab))
+        assert not is_refused(lab)

@@ -6,12 +6,13 @@ fixture starts both faults at once, on different nodes.
 
 from __future__ import annotations
 
-import json
 import sys
 
 import pytest
 
 from faketime import faketime_environment
+from notified import alerts, mention, recoveries
+from vagus_lab.fleet import node
 from vagus_lab.harness.services import command
 from vagus_lab.polling import until
 from vagus_lab.soak.fleet import TAILSCALE_SERVERS, SoakLab
@@ -30,19 +31,21 @@ class IdleLab(SoakLab):
     def _start_traffic(self, host):
         pass
 
-    def notifications(self):
-        messages = map(json.loads, self.webhook_log.read_text().split("\n")[:-1])
-        return [f"{message['title']}\n{message['message']}" for message in messages]
+    def wait_for_alert(self, name, code, minutes):
+        """Wait until the node has the fault, and exactly one notification has the fault's title."""
 
-    def wait_for(self, phrase, minutes):
-        """Return the only notification that contains `phrase`."""
-        [text] = until(
-            lambda: [each for each in self.notifications() if phrase in each],
-            lambda: f"{phrase!r} in {self.notifications()}",
-            timeout_s=60 * minutes,
-            every_s=2,
-        )
-        return text
+        def titles():
+            return [fault["title"] for fault in node(self, name)["health"] if fault["code"] == code]
+
+        def reports():
+            return [text for text in alerts(self.webhook_log.read_text()) if title in text]
+
+        [title] = until(titles, f"{code} on {name}", timeout_s=60 * minutes, every_s=5)
+        assert len(until(reports, self.webhook_log.read_text, timeout_s=60 * minutes, every_s=2)) == 1
+
+    def wait_for_recovery(self, name):
+        read = self.webhook_log.read_text
+        until(lambda: mention(recoveries(read()), f" {name} "), read, timeout_s=600, every_s=2)
 
 
 def add_input_rule(host, rule):
@@ -68,18 +71,18 @@ def test_full_conntrack_table(lab):
     add_input_rule(pi, "ct state established accept")
     pi.run(["sysctl", "net.netfilter.nf_conntrack_udp_timeout=900"])
     pi.run([sys.executable, "-c", FILL_CONNTRACK])
-    assert "pi-b" in lab.wait_for("conntrack table is nearly full", minutes=10)
+    lab.wait_for_alert("pi-b", "full-conntrack-table", minutes=10)
     pi.run(["conntrack", "--flush"])
-    lab.wait_for("on pi-b has room again", minutes=10)
+    lab.wait_for_recovery("pi-b")
 
 
 def test_lost_coordination_server(lab):
-    lab.wait_for("Tailscale on vps cannot reach its coordination server", minutes=45)
+    lab.wait_for_alert("vps", "no-coordination-server", minutes=45)
     lab["vps"].run(["nft", "delete table ip test"])
-    lab.wait_for("vps reaches its coordination server again", minutes=10)
+    lab.wait_for_recovery("vps")
 
 
 def test_wrong_clock(lab):
-    assert "pi-a" in lab.wait_for("10 min behind", minutes=60)
+    lab.wait_for_alert("pi-a", "wrong-clock", minutes=60)
     (lab.dir / "clock").write_text("+0\n")
-    lab.wait_for("the clock on pi-a is right again", minutes=10)
+    lab.wait_for_recovery("pi-a")

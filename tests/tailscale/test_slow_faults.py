@@ -6,13 +6,13 @@ The agent watches this machine itself, so the recovery needs a machine that is o
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from notified import alerts, mention, recoveries
 from vagus_demo import settings
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.harness.services import command
@@ -62,11 +62,11 @@ def test_busy_cpu_and_filling_disk(tmp_path):
             with log.open("ab") as file:
                 share = (time.monotonic() - started_at) / FULL_AFTER_S
                 os.posix_fallocate(file.fileno(), 0, 1 + int(DISK_BYTES * share))
-            phrases = (r"cores have been in use for [^,]+, and python\S* uses the most", "will be full in about")
-            return all(re.search(phrase, inbox.read_text()) for phrase in phrases)
+            # The disk is not full yet, so only the forecast can name it. The busy CPU's alert names the process.
+            return mention(alerts(inbox.read_text()), "python", str(disk))
 
         until(fill_and_look, inbox.read_text, timeout_s=0.85 * FULL_AFTER_S, every_s=5)
         log.unlink()
         for process in busy:
             process.kill()
-        until(lambda: "This problem is over" in inbox.read_text(), inbox.read_text, timeout_s=1800, every_s=5)
+        until(lambda: recoveries(inbox.read_text()), inbox.read_text, timeout_s=1800, every_s=5)

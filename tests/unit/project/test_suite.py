@@ -7,6 +7,7 @@ import re
 
 import wording
 from sources import REPOSITORY, strings, texts
+from unit.project.on_demand_phrases import FROM_OTHER_PROGRAMS, fixed_fragments, on_demand_phrases
 
 TESTS = REPOSITORY / "tests"
 PHRASES = {name: phrase for name, phrase in vars(wording).items() if name.isupper()}
@@ -34,3 +35,16 @@ def test_assertions_use_wording_constants_instead_of_literal_phrases() -> None:
 def test_no_module_imports_helpers_from_a_test_module() -> None:
     test_import = re.compile(r"^\s*from (\w+\.)*test_\w+ import", re.MULTILINE)
     assert [str(file) for file in TESTS.rglob("*.py") if test_import.search(file.read_text())] == []
+
+
+def test_phrases_that_on_demand_tests_look_for_occur_in_the_source_code() -> None:
+    """Rewording a message must fail this test, and not one that takes an hour."""
+    source = " ".join(texts().lower().split())
+    missing = {
+        f"{file.relative_to(TESTS)}: {fragment}"
+        for file, phrase in on_demand_phrases()
+        if phrase not in FROM_OTHER_PROGRAMS
+        for fragment in fixed_fragments(phrase)
+        if fragment.lower() not in source
+    }
+    assert not missing, "\n".join(sorted(missing))

@@ -1,0 +1,28 @@
+"""Reads the file that the lab's webhook writes, and tells alerts from recoveries by their type."""
+
+from __future__ import annotations
+
+import json
+
+
+def _texts(inbox: str, *types: str) -> list[str]:
+    # The last line may not be complete yet.
+    messages = map(json.loads, inbox.split("\n")[:-1])
+    return [f"{each['title']}\n{each['message']}" for each in messages if each["type"] in types]
+
+
+def alerts(inbox: str) -> list[str]:
+    return _texts(inbox, "warning", "failure")
+
+
+def critical_alerts(inbox: str) -> list[str]:
+    return _texts(inbox, "failure")
+
+
+def recoveries(inbox: str) -> list[str]:
+    return _texts(inbox, "success")
+
+
+def mention(texts: list[str], *names: str) -> bool:
+    """Return whether there is a notification, and each name occurs in one of them."""
+    return bool(texts) and all(any(name in text for text in texts) for name in names)
