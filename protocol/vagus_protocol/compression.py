@@ -11,10 +11,13 @@ import zlib
 
 from vagus_protocol.codec import MAX_PAYLOAD, Rejected, decode, encode
 from vagus_protocol.messages import Compressed
+from vagus_protocol.report_dictionary import DICTIONARY
 
 
-def compress(payload: bytes) -> bytes:
-    return encode(Compressed(v=1, zlib=zlib.compress(payload)))
+def compress(payload: bytes, *, with_dictionary: bool = False) -> bytes:
+    """The dictionary halves a small report, but controllers before release 0.7 do not have it."""
+    stream = zlib.compressobj(zdict=DICTIONARY) if with_dictionary else zlib.compressobj()
+    return encode(Compressed(v=1, zlib=stream.compress(payload) + stream.flush()))
 
 
 def expand(payload: bytes) -> bytes | Rejected:
@@ -22,7 +25,7 @@ def expand(payload: bytes) -> bytes | Rejected:
     message = decode(payload, Compressed)
     if isinstance(message, Rejected):
         return message
-    stream = zlib.decompressobj()
+    stream = zlib.decompressobj(zdict=DICTIONARY)
     try:
         expanded = stream.decompress(message.zlib, MAX_PAYLOAD + 1)
     except zlib.error as error:

@@ -1131,6 +1131,8 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     # Up to this load in tasks per core, nodes may hold their reports back (`Report.hold_s`). None if the controller
     # needs every report, as in releases before 0.5.
     calm_load: Number | None = None
+    # True if the controller has the dictionary in `report_dictionary.py`.
+    has_dictionary: bool = False
 
 
 # --- roster --------------------------------------------------------------------------------------------------------

@@ -214,7 +214,10 @@ class Reporter:
         # The report's interval depends on the broker session, so publish only once the MQTT thread has announced one.
         if self._core.controllers.session is not None:
             self._uplink.publish_report(
-                payload if nodes is None else report.with_nodes(payload, nodes), compress=compress, calm=calm
+                payload if nodes is None else report.with_nodes(payload, nodes),
+                compress=compress,
+                with_dictionary=self._core.controllers.allows_dictionary(),
+                calm=calm,
             )
         return len(payload) - (len(msgspec.json.encode(services)) if services else 0)
 

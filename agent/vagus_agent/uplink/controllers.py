@@ -17,11 +17,14 @@ class ControllerTracker:
         self._leaders: dict[str, ControllerPresence] = {}
         # The leading controllers that do not support variable probe intervals (release 0.1).
         self._unpaced: set[str] = set()
+        # The running controllers that lack the dictionary for reports. A standby reads the compressed reports too.
+        self._without_dictionary: set[str] = set()
 
     def on_session(self, session: BrokerSession | None) -> None:
         self.session = session
         self.changes += 1
         self._leaders.clear()
+        self._without_dictionary.clear()
 
     def on_presence(self, name: str, presence: ControllerPresence | None, *, retained: bool) -> None:
         """Record whether a controller is online and leading, and which features it supports.
@@ -31,6 +34,10 @@ class ControllerTracker:
         """
         # The leader repeats its presence whenever any agent connects. That is no reason for the whole fleet to report.
         self.changes += presence != self._leaders.get(name)
+        if presence is not None and presence.online and not presence.has_dictionary:
+            self._without_dictionary.add(name)
+        else:
+            self._without_dictionary.discard(name)
         leader = presence if presence is not None and presence.leader and presence.online else None
         if leader is not None and not leader.paced:
             self._unpaced.add(name)
@@ -52,6 +59,9 @@ class ControllerTracker:
     def allows_compression(self) -> bool:
         """Return whether there is a leader, and every leader accepts compressed reports."""
         return {leader.expands for leader in self._leaders.values()} == {True}
+
+    def allows_dictionary(self) -> bool:
+        return not self._without_dictionary
 
     def calm_load(self) -> float | None:
         """Return the load per core up to which reports may be held back, or None if no leader or an old one leads."""

@@ -595,6 +595,7 @@ class Engine:
             paced=True,
             expands=True,
             calm_load=self.load.calm_load,
+            has_dictionary=True,
         )
         return topics.controller(self.config.fleet, self.config.name), encode(presence)
 

@@ -181,7 +181,8 @@ class ModelledAgent:
     def _send_report(self, payload: bytes, system: m.System) -> None:
         now = self._world.now
         if self._batcher.is_calm(now) or len(self._links) > report.FEW_LINKS:
-            self._world.from_agent(topics.compressed(self.config.fleet, self.name), compression.compress(payload))
+            compressed = compression.compress(payload, with_dictionary=True)
+            self._world.from_agent(topics.compressed(self.config.fleet, self.name), compressed)
         else:
             self._publish("report", payload)
         self._batcher.record_sent(len(payload), system, None, now)

@@ -54,6 +54,7 @@ def encode_samples() -> dict[str, bytes]:
             for name, message in enclosed.items()
         },
         "compressed report": compression.compress(encode(build.report(NODE))),
+        "compressed report with the dictionary": compression.compress(encode(build.report(NODE)), with_dictionary=True),
         "topic compressed": topics.compressed(FLEET, NODE).encode(),
         "status of an upgrade": upgrades.seal(upgrades.Status(nonce="1", state=state), NODE_KEY),
         "answer to that status": upgrades.seal(response, NODE_KEY),

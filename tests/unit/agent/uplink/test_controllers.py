@@ -24,6 +24,16 @@ def test_reports_are_compressed_only_if_every_leading_controller_supports_it() -
     assert not tracker.allows_compression()
 
 
+def test_dictionary_is_not_used_while_an_older_standby_controller_runs() -> None:
+    tracker, standby = ControllerTracker(), replace(LEADER, leader=False)
+    tracker.on_presence("x", replace(LEADER, has_dictionary=True), retained=False)
+    assert tracker.allows_dictionary()
+    tracker.on_presence("y", standby, retained=True)
+    assert not tracker.allows_dictionary()
+    tracker.on_presence("y", replace(standby, online=False), retained=False)
+    assert tracker.allows_dictionary()
+
+
 def test_retained_status_of_an_older_controller_keeps_the_probe_rate_high() -> None:
     tracker = ControllerTracker()
     tracker.on_presence("x", OLD_LEADER, retained=True)

@@ -10,17 +10,23 @@ from vagus_lab.offline import messages as build
 from vagus_protocol import compression, topics
 from vagus_protocol.codec import MAX_PAYLOAD, encode
 from vagus_protocol.messages import Compressed
+from vagus_protocol.report_dictionary import DICTIONARY
 
 PLAIN, COMPRESSED = topics.node("test", "a", "report"), topics.compressed("test", "a")
 
 
+def test_dictionary_never_changes():
+    assert zlib.adler32(DICTIONARY) == 0x8834FAC9
+
+
+@pytest.mark.parametrize("with_dictionary", [True, False])
 @pytest.mark.parametrize("leads", [True, False])
-def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads):
+def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads, with_dictionary):
     harness, published = ControllerHarness(), []
     harness.engine.leadership.leads = leads
     expander = ReportExpander(harness.engine, lambda *message: published.append(message))
     report = encode(build.report("a", 1000, links=harness.links("a")))
-    assert expander.receive(COMPRESSED, compression.compress(report), harness.now)
+    assert expander.receive(COMPRESSED, compression.compress(report, with_dictionary=with_dictionary), harness.now)
     assert harness.engine.fleet.nodes["a"].seq == 1000
     assert published == [(PLAIN, report)] * leads
     assert expander.receive(PLAIN, report, harness.now), "the leader's uncompressed copy must be consumed"
@@ -33,6 +39,7 @@ def test_compressed_report_is_processed_once_and_republished_only_by_leader(lead
         (b"\xff", "malformed"),
         (b'{"v":1,"zlib":"?"}', "base64"),
         (encode(Compressed(v=1, zlib=b"not zlib")), "header"),
+        (encode(Compressed(v=1, zlib=zlib.compressobj(zdict=b"another").flush())), "dict"),
         (encode(Compressed(v=1, zlib=zlib.compress(b"{}" * 100)[:-5])), "truncated"),
         (compression.compress(bytes(100 * MAX_PAYLOAD)), f"more than the {MAX_PAYLOAD} bytes"),
     ],
