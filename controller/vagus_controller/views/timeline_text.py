@@ -76,7 +76,7 @@ def conditions(rows: Sequence[EventEntry]) -> str:
 
 def example(text: str, pair: str) -> str:
     """Mark `text` as the description of only one of an entry's pairs."""
-    return f"An example, from {' ↔ '.join(pair.split('--'))}: {text}"
+    return f"{text} These details are from {' ↔ '.join(pair.split('--'))}."
 
 
 def _leadership(row: EventEntry) -> str:

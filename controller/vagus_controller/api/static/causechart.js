@@ -7,7 +7,7 @@ import { duration, share, subjectWords } from './format.js';
 import { SENSORS } from './metrics.js';
 import { MACHINE, seriesOf } from './nodecharts.js';
 import { ofNode, ofPair } from './overtime.js';
-import { pathLabel } from './pathlabels.js';
+import { firstPath, pathLabel } from './pathlabels.js';
 import { serverTime } from './store.js';
 
 const MARGIN_S = 900;
@@ -45,7 +45,11 @@ function describeChart(data, metric) {
     return { ...options, title, series: columns.flatMap((/** @type {string[]} */ [column, name], /** @type {number} */ index) => seriesOf(data, column, name, index)) };
   }
   const links = [...data.columns.values()].filter((column) => column.metric === metric);
-  const series = links.map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${link.node}`, dash: Number(link.node > link.peer) }));
+  // Each path has the same colour as on the pair's page.
+  const paths = [...new Set([firstPath, ...links.map((link) => link.path)])];
+  const series = links
+    .map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${link.node}`, colour: paths.indexOf(link.path), dash: Number(link.node > link.peer) }))
+    .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
   return metric === 'loss' ? { title: 'Packet loss', unit: 'share', format: share, series } : { title: 'Round trip', unit: 's', format: duration, series };
 }
 

@@ -150,7 +150,7 @@ function pathCell(pair, path, name) {
       {},
       h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
       carries
-        ? h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `${carriers[0]} sends here`)
+        ? pair.paths.length > 1 && h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `${carriers[0]} sends here`)
         : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ ready for traffic' : severity === 'unknown' ? 'state unknown' : 'not ready for traffic'),
     ),
   );

@@ -140,8 +140,8 @@ function pathCard(pair, path) {
     h(
       'div.card-head',
       {},
-      h('h2', {}, pathLabel(path.path)),
-      carriers.length > 0 && h('span.tag', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`),
+      h('h2', {}, path.path === 'backup' ? 'Backup' : pathLabel(path.path)),
+      carriers.length > 0 && pair.paths.length > 1 && h('span.tag', {}, carriers.length === 2 ? 'in use' : `in use by ${carriers[0]}`),
     ),
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(stateAge(path), pair.heard))),
     pathFacts(path),

@@ -24,6 +24,7 @@ export class Strip {
   #data = null;
   #trouble = '';
   #overlay = '';
+  #onlyMonitors = false;
   #faults = '';
 
   /**
@@ -53,6 +54,7 @@ export class Strip {
 
   /** @param {Api.FleetView} fleet */
   follow(fleet) {
+    this.#onlyMonitors = Boolean(fleet.monitor_only);
     this.#overlay = sentence(pathLabel(firstPath || 'network'));
     const faults = fleet.faults.map(({ kind, pairs }) => `${kind} ${pairs}`).join();
     if (faults !== this.#faults) setTimeout(() => this.load(), COUNTED_MS);
@@ -62,7 +64,7 @@ export class Strip {
 
   #draw() {
     const data = this.#data;
-    redraw(this.#target, [data, this.#trouble, this.#overlay], () => {
+    redraw(this.#target, [data, this.#trouble, this.#overlay, this.#onlyMonitors], () => {
       if (!data) return [h('p.empty', {}, this.#trouble || 'Loading…')];
       /** @type {Row[]} */
       const rows = [
@@ -73,9 +75,10 @@ export class Strip {
       const span = data.step_s * data.slots.length;
       const { observed_s: observed, pairs_moved: moved } = data.total;
       const partly = observed < span - 2 * data.step_s ? ' since recording began' : '';
+      const failovers = `${moved ? `${plural(moved, 'pair')} failed over` : 'No failovers'}${partly}`;
       return [
         ...rows.flatMap((row) => [h('span.strip-name', {}, row.name), beats(data, row), h('strong.strip-total', { 'data-field': row.field }, observed ? duration(data.total[row.field]) : '—')]),
-        h('p.strip-axis.muted', {}, h('span', {}, span > 86400 ? `${duration(span)} ago` : '24 h ago'), h('span', {}, `${moved ? `${plural(moved, 'pair')} failed over` : 'No failovers'}${partly}`), h('span', {}, 'now')),
+        h('p.strip-axis.muted', {}, h('span', {}, span > 86400 ? `${duration(span)} ago` : '24 h ago'), h('span', {}, this.#onlyMonitors && !moved ? '' : failovers), h('span', {}, 'now')),
       ];
     });
   }
