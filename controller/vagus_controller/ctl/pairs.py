@@ -38,7 +38,7 @@ def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = 
     if listed:
         console.print()
         print_links(console, listed)
-    with_copies = [pair for pair in pairs if len(pair.paths) > 1] if is_short else pairs
+    with_copies = [pair for pair in pairs if len(pair.paths) > 1]
     if any(pair.copies for pair in with_copies):
         console.print()
         print_copies(console, with_copies)

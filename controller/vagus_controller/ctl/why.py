@@ -69,7 +69,7 @@ def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: 
     if verbose and pairs:
         console.print()
         print_links(console, pair_text.worst_first(pairs))
-        print_copies(console, pairs)
+        print_copies(console, [pair for pair in pairs if len(pair.paths) > 1])
 
 
 def _print_pair(console: Console, pair: PairView, at: float) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from io import StringIO
 
 import pytest
+from msgspec.structs import replace
 from rich.console import Console
 
 from unit.controller.core.copies_harness import CopiesHarness
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import Window
+from vagus_controller.ctl.pairs import print_pairs
 from vagus_controller.ctl.tables import print_copies
 from vagus_controller.views import copies_text
 from vagus_controller.views.copies import STATES
@@ -159,3 +161,13 @@ def test_vagusctl_groups_pairs_by_the_reason_why_they_are_not_protected() -> Non
         "Since the agents started, copies carried 1 packet that would have been lost.",
         f"{NOT_COPIED}, because the agent on c is older than release 0.4.",
     ]
+
+
+def test_vagusctl_does_not_list_missing_copies_of_pairs_with_a_single_path() -> None:
+    harness, output = CopiesHarness(), StringIO()
+    harness.set_copies("c", None)
+    harness.run(1)
+    first, *others = snapshot(harness).full_view().pairs
+    pairs = [first, *(replace(pair, paths=pair.paths[:1]) for pair in others)]
+    print_pairs(Console(file=output, width=200), pairs, every=True)
+    assert NOT_COPIED not in output.getvalue()
