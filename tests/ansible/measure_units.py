@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 
 import table
 from joined_fleet import JoinedFleet, joined_fleet
+from other_version import BUILT_VERSION
 from playbook_fleet import REPOSITORY
-from vagus_protocol import __version__
 
 _DISCOVER_EVERY_S, _DISCOVER_RUNS = 300, 5
 # Prints a line for each running unit: its name, its main process's clock ticks with those of its children, and its kB.
@@ -54,7 +54,7 @@ def install(fleet: JoinedFleet) -> None:
     fleet.until(lambda: fleet.ctl_json("status"))
     for name in fleet.hosts:
         fleet.join(name)
-    fleet.wait_for_versions(**dict.fromkeys(fleet.hosts, __version__))
+    fleet.wait_for_versions(**dict.fromkeys(fleet.hosts, BUILT_VERSION))
 
 
 def read_units(fleet: JoinedFleet) -> dict[str, Usage]:
