@@ -39,7 +39,9 @@ def test_no_module_imports_helpers_from_a_test_module() -> None:
 
 def test_phrases_that_on_demand_tests_look_for_occur_in_the_source_code() -> None:
     """Rewording a message must fail this test, and not one that takes an hour."""
-    source = " ".join(texts().lower().split())
+    # A playbook also has messages inside its expressions, which `texts` leaves out.
+    playbooks = " ".join(file.read_text() for file in (REPOSITORY / "ansible").rglob("*.yml"))
+    source = " ".join(f"{texts()} {playbooks}".lower().split())
     missing = {
         f"{file.relative_to(TESTS)}: {fragment}"
         for file, phrase in on_demand_phrases()
