@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import msgspec
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 import wording
@@ -115,6 +115,8 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
     st.booleans(),
     st.integers(0, 3),
 )
+@example([("a", DOWN, UP, 0), ("b", DOWN, UP, 0)], "", False, True, 1)
+@example([("a", DOWN, UP, 0), ("b", DOWN, UP, 0)], "works", False, True, 1)
 def test_explanation_agrees_with_the_decision_that_the_policy_makes(
     reports: list[tuple[str, LinkState, LinkState, int]], paused: str, busy: bool, automatic: bool, max_moves: int
 ) -> None:
@@ -132,12 +134,14 @@ def test_explanation_agrees_with_the_decision_that_the_policy_makes(
         assert before == msgspec.json.encode(harness.failover.snapshot(harness.now))
         guards = list(checks)[list(checks).index("controller") :]
         blocked = [guard for guard in guards if checks[guard].result == "block"]
+        move, _, _ = checks["next move"].text.partition(",")
         if proposal is not None and proposal.moves:
             assert not blocked
-            assert checks["next move"].text.startswith(f"{proposal.kind} to {proposal.path}")
+            assert move.startswith("traffic should move")
+            assert move.endswith(f"to the {proposal.path}")
             assert checks[f"{proposal.path} proven"].result == "pass"
             apply_decision(harness, proposal)
-        elif " to " in checks["next move"].text.split(":")[0] and not checks["next move"].text.startswith("none"):
+        elif move.startswith("traffic should move"):
             assert blocked
 
 
