@@ -1,4 +1,4 @@
-"""Reads the file that the lab's webhook writes, and tells alerts from recoveries by their type."""
+"""Sorts the notifications that the lab's webhook has logged into alerts and recoveries, by their `type` field."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 
 
 def _texts(inbox: str, *types: str) -> list[str]:
-    # The last line may not be complete yet.
+    # Skip the text after the last newline, because the webhook may still be writing it.
     messages = map(json.loads, inbox.split("\n")[:-1])
     return [f"{each['title']}\n{each['message']}" for each in messages if each["type"] in types]
 

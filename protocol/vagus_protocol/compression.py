@@ -15,7 +15,7 @@ from vagus_protocol.report_dictionary import DICTIONARY
 
 
 def compress(payload: bytes, *, with_dictionary: bool = False) -> bytes:
-    """The dictionary halves a small report, but controllers before release 0.7 do not have it."""
+    """Compress a report. `with_dictionary` halves a small one, but needs controllers of release 0.7 or later."""
     stream = zlib.compressobj(zdict=DICTIONARY) if with_dictionary else zlib.compressobj()
     return encode(Compressed(v=1, zlib=stream.compress(payload) + stream.flush()))
 

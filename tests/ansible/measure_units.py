@@ -22,7 +22,7 @@ from other_version import BUILT_VERSION
 from playbook_fleet import REPOSITORY
 
 _DISCOVER_EVERY_S, _DISCOVER_RUNS = 300, 5
-# Prints a line for each running unit: its name, its main process's clock ticks with those of its children, and its kB.
+# Prints a line for each running unit: its name, its CPU time in clock ticks, and its resident memory in kB.
 _READ_UNITS: Final = """
 for unit in $(systemctl list-units --plain --no-legend --state=running 'vagus-*.service' systemd-journald.service |
         cut -d' ' -f1) systemd; do
@@ -32,7 +32,7 @@ for unit in $(systemctl list-units --plain --no-legend --state=running 'vagus-*.
     echo "$unit $ticks $(awk '/^VmRSS/ {print $2}' /proc/$pid/status)"
 done
 """
-# systemd collects the CPU time of a unit that has ended.
+# When a unit's process ends, its CPU time is added to the time of systemd's children in /proc/1/stat.
 _TIME_DISCOVER: Final = f"""
 ticks() {{ awk '{{print $16 + $17}}' /proc/1/stat; }}
 before=$(ticks); for run in $(seq {_DISCOVER_RUNS}); do systemctl start vagus-discover; sleep 3; done

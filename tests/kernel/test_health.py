@@ -38,7 +38,7 @@ def machine(tmp_path_factory):
 
 
 def wait_for(machine: VirtualMachine, kind, *names: str) -> None:
-    """Wait until the notifications of this kind since the last call mention all the names."""
+    """Wait until each name appears in a notification, then empty the inbox. `kind` is `alerts` or `recoveries`."""
     for _ in range(TIMEOUT_S // 10):
         inbox = machine.run("sleep 10; cat /root/inbox")
         if mention(kind(inbox), *names):

@@ -62,7 +62,7 @@ def test_busy_cpu_and_filling_disk(tmp_path):
             with log.open("ab") as file:
                 share = (time.monotonic() - started_at) / FULL_AFTER_S
                 os.posix_fallocate(file.fileno(), 0, 1 + int(DISK_BYTES * share))
-            # The disk is not full yet, so only the forecast can name it. The busy CPU's alert names the process.
+            # Expect an alert about the CPU, which names the busy process, and one about the disk before it is full.
             return mention(alerts(inbox.read_text()), "python", str(disk))
 
         until(fill_and_look, inbox.read_text, timeout_s=0.85 * FULL_AFTER_S, every_s=5)

@@ -538,7 +538,7 @@ class LinkMonitor:
 
     @property
     def _may_be_switched_off(self) -> bool:
-        """Return whether the link has missed a probe, and the peer has never been heard or answered on any path."""
+        """Return whether the link has missed a probe, and nothing has ever arrived from the peer on any path."""
         is_unheard = self.last_reply is None and self.burst.peer_seen is None and self.peer_state is None
         return is_unheard and self.misses > 0
 

@@ -17,7 +17,7 @@ class ControllerTracker:
         self._leaders: dict[str, ControllerPresence] = {}
         # The leading controllers that do not support variable probe intervals (release 0.1).
         self._unpaced: set[str] = set()
-        # The running controllers that lack the dictionary for reports. A standby reads the compressed reports too.
+        # The online controllers, including standbys, that cannot decompress a report that uses the preset dictionary.
         self._without_dictionary: set[str] = set()
 
     def on_session(self, session: BrokerSession | None) -> None:

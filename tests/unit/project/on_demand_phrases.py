@@ -13,7 +13,7 @@ from sources import REPOSITORY, parsed, strings
 _TESTS = REPOSITORY / "tests"
 _TIERS = ("ansible", "arm64", "tailscale", "kubernetes", "kernel")
 _SEARCHES = ("startswith", "endswith", "count", "wait_for", "until_notified", "assert_fails_over_and_is_named")
-# A message fills in names, and any word that has more than letters, such as a path or a number.
+# Matches the parts of a phrase that the source code need not contain: host names, paths, numbers and punctuation.
 _VARIABLE = re.compile(r"\b(?:austin|tokyo|berlin|vps|pi|systemd)\b|\S*[^\sa-zA-Z,:;]\S*|[,:;]")
 FROM_OTHER_PROGRAMS = {
     *("command not found", "has been hidden", "mark set", "table inet host"),

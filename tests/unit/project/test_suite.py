@@ -39,7 +39,7 @@ def test_no_module_imports_helpers_from_a_test_module() -> None:
 
 def test_phrases_that_on_demand_tests_look_for_occur_in_the_source_code() -> None:
     """Rewording a message must fail this test, and not one that takes an hour."""
-    # A playbook also has messages inside its expressions, which `texts` leaves out.
+    # Also search the raw playbooks, because `texts` removes Jinja expressions, and some messages are inside them.
     playbooks = " ".join(file.read_text() for file in (REPOSITORY / "ansible").rglob("*.yml"))
     source = " ".join(f"{texts()} {playbooks}".lower().split())
     missing = {

@@ -43,8 +43,8 @@ _MAX_PAIRS_PER_TICK: Final = 1000
 # pairs, but at most `_MAX_SAMPLED`. In a small fleet, every pair gets its turn once in 5 s.
 _MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
-# A healthy pair is quiet if both ends probe all its paths at least `_QUIET_FROM_S` seconds apart, unless it is a pair
-# of etcd members. It is sampled again after its shortest probe interval, or after `_MAX_QUIET_S`.
+# A healthy pair counts as quiet if all its probe intervals are at least `_QUIET_FROM_S` seconds. A quiet pair is
+# sampled once per probe interval, and at least every `_MAX_QUIET_S` seconds. Two etcd members are never quiet.
 _QUIET_FROM_S, _MAX_QUIET_S = 10.0, 20.0
 
 Key = tuple[Pair, str]
