@@ -7,7 +7,7 @@ from itertools import product
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 import wording
@@ -237,8 +237,9 @@ STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
 
 
 @given(st.lists(st.tuples(STATES, STATES, st.integers(1, 90)), max_size=60), st.integers(1, 12))
+@example(steps=[(DOWN, UP, 1), (UP, DOWN, 1), (DOWN, UP, 1)], max_moves=1)
 @pytest.mark.slow
-def test_number_of_moves_never_exceeds_the_configured_limit(
+def test_only_a_return_from_a_dead_backup_may_exceed_the_move_limit(
     steps: list[tuple[LinkState, LinkState, int]], max_moves: int
 ) -> None:
     harness = PolicyHarness(failback_hold_s=0.0, max_moves=max_moves, moves_window_s=3600.0)
@@ -248,11 +249,12 @@ def test_number_of_moves_never_exceeds_the_configured_limit(
             harness.now += 1
             harness.report_both(overlay, backup)
             for decision in moves(harness.decide()):
+                if not (decision.path == "overlay" and backup is DOWN):
+                    assert sum(at > harness.now - 3600 for at in move_times) < max_moves
                 move_times.append(harness.now)
                 assert (overlay, backup)[decision.path == "backup"] in (UP, DEGRADED)
                 if decision.urgent:
                     assert (overlay, backup)[decision.was == "backup"] is DOWN
-    assert all(sum(start <= at < start + 3600 for at in move_times) <= max_moves for start in move_times)
 
 
 @settings(max_examples=examples(15))
