@@ -69,7 +69,7 @@ def test_hanging_network_disk(machine):
     machine.run("touch /run/nas-gone")
     wait_for(machine, alerts, "/mnt/nas")
     machine.run(f"systemctl stop nas; umount --lazy /mnt/nas; rm /run/nas-gone; {MOUNT_NAS}")
-    wait_for(machine, recoveries)
+    wait_for(machine, recoveries, "/mnt/nas")
 
 
 def test_load_spike(machine):
@@ -78,7 +78,7 @@ def test_load_spike(machine):
     machine.run(f"systemd-run --unit spike -p 'IOReadIOPSMax=/dev/vda 5' sh -c '{readers}'")
     wait_for(machine, alerts, wording.LOAD_SPIKE)
     machine.run("systemctl stop spike")
-    wait_for(machine, recoveries)
+    wait_for(machine, recoveries, wording.LOAD_SPIKE)
 
 
 def test_expiring_certificate(machine):

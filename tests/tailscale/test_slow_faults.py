@@ -19,6 +19,7 @@ from vagus_lab.harness.services import command
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
 from vagus_lab.ports import free_port
+from vagus_protocol.health import DEFAULT_DISK_USED
 
 DISK_BYTES, FULL_AFTER_S = 1 << 30, 6000
 # A load spike would name the same process, and take the place of the fault under test.
@@ -62,11 +63,13 @@ def test_busy_cpu_and_filling_disk(tmp_path):
             with log.open("ab") as file:
                 share = (time.monotonic() - started_at) / FULL_AFTER_S
                 os.posix_fallocate(file.fileno(), 0, 1 + int(DISK_BYTES * share))
-            # Expect an alert about the CPU, which names the busy process, and one about the disk before it is full.
+            # The alert about the CPU names the busy process.
             return mention(alerts(inbox.read_text()), "python", str(disk))
 
-        until(fill_and_look, inbox.read_text, timeout_s=0.85 * FULL_AFTER_S, every_s=5)
+        # The disk stays below the limit on used space, so only the forecast can raise its alert.
+        until(fill_and_look, inbox.read_text, timeout_s=(DEFAULT_DISK_USED - 0.05) * FULL_AFTER_S, every_s=5)
         log.unlink()
         for process in busy:
             process.kill()
-        until(lambda: recoveries(inbox.read_text()), inbox.read_text, timeout_s=1800, every_s=5)
+        read = inbox.read_text
+        until(lambda: mention(recoveries(read()), "CPU", str(disk)), read, timeout_s=1800, every_s=5)
