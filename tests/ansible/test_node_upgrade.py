@@ -84,10 +84,13 @@ def test_node_can_be_rolled_back_and_upgraded_again_through_the_api(fleet):
     def last_rollout():
         return json.loads(fleet.hosts["austin"].ssh(api).stdout)["rollout"]
 
-    for body, version in (({"rollback": True}, NOW), ({"force": "a test"}, GOOD)):
+    # The rollback does not count as done, because the controller's machine must be rolled back by hand.
+    for body, version, state in (({"rollback": True}, NOW, "failed"), ({"force": "a test"}, GOOD, "done")):
         fleet.run_on("austin", f"{api}/rollout --json '{json.dumps(body)}'")
         fleet.until(lambda: last_rollout()["state"] != "running")
-        assert last_rollout()["state"] == "done"
+        result = last_rollout()
+        assert result["state"] == state, result["lines"]
+        assert any("vagus-agent rollback" in line for line in result["lines"]) == ("rollback" in body)
         fleet.wait_for_versions(austin=GOOD, tokyo=version)
 
 
