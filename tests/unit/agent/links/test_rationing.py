@@ -65,3 +65,22 @@ def test_peers_that_never_answered_do_not_delay_the_failure_of_idle_pairs():
     assert {network.state(node, peer, "overlay") for node, peer in permutations(running, 2)} == {DOWN}
     network.run(300)
     assert {network.state("a", peer, path) for peer in switched_off for path in ("overlay", "backup")} == {DOWN}
+
+
+@pytest.mark.slow
+def test_peers_that_die_together_do_not_delay_the_failure_of_a_pair_with_traffic():
+    running, dying = ("a", "b"), tuple(f"kiosk-{number}" for number in range(79))
+    network = ProbeNetwork(running + dying)
+    for name, prober in network.probers.items():
+        peers = tuple(node for node in (running + dying if name in running else running) if node != name)
+        prober.reconfigure(config(name, peers), network.now, 0.5)
+        prober.set_pace((), dict.fromkeys(peers, "overlay"), network.now)
+    network.run(120)
+    network.lost = lambda sender, to, _path: sender in dying or to in dying
+    network.run(10)
+    assert network.probers["a"].budget.is_tight(network.now)
+    network.lost = lambda sender, to, path: sender in dying or to in dying or path == "overlay"
+    for node, peer in permutations(running):
+        network.doubt(node, peer, "overlay")
+    network.run(1)
+    assert {network.state(node, peer, "overlay") for node, peer in permutations(running)} == {DOWN}
