@@ -1,7 +1,7 @@
 """Runs the documented commands for manual installation, releases, backups and removal on booted hosts.
 
-The tests share one fleet and must run in order. The constants below list what a user would replace, and which sections
-are not run here.
+The tests share one fleet and must run in order. The constants below list what a user would replace.
+unit/project/test_documented_steps.py lists the sections that are not run here.
 """
 
 from __future__ import annotations
@@ -38,38 +38,6 @@ LOCATIONS: Mapping[str, tuple[str, ...]] = {
 }
 # Replace the addresses in the documentation, because the hosts' fake Tailscale tunnel accepts only the lab's.
 ADDRESS_REPLACEMENTS = {"10.99.0.": "10.118.0.", "fd99::": "fd76::"}
-# The pages with the steps to install and maintain a fleet.
-PAGES = (
-    "install.md",
-    "maintenance.md",
-    "configuration.md",
-    "recipes/ansible-upgrade.md",
-    "recipes/by-hand.md",
-    "recipes/change-keys.md",
-    "recipes/move-controller.md",
-    "recipes/releases.md",
-    "recipes/standby-controller.md",
-    "reference/releases.md",
-    "reference/upgrade-notes.md",
-)
-SECTIONS_NOT_RUN = {
-    ("recipes/releases.md", "Set up the controller from a release"): "tests/rollout/test_joining.py runs it",
-    ("install.md", "Set up the controller from a clone"): "test_readme.py runs it",
-    ("install.md", "Add a node"): "tests/rollout/test_joining.py runs it",
-    ("install.md", "Monitor only"): "test_home.py runs it",
-    ("install.md", "Turn failover on"): "test_home.py runs it",
-    ("reference/releases.md", "Install with pip"): "it has placeholders for the repository and the version",
-    ("maintenance.md", "Remove a node"): "tests/rollout/test_joining.py runs it",
-    ("recipes/move-controller.md", "Restore on a new machine"): "test_maintenance.py runs it",
-    ("recipes/standby-controller.md", "Add a standby controller"): "test_maintenance.py runs it",
-    ("configuration.md", "Change what agents report"): "test_maintenance.py runs it",
-    ("maintenance.md", "Upgrade"): "it needs a clone: test_footprint.py and test_readme.py run these commands",
-    ("recipes/ansible-upgrade.md", "Upgrade with Ansible"): "it needs Ansible: test_rollout.py runs these playbooks",
-    ("recipes/move-controller.md", "Change the controller's address"): "tests/rollout/test_joining.py runs it",
-    ("reference/upgrade-notes.md", "From 0.5 to 0.6"): "test_previous_release.py runs the step that all nodes need",
-    ("reference/upgrade-notes.md", "From 0.4 to 0.5"): "tests/rollout/test_joining.py runs its command",
-    ("reference/upgrade-notes.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
-}
 # The edits that a user makes when the documentation opens a file in an editor, as (old, new) text by file.
 EDITS: Mapping[str, tuple[tuple[str, str], ...]] = {
     "/etc/vagus/controller.toml": (('\nmode = "auto"', '\nmode = "recommend"'),),
@@ -172,13 +140,6 @@ class ManualUser:
         """Return the interface through which `source` actually routes traffic to `target`."""
         route = self.hosts[source].run(["ip", "route", "get", self.hosts[target].service]).stdout
         return route.split(" dev ")[1].split()[0]
-
-
-def test_every_documented_section_with_commands_is_tested_or_explicitly_skipped() -> None:
-    source = Path(__file__).read_text()
-    for page in PAGES:
-        for title in doc_commands.sections(page):
-            assert (page, title) in SECTIONS_NOT_RUN or f'"{page}", "{title}"' in source, (page, title)
 
 
 # A script that installs the user's own mosquitto, as is common with Home Assistant, on the machine that will also run
