@@ -44,7 +44,7 @@ def test_page_shows_why_an_upgrade_was_refused(page, site, tmp_path):
     expect(card).to_contain_text("Not on release 99.0")
     expect(card.locator("p", has_text="--allow-remote")).not_to_contain_text("pi-osaka")
     start_upgrade(page)
-    expect(card).to_contain_text("The last rollout stopped")
+    expect(card).to_contain_text("The last rollout is incomplete")
     expect(page.locator("#rollout")).to_contain_text("offers 99.0. Upgrade it first")
     assert serious_violations(page) == []
 

@@ -11,7 +11,7 @@ import { toast } from './toast.js';
 const place = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 const REFRESH_MS = 2000;
 /** @type {Record<string, [string, string]>} */
-const STATES = { running: ['unknown', 'The rollout is running'], done: ['ok', 'The last rollout is done'], failed: ['warning', 'The last rollout stopped'] };
+const STATES = { running: ['unknown', 'The rollout is running'], done: ['ok', 'The last rollout is done'], failed: ['warning', 'The last rollout is incomplete'] };
 const NAMES_SHOWN = 12;
 const BEFORE_UPGRADE_COMMAND = /^0\.[0-2]\b/;
 
