@@ -84,7 +84,7 @@ def test_node_can_be_rolled_back_and_upgraded_again_through_the_api(fleet):
     def last_rollout():
         return json.loads(fleet.hosts["austin"].ssh(api).stdout)["rollout"]
 
-    # The rollback does not count as done, because the controller's machine must be rolled back by hand.
+    # The rollback ends in the state `failed`, because it leaves out the controller's machine.
     for body, version, state in (({"rollback": True}, NOW, "failed"), ({"force": "a test"}, GOOD, "done")):
         fleet.run_on("austin", f"{api}/rollout --json '{json.dumps(body)}'")
         fleet.until(lambda: last_rollout()["state"] != "running")

@@ -19,7 +19,7 @@ PAGES = (
     "reference/releases.md",
     "reference/upgrade-notes.md",
 )
-# The sections that tests/ansible/test_manual.py does not run. A bare file name is in tests/ansible.
+# The sections that tests/ansible/test_manual.py does not run. File names without a folder refer to tests/ansible.
 SECTIONS_NOT_RUN = {
     ("recipes/releases.md", "Set up the controller from a release"): "tests/rollout/test_joining.py runs it",
     ("install.md", "Set up the controller from a clone"): "test_readme.py runs it",

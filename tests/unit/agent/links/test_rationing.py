@@ -49,15 +49,19 @@ def test_minority_of_silent_peers_gets_whole_bursts() -> None:
     assert [reason.startswith("5 of 5 ") for reason in failures(network).values()] == [True] * 4
 
 
+def probe_idle_peers(network: ProbeNetwork, name: str, nodes: tuple[str, ...]) -> None:
+    peers = tuple(node for node in nodes if node != name)
+    network.probers[name].reconfigure(config(name, peers), network.now, 0.5)
+    network.probers[name].set_pace((), dict.fromkeys(peers, "overlay"), network.now)
+
+
 @pytest.mark.slow
 def test_peers_that_never_answered_do_not_delay_the_failure_of_idle_pairs():
     running, switched_off = ("a", "b", "c"), tuple(f"kiosk-{number}" for number in range(78))
     network = ProbeNetwork(running, lost=lambda _sender, to, _path: to in switched_off)
     network.run(3)
-    for name, prober in network.probers.items():
-        peers = tuple(node for node in running + switched_off if node != name)
-        prober.reconfigure(config(name, peers), network.now, 0.5)
-        prober.set_pace((), dict.fromkeys(peers, "overlay"), network.now)
+    for name in running:
+        probe_idle_peers(network, name, running + switched_off)
     network.run(30)
     network.lost = lambda _sender, to, path: to in switched_off or path == "overlay"
     network.doubt("a", "b", "overlay")
@@ -71,10 +75,8 @@ def test_peers_that_never_answered_do_not_delay_the_failure_of_idle_pairs():
 def test_peers_that_die_together_do_not_delay_the_failure_of_a_pair_with_traffic():
     running, dying = ("a", "b"), tuple(f"kiosk-{number}" for number in range(79))
     network = ProbeNetwork(running + dying)
-    for name, prober in network.probers.items():
-        peers = tuple(node for node in (running + dying if name in running else running) if node != name)
-        prober.reconfigure(config(name, peers), network.now, 0.5)
-        prober.set_pace((), dict.fromkeys(peers, "overlay"), network.now)
+    for name in running + dying:
+        probe_idle_peers(network, name, running + dying if name in running else running)
     network.run(120)
     network.lost = lambda sender, to, _path: sender in dying or to in dying
     network.run(10)
