@@ -1,4 +1,4 @@
-"""Follows a busy CPU and a filling disk to their notifications and their recovery, in about 75 minutes.
+"""Follows a busy CPU and a filling disk to their notifications and their recovery, in about 70 minutes.
 
 The agent watches this machine itself, so the recovery needs a machine that is otherwise idle.
 """
