@@ -76,7 +76,7 @@ def listing(*installers):
 )
 def test_saved_rules_load_before_the_tunnels_exist(install, tmp_path):
     # Older kernels reject a hook on a missing interface, so attach the relay's hook to lo here. On a real host,
-    # vagus-nftables.service creates the interface (see tests/kernel/test_saved_firewall.py).
+    # vagus-nftables.service creates the interface (see tests/kernel/test_boot_units.py).
     saved = listing(install).replace(f'hook ingress device "{TUNNEL}"', 'hook ingress device "lo"')
     assert "vagus" in saved
     (tmp_path / "saved").write_text(saved)

@@ -1,4 +1,4 @@
-"""Tests that a relay's saved firewall loads on Debian's kernel, although the backup's interface comes later."""
+"""Tests the units that a node's firewall and network wait for at boot, on Debian's kernel."""
 
 from __future__ import annotations
 
@@ -29,10 +29,15 @@ relay.install("wg-vagus", endpoints.aliases(own), members)
 """
 
 
-def test_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path):
+def install_units(machine):
+    for unit in ("vagus-tunnel.service", "vagus-nftables.service"):
+        machine.write(f"/etc/systemd/system/{unit}", (REPOSITORY / "agent/vagus_agent/examples" / unit).read_text())
+
+
+def test_slow_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path):
     with booted(tmp_path) as machine:
-        for unit in ("vagus-tunnel.service", "vagus-nftables.service"):
-            machine.write(f"/etc/systemd/system/{unit}", (REPOSITORY / "agent/vagus_agent/examples" / unit).read_text())
+        install_units(machine)
+        machine.write("/etc/systemd/system/vagus-nftables.service.d/slow.conf", "[Service]\nExecStartPre=sleep 30")
         machine.write("/etc/vagus/agent.toml", SETTINGS)
         machine.write("/opt/vagus/current/bin/install_relay.py", INSTALL_RELAY)
         machine.run(f"umask 077; wg genkey >/etc/vagus/key; systemctl daemon-reload; {AGENT} tunnel up")
@@ -45,3 +50,13 @@ def test_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path):
         machine.run("systemctl start both.target")
         assert "table inet host" in machine.run("nft list tables")
         assert "10.88.0.1/24" in machine.run("ip address show wg-vagus up")
+
+
+def test_release_that_hangs_does_not_block_programs_that_wait_for_the_network(tmp_path):
+    with booted(tmp_path) as machine:
+        install_units(machine)
+        machine.write(AGENT, "#!/bin/sh\nexec sleep infinity")
+        k3s = "[Unit]\nWants=network-online.target vagus-tunnel.service\nAfter=network-online.target"
+        machine.write("/etc/systemd/system/k3s.target", k3s)
+        machine.run("systemctl daemon-reload; timeout 300 systemctl start k3s.target")
+        assert machine.run("systemctl show -P Result vagus-tunnel").strip() == "timeout"
