@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from vagus_protocol.messages import Payload
+from vagus_protocol.schemas import prepared
 
 MAX_PAYLOAD: Final = 64 * 1024
 # The maximum number of links that fit into one report.
@@ -39,7 +40,7 @@ def decode(payload: bytes, kind: type[P], max_bytes: int = MAX_PAYLOAD) -> P | R
         return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {max_bytes} allowed")
     decoder = _decoders.get(kind)
     if decoder is None:
-        decoder = _decoders[kind] = msgspec.json.Decoder(kind)
+        decoder = _decoders[kind] = msgspec.json.Decoder(prepared(kind))
     try:
         return decoder.decode(payload)  # type: ignore[return-value]
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

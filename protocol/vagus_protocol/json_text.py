@@ -6,6 +6,8 @@ from typing import TypeVar
 
 import msgspec
 
+from vagus_protocol.schemas import prepared
+
 T = TypeVar("T")
 
 
@@ -16,7 +18,7 @@ def from_json(data: bytes | bytearray | str, kind: type[T]) -> T:
     a field that msgspec skips. A string that is not UTF-8 causes a UnicodeError.
     """
     try:
-        return msgspec.json.decode(data, type=kind)
+        return msgspec.json.decode(data, type=prepared(kind))
     except RecursionError:
         raise msgspec.DecodeError("JSON is nested too deeply") from None
     except UnicodeError:

@@ -25,6 +25,7 @@ import msgspec
 
 from vagus_protocol.codec import MAX_ORDERS, MAX_PAYLOAD, Rejected, decode, encode
 from vagus_protocol.messages import Card, Desired, NodeList, Orders, Payload, Redirect, Roster
+from vagus_protocol.schemas import prepared
 
 KEY_BYTES: Final = 32
 # Each message type has its own prefix, which is signed together with the message. A signature for one type is therefore
@@ -45,7 +46,7 @@ class _Envelope(msgspec.Struct, frozen=True):
     body: msgspec.Raw
 
 
-_envelope = msgspec.json.Decoder(_Envelope)
+_envelope = msgspec.json.Decoder(prepared(_Envelope))
 
 
 def node_key(fleet_key: bytes, node: str) -> bytes:

@@ -19,6 +19,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from vagus_protocol.codec import Rejected
+from vagus_protocol.schemas import prepared
 
 PATH: Final = "upgrade"
 DEFAULT_PORT: Final = 8119
@@ -93,7 +94,7 @@ def open_sealed(payload: bytes, kind: type[M], key: bytes) -> M | Rejected:
     if not hmac.compare_digest(signature, _signature(key, _WIRE_NAMES[kind], body)):
         return Rejected("the signature does not match the node's key")
     try:
-        return msgspec.json.decode(body, type=kind)
+        return msgspec.json.decode(body, type=prepared(kind))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         return Rejected(f"{_WIRE_NAMES[kind]}: {str(error)[:300]}")
 

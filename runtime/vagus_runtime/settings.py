@@ -20,6 +20,7 @@ from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
+from vagus_protocol.schemas import prepared
 from vagus_runtime import redaction, text
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -291,7 +292,7 @@ class _StructBuilder:
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
             return self.table(kind, raw, key)
         try:
-            return msgspec.convert(raw, kind)
+            return msgspec.convert(raw, prepared(kind))
         except msgspec.ValidationError:
             return self._reject_type(kind, raw, key, _describe_allowed(kind))
 

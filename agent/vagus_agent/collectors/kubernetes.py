@@ -22,6 +22,7 @@ from vagus_agent import config
 from vagus_agent.collectors import http, kubeconfig
 from vagus_agent.schedule import ticks
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_KUBERNETES_NODES, Kubernetes, KubernetesNode
+from vagus_protocol.schemas import prepared
 from vagus_runtime import threads, tls
 from vagus_runtime.text import UnusableFile
 
@@ -153,7 +154,7 @@ async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _Nod
         status, headers = await http.get(reader, writer, _authority(access), target, access.token)
         if status != 200:
             raise http.HttpError(_REFUSALS.get(status, f"answers with HTTP status {status}"))
-        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=_NodePage)
+        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=prepared(_NodePage))
 
 
 def _to_message(node: _ApiNode) -> KubernetesNode:

@@ -21,6 +21,7 @@ import msgspec
 
 from vagus_agent.config import Config
 from vagus_agent.diagnostics.model import AgentStatus
+from vagus_protocol.schemas import prepared
 
 log = logging.getLogger("vagus")
 
@@ -60,7 +61,7 @@ def query(config: Config) -> AgentStatus | None:
         agent.connect(_address(config))
         if (user := _peer_uid(agent)) in (0, os.geteuid()) or user == Path(config.state_dir).stat().st_uid:
             with agent.makefile("rb") as answer:
-                return msgspec.json.decode(answer.read(), type=AgentStatus)
+                return msgspec.json.decode(answer.read(), type=prepared(AgentStatus))
     return None
 
 

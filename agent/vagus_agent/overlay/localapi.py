@@ -33,6 +33,7 @@ from vagus_agent.overlay.checks import (
 )
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_protocol.messages import Relay, Tailscale, Transport
+from vagus_protocol.schemas import prepared
 
 # Maximum response size in bytes. The status of a tailnet with thousands of nodes takes several MB.
 MAX_RESPONSE_BYTES: Final = 8 << 20
@@ -116,7 +117,7 @@ class _PingResult(Struct, rename="pascal"):
     err: str
 
 
-_decoder = msgspec.json.Decoder(_LocalApiStatus)
+_decoder = msgspec.json.Decoder(prepared(_LocalApiStatus))
 
 DevicesCallback = Callable[[tuple[ListedDevice, ...]], None]
 
@@ -172,7 +173,7 @@ async def read_self(tailscale: config.TailscaleConfig) -> TailscaleSelf | None:
     try:
         async with asyncio.timeout(tailscale.timeout_s):
             status = _decoder.decode(await get(tailscale.socket, "status?peers=false"))
-            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=_Prefs)
+            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=prepared(_Prefs))
         own_status = status.self or _PeerStatus()
         return TailscaleSelf(
             state=status.backend_state[:_MAX_TEXT],
@@ -202,7 +203,7 @@ async def read_view(tailscale: config.TailscaleConfig, peers: Mapping[str, Seque
     try:
         async with asyncio.timeout(tailscale.timeout_s):
             status = _decoder.decode(await get(tailscale.socket, "status"))
-            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=_Prefs)
+            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=prepared(_Prefs))
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
     routes, found = _PeerRoutes((status.peer or {}).values()), {}
@@ -218,11 +219,13 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     """Return the services that tailscaled provides itself, such as SSH, or None if it does not answer."""
     try:
         async with asyncio.timeout(tailscale.timeout_s):
-            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=_Prefs)
+            prefs = msgspec.json.decode(await get(tailscale.socket, "prefs"), type=prepared(_Prefs))
             serve = None
             # This API endpoint is missing if Tailscale was built without `tailscale serve`.
             with suppress(http.HttpError):
-                serve = msgspec.json.decode(await get(tailscale.socket, "serve-config"), type=_ServeConfig | None)
+                serve = msgspec.json.decode(
+                    await get(tailscale.socket, "serve-config"), type=prepared(_ServeConfig | None)
+                )
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return None
     configs = (serve, *(serve.foreground or {}).values()) if serve is not None else ()
@@ -249,7 +252,7 @@ async def answers_ping(tailscale: config.TailscaleConfig, address: Address) -> b
     try:
         async with asyncio.timeout(tailscale.timeout_s):
             response = await get(tailscale.socket, f"ping?ip={address}&type=TSMP", method="POST")
-        return not msgspec.json.decode(response, type=_PingResult).err
+        return not msgspec.json.decode(response, type=prepared(_PingResult)).err
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return False
 

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from vagus_agent.config import Address, Network
+from vagus_protocol.schemas import prepared
 
 ICMP, TCP, UDP, ICMPV6, SCTP = 1, 6, 17, 58, 132
 EVERYWHERE: Final = ("0.0.0.0/0", "::/0")
@@ -142,7 +143,7 @@ def parse_rule(decoded_json: object, holders: Mapping[str, Iterable[str]]) -> Ac
     A rule can name its sources by a capability. `holders` maps each capability to the addresses that have it.
     """
     try:
-        rule = msgspec.convert(_without_empty_fields(decoded_json), _FilterRule)
+        rule = msgspec.convert(_without_empty_fields(decoded_json), prepared(_FilterRule))
         sources = [text for source in rule.src_ips for text in _resolve(source, holders)]
         return AccessRule(
             sources=tuple(network for text in sources for network in _networks(text)),

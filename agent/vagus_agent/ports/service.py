@@ -43,6 +43,7 @@ from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol.messages import Etcd, LinkState
 from vagus_protocol.path_names import path_label
 from vagus_protocol.ports import NO_ACCESS_RULES, Answer, Firewall, Query, TrafficAnswer, TrafficQuery
+from vagus_protocol.schemas import prepared
 from vagus_runtime import threads
 from vagus_runtime.json_file import JsonFile
 
@@ -323,7 +324,7 @@ class PortService:
 
     def _on_message(self, peer: str, path: str, payload: bytes) -> None:
         try:
-            message = msgspec.json.decode(payload, type=Query | Answer | TrafficQuery | TrafficAnswer)
+            message = msgspec.json.decode(payload, type=prepared(Query | Answer | TrafficQuery | TrafficAnswer))
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return  # probably a message type from a newer release
         if isinstance(message, TrafficQuery | TrafficAnswer):

@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, HistoryQuery
+from vagus_protocol.schemas import prepared
 
 # While the disk fails, at most this many rows per table (about 5 MB) stay in memory. The oldest rows are dropped first.
 MAX_WAITING: Final = 10_000
@@ -117,7 +118,7 @@ def replace_nul(text: str) -> str:
 
 
 def from_row(row: dict[str, Any], kind: type[E]) -> E:
-    return msgspec.convert({**row, **row.pop("body", {})}, kind)
+    return msgspec.convert({**row, **row.pop("body", {})}, prepared(kind))
 
 
 class Journal(Generic[E]):

@@ -18,6 +18,7 @@ from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Certificate
+from vagus_protocol.schemas import prepared
 
 _CHECKS: Final = {(check.code, check.facts.__name__): check for check in CHECKS}
 # Release 0.6 rejects the whole list `machines` if it has a fault other than these.
@@ -64,7 +65,7 @@ class _SavedFault(msgspec.Struct, frozen=True):
 
     def record(self, now: float) -> FaultRecord:
         check: Check[Any] = _CHECKS[self.code, self.kind]
-        facts = msgspec.convert(self.problem, check.facts)
+        facts = msgspec.convert(self.problem, prepared(check.facts))
         return FaultRecord(check, self.subject, facts, now - self.age_s, is_fault=True, at_joining=self.at_joining)
 
 

@@ -22,6 +22,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from vagus_protocol.schemas import prepared
+
 Figure = int | None
 
 
@@ -66,7 +68,7 @@ class Chunk(msgspec.Struct, array_like=True, gc=False):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Chunk)
+_decoder = msgspec.msgpack.Decoder(prepared(Chunk))
 
 
 def encode(chunk: Chunk) -> bytes:

@@ -16,6 +16,7 @@ from vagus_controller.config import Channel, HealthRule, HeartbeatConfig, Thresh
 from vagus_controller.models.hours import parse
 from vagus_controller.settings.additions import Additions, SettingsHistory, SettingsVersion
 from vagus_protocol.messages import Mute
+from vagus_protocol.schemas import prepared
 
 S = TypeVar("S", bound=Struct)
 
@@ -134,7 +135,7 @@ class _EntryReader:
 def _convert(raw: Any, kind: type[S]) -> S:
     """Decode an entry. Raises ValueError if it is invalid, or if it has days and hours that cannot be parsed."""
     try:
-        entry = msgspec.convert(raw, kind)
+        entry = msgspec.convert(raw, prepared(kind))
     except msgspec.ValidationError as error:
         raise ValueError(str(error)) from None
     hours: Iterable[str] = [entry.at] if isinstance(entry, Window) else getattr(entry, "quiet", ())

@@ -19,6 +19,7 @@ from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import ReportConfig
 from vagus_agent.diagnostics.model import MachineState
+from vagus_protocol.schemas import prepared
 from vagus_runtime import threads
 
 # Seconds between the two readings from which the CPU's shares are computed.
@@ -36,6 +37,6 @@ async def read(settings: ReportConfig) -> MachineState:
 
 
 if __name__ == "__main__":
-    state = asyncio.run(read(msgspec.json.decode(sys.argv[1], type=ReportConfig)))
+    state = asyncio.run(read(msgspec.json.decode(sys.argv[1], type=prepared(ReportConfig))))
     sys.stdout.buffer.write(msgspec.json.encode(state) + b"\n")
     sys.stdout.flush()

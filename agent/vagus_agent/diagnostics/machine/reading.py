@@ -16,6 +16,7 @@ from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.config import Config
 from vagus_agent.diagnostics import status
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
+from vagus_protocol.schemas import prepared
 from vagus_runtime import threads
 
 # Seconds for the child process. Each hung mount takes one second, and a systemd that does not answer takes ten.
@@ -56,7 +57,7 @@ async def _run_probe(config: Config) -> MachineState | None:
     assert child.stdout is not None
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):
-            return msgspec.json.decode(await threads.run("machine", child.stdout.readline), type=MachineState)
+            return msgspec.json.decode(await threads.run("machine", child.stdout.readline), type=prepared(MachineState))
     except (TimeoutError, msgspec.MsgspecError):
         return None
     finally:
