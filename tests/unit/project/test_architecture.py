@@ -366,6 +366,8 @@ PURE_MODULES = (
 # Libraries outside `_PURE` that a particular module may import, because it uses them without side effects.
 _ALSO_PURE = {
     "vagus_install": ("json", "tomllib"),
+    # Only for a lock, which changes no result.
+    "vagus_protocol.schemas": ("threading",),
     f"{CONTROLLER}.config": ("pathlib",),
     # The time zone database is a constant table, and `datetime` only converts a given moment.
     f"{CONTROLLER}.models.hours": ("datetime", "zoneinfo"),
