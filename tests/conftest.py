@@ -102,10 +102,7 @@ def pytest_collection_finish() -> None:
 
 def pytest_report_header(config: pytest.Config) -> str:
     part = "everything" if seed_share.PART is None else f"part {seed_share.PART} of {seed_share.PARTS}"
-    rerun_command = (
-        f"VAGUS_PART={seed_share.PART or 'all'} scripts/test -- --hypothesis-seed={config.option.hypothesis_seed}"
-    )
-    return f"random searches: {part} (again: {rerun_command})"
+    return f"random searches: seed {config.option.hypothesis_seed}, {part}"
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,33 +1,23 @@
-"""Shortens randomised tests: each run tries only a third of their seeds, and the commit hash decides which third.
+"""Chooses the seeds of randomised tests, so that the same code always gets the same tests.
 
-Table-driven tests always run in full. VAGUS_PART=1, 2 or 3 selects a third explicitly, and VAGUS_PART=all tries every
-seed. pytest's header shows which third is in use.
+Each run tries a third of a test's seeds, and the release's seed in seeds.toml decides which third. VAGUS_PART=1, 2 or 3
+selects a third explicitly, and VAGUS_PART=all tries them all. `scripts/test --explore` sets VAGUS_EXPLORE to a number
+that replaces the release's seed, and is added to each test's own seeds. Table-driven tests always run in full.
 """
 
 from __future__ import annotations
 
 import math
 import os
-import subprocess
+import tomllib
 from pathlib import Path
 from typing import Final
 
 PARTS: Final = 3
-
-
-def _commit_seed() -> int:
-    git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD")
-    try:
-        # scripts/unprivileged passes the commit in VAGUS_COMMIT, because its copy of the tree has no git history.
-        commit = os.environ.get("VAGUS_COMMIT") or subprocess.check_output(git, stderr=subprocess.DEVNULL, text=True)
-    except (OSError, subprocess.CalledProcessError):
-        # There is no git history, as in an unpacked source archive.
-        return 0
-    return int(commit[:8], 16)
-
-
-# The seed for property tests, so that the same commit always draws the same examples.
-SEED: Final = _commit_seed()
+RELEASE_SEEDS: Final[dict[str, int]] = tomllib.loads(Path(__file__).with_name("seeds.toml").read_text())
+EXPLORED: Final = int(os.environ.get("VAGUS_EXPLORE") or 0)
+# Also the seed of the property tests.
+SEED: Final = EXPLORED or list(RELEASE_SEEDS.values())[-1]
 
 
 def _chosen_part() -> int | None:
@@ -44,12 +34,14 @@ PART: Final = _chosen_part()
 
 
 def share(seeds: range) -> range:
+    """Return this run's third of `seeds`, or as many new seeds when exploring."""
+    seeds = range(seeds.start + EXPLORED, seeds.stop + EXPLORED, seeds.step)
     return seeds if PART is None else seeds[PART - 1 :: PARTS]
 
 
 def sixth(seeds: range) -> range:
     """Return a sixth of `seeds` (half of this run's third), for the slowest tests. VAGUS_PART=all returns them all."""
-    return seeds if PART is None else share(seeds)[SEED // PARTS % 2 :: 2]
+    return share(seeds) if PART is None else share(seeds)[SEED // PARTS % 2 :: 2]
 
 
 def examples(total: int) -> int:

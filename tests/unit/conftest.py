@@ -7,8 +7,7 @@ from hypothesis import settings
 
 from seed_share import examples
 
-# By default, Hypothesis draws the same examples in every CI run. `derandomize=False` turns that off, and
-# tests/conftest.py derives the random seed from the commit.
+# In CI, Hypothesis chooses its own seed by default. With `derandomize=False`, it uses the one from tests/conftest.py.
 settings.register_profile(
     "vagus", deadline=None, database=None, print_blob=True, derandomize=False, max_examples=examples(100)
 )

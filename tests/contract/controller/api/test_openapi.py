@@ -87,7 +87,7 @@ def test_every_response_conforms_to_the_openapi_document(
 def _check_operation(
     operation: schemathesis.APIOperation, mode: schemathesis.GenerationMode, overrides: dict[str, Any], examples: int
 ) -> None:
-    @seed(seed_share.PART or 0)
+    @seed(seed_share.EXPLORED or seed_share.PART or 0)
     @given(case=operation.as_strategy(generation_mode=mode))
     @settings(
         max_examples=seed_share.examples(examples),
