@@ -124,7 +124,8 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
 
     `kinds` lists the causes of the spike (see `load/causes.py`). `takers` names the processes that use the most CPU.
     `subsiding` is true if the load is back to normal, but not yet for long enough to end the spike. `is_lasting` is
-    true once the spike has lasted so long that the load may be a new, intended workload.
+    true once the spike has lasted so long that the load may be a new, intended workload. `per_core` is
+    the spike's highest sustained load per core. `problems` gains a code whenever the load becomes much higher.
     """
 
     load: float
@@ -132,6 +133,7 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     takers: tuple[str, ...] = ()
     subsiding: bool = False
     is_lasting: bool = False
+    per_core: float = 0.0
 
 
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
