@@ -9,8 +9,8 @@ from typing import Final
 from sources import REPOSITORY
 
 # Set these two to the latest release when work on the next one begins.
-VERSION: Final = "0.6.0"
-COMMIT: Final = "919882350aa3"
+VERSION: Final = "0.7.0"
+COMMIT: Final = "d3aa7b5ba64c"
 _PACKAGES: Final = ("agent", "controller", "install", "protocol", "runtime")
 
 

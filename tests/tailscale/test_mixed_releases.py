@@ -14,7 +14,13 @@ from vagus_lab.fleet import fleet, until, until_healthy, until_settled
 from vagus_lab.harness import TcpStream, UdpStream
 from vagus_lab.tailscale.reference import ReferenceLab
 
-COMMITS = {"0.3.0": "e7067cb60534", "0.4.0": "909896fe3c26", "0.5.0": "69275031a091", "0.6.0": "919882350aa3"}
+COMMITS = {
+    "0.3.0": "e7067cb60534",
+    "0.4.0": "909896fe3c26",
+    "0.5.0": "69275031a091",
+    "0.6.0": "919882350aa3",
+    "0.7.0": "d3aa7b5ba64c",
+}
 OLD_NODES = ("a1", "c1")
 # Each pair has one node of each release.
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
