@@ -284,13 +284,22 @@ class NoteView(View, frozen=True, kw_only=True):
     text: str
 
 
+class OccurrenceView(View, frozen=True, kw_only=True):
+    """One time that an incident's cause occurred. `at` is the Unix time at which it began."""
+
+    at: float
+    lasted_s: float
+    severity: Severity
+    ongoing: bool = False
+
+
 class IncidentBrief(View, frozen=True, kw_only=True):
     """A summary of an open incident.
 
     `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's problems that have
     not cleared yet. `causes` counts how many of these problems are causes. The other problems are consequences.
     `blocks_upgrade` is false if the incident holds only faults of a machine that an upgrade cannot affect. It is None
-    if the controller is older than 0.7.
+    if the controller is older than 0.7. `times` and `recurring` are as in `IncidentView`.
     """
 
     id: int
@@ -304,6 +313,8 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     causes: int = 1
     acknowledged_by: str
     blocks_upgrade: bool | None = None
+    times: int = 1
+    recurring: bool = False
 
 
 class IncidentView(View, frozen=True, kw_only=True):
@@ -327,6 +338,10 @@ class IncidentView(View, frozen=True, kw_only=True):
 
     `stuck_tailscaled` names the nodes whose own tailscaled causes the incident now. `repair` describes the latest
     restart of tailscaled on each node, and whether it helped.
+
+    `times` counts how often the cause has occurred, and `occurrences` lists the latest of these, oldest first.
+    `recurring` is true if the cause keeps returning. The incident then stays open between occurrences, and `advice`
+    says what to do about it.
     """
 
     id: int
@@ -357,6 +372,10 @@ class IncidentView(View, frozen=True, kw_only=True):
     not_notified: tuple[str, ...] = ()
     stuck_tailscaled: tuple[str, ...] = ()
     repair: str = ""
+    times: int = 1
+    recurring: bool = False
+    advice: str = ""
+    occurrences: tuple[OccurrenceView, ...] = ()
     timeline: tuple[IncidentStep, ...] = ()
     notes: tuple[NoteView, ...] = ()
 
