@@ -90,6 +90,13 @@ def test_every_page_is_in_a_table_of_contents() -> None:
     assert not pages - guide_and_recipes() - linked_files(index.read_text(), index.parent)
 
 
+def test_index_lists_every_decision_record_by_its_title() -> None:
+    folder = REPOSITORY / "docs/contributing/decisions"
+    titles = {page.name: page.read_text().splitlines()[0].removeprefix("# ") for page in folder.glob("[0-9]*.md")}
+    listed = re.findall(r"^- (.*)", (folder / "README.md").read_text(), re.MULTILINE)
+    assert set(listed) == {f"[{title}]({name})" for name, title in titles.items()}
+
+
 def test_pages_of_the_guide_and_recipes_are_short() -> None:
     assert not [page for page in guide_and_recipes() if len(page.read_text().split()) > 1500]
     assert sum(len(page.read_text().split()) for page in guide_and_recipes()) < 17_000

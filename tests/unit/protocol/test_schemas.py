@@ -1,4 +1,4 @@
-"""Tests that threads can use a type for the first time together."""
+"""Tests that two threads can decode a type that msgspec has not analysed yet."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 
 from sources import REPOSITORY
 
-# Evaluating the last annotation pauses the first thread in the middle of msgspec's analysis.
+# msgspec evaluates `slowly(int)` while it analyses `Outer`, which pauses the first thread halfway.
 RACE = """
 import threading, time, msgspec
 from vagus_protocol.json_text import from_json
@@ -33,7 +33,7 @@ threading.Thread(target=decode).start()
 analysing.wait()
 decode()
 """
-# The position of the type among each function's arguments.
+# For each of msgspec's functions, the index of its type argument.
 TYPE_POSITION = {"decode": 1, "convert": 1, "Decoder": 0}
 
 
