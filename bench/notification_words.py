@@ -11,7 +11,7 @@ from typing import Any
 import table
 from vagus_controller.config import Channel, HttpConfig, NotifyConfig
 from vagus_controller.core.engine import Engine
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import LedgerEntry
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import NOON

@@ -15,15 +15,15 @@ FAILOVER: Final = "tests/lab/test_failover.py::test_total_overlay_outage_moves_e
 LONGEST_FILE: Final = "tests/contract/packaging/test_release.py"
 # The files in tests/unit that consist mostly of long simulations.
 SLOW_UNITS: Final = (
-    "controller/core/incidents/test_blips.py",
+    "controller/core/notifications/test_wait.py",
     "controller/core/incidents/test_correlation_invariants.py",
     "controller/core/incidents/test_grace.py",
     "controller/core/incidents/test_lifecycle.py",
     "controller/core/incidents/test_lifecycle_controller_faults.py",
-    "controller/core/incidents/test_notifications.py",
-    "controller/core/incidents/test_notifications_final_state.py",
-    "controller/core/incidents/test_notifications_known_facts.py",
-    "controller/core/incidents/test_notifications_persistent_faults.py",
+    "controller/core/notifications/test_policy.py",
+    "controller/core/notifications/test_final_state.py",
+    "controller/core/notifications/test_known_facts.py",
+    "controller/core/notifications/test_persistent_faults.py",
     "controller/core/test_engine_health.py",
     "controller/views/test_faults.py",
 )

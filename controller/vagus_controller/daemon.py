@@ -36,7 +36,7 @@ from vagus_controller.clock.timekeeper import Timekeeper
 from vagus_controller.config import Config
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import Engine, next_tick
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history import restore_marker
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.availability import Availability, AvailabilityMeter

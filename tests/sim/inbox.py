@@ -12,7 +12,7 @@ from vagus_controller.core.incidents.scopes import IncidentCause
 if TYPE_CHECKING:
     from sim.controller import SimController
     from sim.world import World
-    from vagus_controller.core.incidents.notifications import Notification
+    from vagus_controller.core.notifications.notification import Notification
 
 
 class Belief(NamedTuple):

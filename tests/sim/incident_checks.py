@@ -16,7 +16,7 @@ from vagus_controller.models.records import SEVERITY_ORDER, CauseView, IncidentV
 if TYPE_CHECKING:
     from sim.controller import SimController
     from sim.world import World
-    from vagus_controller.core.incidents.notifications import Notification
+    from vagus_controller.core.notifications.notification import Notification
 
 Pair = tuple[str, str]
 

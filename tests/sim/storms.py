@@ -27,7 +27,7 @@ from sim.links import CoarseLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
 from vagus_controller import config
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_lab.soak import schedule
 from vagus_lab.soak.judge import FailedCheck, RunRecord, SentNotification, TrueState, judge

@@ -22,8 +22,8 @@ from vagus_controller.core.detect.machine.check import never
 from vagus_controller.core.detect.machine.tracker import FaultTracker
 from vagus_controller.core.incidents import lifecycle, machine_causes
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.manager import IncidentManager
-from vagus_controller.core.incidents.notifications import NotificationPolicy
+from vagus_controller.core.notifications.manager import IncidentManager
+from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_lab.soak.schedule import TimedFault
 
 Patch = Callable[[pytest.MonkeyPatch], None]

@@ -23,9 +23,13 @@ from vagus_agent.routing import layout, steering
 from vagus_controller.core.detect.link import ends, evaluation, status
 from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
-from vagus_controller.core.incidents import correlation, incident, lifecycle, notifications, scopes
+from vagus_controller.core.incidents import correlation, incident, lifecycle, scopes
 from vagus_controller.core.leader import leadership, predecessor
 from vagus_controller.core.moves import drills, transaction
+from vagus_controller.core.notifications.news import ChannelNews
+from vagus_controller.core.notifications.policy import NotificationPolicy
+from vagus_controller.core.notifications.saved import NotificationState
+from vagus_controller.core.notifications.summaries import Summaries
 from vagus_protocol import signing
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Desired, LinkState
@@ -314,11 +318,11 @@ def _keeps_trouble_in_two_incidents(patch: pytest.MonkeyPatch) -> None:
 
 def _forgets_sent_notifications(patch: pytest.MonkeyPatch) -> None:
     """Make a restarted controller forget which notifications it has sent."""
-    restore = notifications.NotificationPolicy.restore
+    restore = NotificationPolicy.restore
     patch.setattr(
-        notifications.NotificationPolicy,
+        NotificationPolicy,
         "restore",
-        lambda self, _, known, now: restore(self, notifications.NotificationState(), known, now),
+        lambda self, _, known, now: restore(self, NotificationState(), known, now),
     )
 
 
@@ -328,11 +332,11 @@ def _hides_a_fault_in_an_old_incident(patch: pytest.MonkeyPatch) -> None:
 
 
 def _sends_no_update(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(notifications.NotificationPolicy, "_is_outdated", lambda *_, wanted: False)
+    patch.setattr(ChannelNews, "_is_outdated", lambda *_, wanted: False)
 
 
 def _keeps_predecessors_alert(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(notifications.NotificationPolicy, "_summarise", lambda *_: [])
+    patch.setattr(Summaries, "pop_due", lambda *_: [])
 
 
 def _blames_the_other_path(patch: pytest.MonkeyPatch) -> None:

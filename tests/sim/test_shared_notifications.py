@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.modelled_fleet import ModelledFleet
 from vagus_protocol.messages import Mute

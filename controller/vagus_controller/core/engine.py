@@ -63,8 +63,6 @@ from vagus_controller.core.fleet.peering import PeerEvidence
 from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.core.incidents.grace import GracePeriods
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.manager import IncidentManager, IncidentOutbox
-from vagus_controller.core.incidents.notifications import NotificationPolicy
 from vagus_controller.core.incidents.tap import IncidentTap
 from vagus_controller.core.leader import leadership
 from vagus_controller.core.leader.handover import Handover
@@ -76,6 +74,8 @@ from vagus_controller.core.moves.interrupted import InterruptedEntries
 from vagus_controller.core.moves.plans import PlanRecord, Plans
 from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
+from vagus_controller.core.notifications.manager import IncidentManager, IncidentOutbox
+from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.models.records import LastDrill, LedgerEntry, RestartView, Severity
@@ -293,7 +293,7 @@ class Engine:
     def on_restored_from_backup(self) -> None:
         """Give the nodes time to reconnect, and notify nobody of the restore unless a problem remains."""
         self._grace.restored = True
-        self.incidents.policy.skip_empty_summary = True
+        self.incidents.policy.skip_empty_summary()
 
     def dump_state(self, now: float) -> bytes:
         saved = _EngineState(

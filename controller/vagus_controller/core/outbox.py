@@ -13,7 +13,7 @@ from vagus_controller.models.records import LedgerEntry, Severity
 class Outbox(Protocol):
     """The side effects of the controller's core. Every method must return at once, and must not call the core.
 
-    `incidents.manager.IncidentOutbox` adds the methods for incidents and notifications.
+    `notifications.manager.IncidentOutbox` adds the methods for incidents and notifications.
     """
 
     def publish(self, topic: str, payload: bytes) -> None:

@@ -23,7 +23,7 @@ from time import monotonic
 from typing import Final
 
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest

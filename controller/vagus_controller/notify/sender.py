@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.notify import apprise_tls, mail
 from vagus_controller.notify.failures import network_failure

@@ -9,8 +9,8 @@ from time import monotonic
 from typing import Final
 
 from vagus_controller.config import NotifyConfig
-from vagus_controller.core.incidents.manager import IncidentManager
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.manager import IncidentManager
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.models.views import ChannelView, NotificationTest
 from vagus_controller.notify.dispatcher import Dispatcher

@@ -19,7 +19,7 @@ from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import monitoring, unprotected
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.unprotected_text import describe
-from vagus_controller.core.incidents.mutes import active_mutes
+from vagus_controller.core.notifications.mutes import active_mutes
 from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import IncidentBrief, Severity
 from vagus_controller.models.views import (

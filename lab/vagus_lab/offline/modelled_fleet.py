@@ -21,7 +21,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings

@@ -9,7 +9,9 @@ import msgspec
 from vagus_controller.config import Channel, NotifyConfig, Window
 from vagus_controller.core.detect.verdict import Facts, Verdict
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy, NotificationState
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.policy import NotificationPolicy
+from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.incidents import TICK_S, IncidentHarness, incident_code
 

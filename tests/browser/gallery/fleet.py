@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from browser.reference_fleet import MetricsController, SimulatedFleet, Sites
 from sim.controller import SimOutbox
 from vagus_controller.config import Channel, Config, NotifyConfig
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
 from vagus_protocol.messages import Copies, CopyState, LinkState, PeerCopies, Report

@@ -31,7 +31,8 @@ STORED_TYPES: Final = {
     "charts": "vagus_controller.history.rollup:Chunk",
     "saved engine": "vagus_controller.core.engine:_EngineState",
     "saved incidents": "vagus_controller.core.incidents.saved:SavedIncident",
-    "saved notifications": "vagus_controller.core.incidents.manager:_SavedIncidentState",
+    "saved notifications": "vagus_controller.core.notifications.manager:_SavedIncidentState "
+    "vagus_controller.core.incidents.manager:_SavedIncidentState",
     "saved faults": "vagus_controller.history.open_faults:_Saved",
     "saved load": "vagus_controller.core.detect.load.detector:_SavedBaselines",
     "saved trends": "vagus_controller.core.detect.machine.trends:SavedTrends "

@@ -15,7 +15,7 @@ import pytest
 from vagus_agent.config import BrokerConfig, MqttConfig
 from vagus_agent.uplink.client import try_login
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.notify import apprise_tls, heartbeat
 from vagus_controller.notify.sender import AppriseSender

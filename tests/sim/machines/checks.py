@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from sim.machines.controller import REPEAT_S
 from sim.machines.schedule import CHECKED, CHECKER, KINDS, LOOPS, NODES, STEP_S
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 
 CHECKS: Final = {
     "missed-fault": "A lasting fault is notified by name, unless a fault that the owner knows of explains it.",

@@ -9,7 +9,7 @@ from sim.machines.schedule import CHANNEL_DOWN, REQUIRED
 from unit.controller.core.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import Channel, HealthRule, NotifyConfig
 from vagus_controller.core.engine import Engine
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.models.views import HealthFaultView

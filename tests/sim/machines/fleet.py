@@ -10,7 +10,7 @@ from sim.machines.checks import Moment, fault_id, may_explain
 from sim.machines.controller import RestartingController
 from sim.machines.node import SimMachine
 from sim.machines.schedule import ACK, CHANNEL_DOWN, KINDS, NODES, OUTAGES, STEP_S
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history import saved_state
 from vagus_lab.offline.notifications import NOON
 from vagus_lab.soak.schedule import TimedFault

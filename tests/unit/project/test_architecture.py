@@ -106,7 +106,7 @@ LAYERS = {
     CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
     "maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock skipping fleet detect outbox failover moves repair leader assessment incidents "
-    "engine_text engine commands_text commands survival",
+    "notifications engine_text engine commands_text commands survival",
     f"{CONTROLLER}.core.detect": "verdict thresholds certificates liveness machine quorum load link kubernetes",
 }
 

@@ -1,11 +1,10 @@
-"""Groups the fleet's problems into incidents, one per cause, and turns incidents into notifications.
+"""Groups the fleet's problems into incidents, one per cause.
 
 A verdict is a detector's conclusion about one node, one link or the etcd quorum. When a verdict turns bad, this package
 tracks the problem as a "trouble" until the verdict is good again.
 
 - `correlation.py` finds the cause of each trouble.
 - `lifecycle.py` tracks the open incidents.
-- `notifications.py` decides whom to notify.
-- `manager.py` combines these parts, and is the engine's entry point.
+- `report.py` describes an incident to `core/notifications`.
 - The `*_text.py` modules build the text that operators read.
 """

@@ -12,7 +12,7 @@ import pytest
 import wording
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView
 from vagus_controller.notify import dispatcher

@@ -10,7 +10,7 @@ import pytest
 
 from contract.webhook_receiver import WebhookReceiver
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.notify.limits import fit_message
 from vagus_controller.notify.sender import AppriseSender, create_service

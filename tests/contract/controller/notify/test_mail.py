@@ -8,7 +8,7 @@ import pytest
 
 from contract.mail_server import MailServer, mail_server
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.notify.sender import AppriseSender
 

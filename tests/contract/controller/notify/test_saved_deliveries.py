@@ -14,7 +14,7 @@ from contract.controller_process import ControllerProcess
 from contract.rollback.api_recorder import ApiRecorder
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from vagus_controller.config import Channel, HeartbeatConfig
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import Severity
 from vagus_controller.notify.delivery_record import DeliveryRecord

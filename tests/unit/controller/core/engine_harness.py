@@ -14,7 +14,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import IncidentView, LedgerEntry, PlanRequest, PlanView, Severity
 from vagus_controller.models.views import PairView
 from vagus_controller.views.snapshot import EngineSnapshot

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
 from vagus_controller.config import Channel, HealthRule, NotifyConfig, Threshold
 from vagus_controller.core.engine import Engine
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.open_faults import OpenFaults
 from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from unit.controller.core.assessment.owner_harness import default_channel
 from unit.controller.core.engine_harness import NODES, ControllerHarness
 from vagus_controller.config import NotifyConfig
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import NOON
 from vagus_protocol import topics

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a, on_all
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_protocol.messages import Service, Tailscale, Throttling, Units
 
 

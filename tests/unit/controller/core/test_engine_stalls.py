@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_protocol.messages import DiskIo, Pressure, Process, Units
 
 HOUR = 3600

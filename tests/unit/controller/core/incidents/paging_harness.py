@@ -10,7 +10,7 @@ from unit.controller.core.engine_harness import NODES, ControllerHarness
 from vagus_controller.config import NotifyConfig
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import summary
 from vagus_lab.offline import messages as build

@@ -14,7 +14,7 @@ from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine.check import ETCD_MEMBER, NOT_READY
 from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
 from vagus_controller.core.detect.machine.fault import fault_id
-from vagus_controller.core.incidents.notifications import Notification
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.settings.loader import validation_errors
 from vagus_lab.offline.notifications import NOON
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from vagus_controller.core.detect.verdict import LinkFacts
-from vagus_controller.core.incidents.notifications import NotificationState
+from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.models.records import CauseView, Severity
 from vagus_lab.offline.incidents import IncidentHarness
 from vagus_lab.offline.notifications import NotificationHarness, VerdictFeedHarness, channel, notification_kinds

@@ -10,10 +10,10 @@ from typing import Final
 from vagus_controller.core.assessment.places_text import absence
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.incidents import notifications_text
 from vagus_controller.core.incidents.incident_text import link_problem
 from vagus_controller.core.incidents.report import IncidentReport
-from vagus_controller.core.incidents.waves import SharedFault, SharedMessage, WaveMember
+from vagus_controller.core.notifications import text
+from vagus_controller.core.notifications.waves import SharedFault, SharedMessage, WaveMember
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, printable
 from vagus_controller.models.records import rank
@@ -36,7 +36,7 @@ def describe(
     if message.phase in ("alert", "reminder"):
         nodes = sorted({*due, *others})
         kinds = {each.kind for each in message.due}
-        label = notifications_text.LABEL.get(first.kind if len(kinds) == 1 and not others else "update", "")
+        label = text.LABEL.get(first.kind if len(kinds) == 1 and not others else "update", "")
         title = f"{label}{fault.severity.value}: {_headline(fault, nodes)}"
         new = _nodes(each.member for each in message.due if each.kind != "update")
         parts = {
@@ -59,7 +59,7 @@ def describe(
         parts = {
             "Problem": _headline(fault, due) * is_back,
             "Recovered" if message.phase == "recovered" else "Nodes": _names(due),
-            "Note": notifications_text.NOT_SEEN_TO_RECOVER * (message.phase == "closed"),
+            "Note": text.NOT_SEEN_TO_RECOVER * (message.phase == "closed"),
             "Still open": "; ".join(limit_lines(titles, 3)),
         }
     lines = [f"{label}: {part}" for label, part in parts.items() if part]
@@ -98,7 +98,7 @@ def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
     """Return the details and the advice for the first incident, which serves as the example."""
     facts = next((each.facts for each in views[0].faults.values() if each.is_cause), None)
     if not isinstance(facts, MachineFault):
-        return {"To do": notifications_text.remedy(views[0])}
+        return {"To do": text.remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
     ignore = f"`sudo vagusctl health ignore {quote(facts.subject)}` ignores it on all nodes."
     return {

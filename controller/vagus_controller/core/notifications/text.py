@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from vagus_controller.config import Channel, SshTunnel
+from vagus_controller.config import SshTunnel
 from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
@@ -18,8 +18,7 @@ from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockouts_of, stuck_tailscaled
 from vagus_controller.core.fleet import unprotected_text
-from vagus_controller.core.incidents import machine_text, spikes
-from vagus_controller.core.incidents.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
+from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident_text import (
     describe_cause,
     link_problem,
@@ -29,7 +28,8 @@ from vagus_controller.core.incidents.incident_text import (
 )
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import IncidentCause, own_cause
-from vagus_controller.core.incidents.suppression import Suppression
+from vagus_controller.core.notifications import machine_text
+from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import (
     count,
@@ -44,20 +44,12 @@ from vagus_controller.models.records import Severity, rank
 from vagus_protocol.messages import RestartState
 from vagus_protocol.path_names import is_tailscale_overlay
 
-QUIET_HOURS: Final = "quiet hours"
 LABEL: Final = {"worse": "worse, now ", "back": "again, ", "lasts": "still ", "update": "update, "}
 _MAX_LISTED: Final = 8
 _IN_TITLE: Final = ("quorum", "stuck")
 # A notification states the age of an incident from this many seconds on. A younger one has only just been found.
 _OLD_S: Final = 180.0
 NOT_SEEN_TO_RECOVER: Final = "vagus has stopped reporting this problem, but has not seen it recover."
-NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
-_SUPPRESSED: Final = {
-    Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before",
-    Suppression.QUIET_HOURS: "of its quiet hours",
-    Suppression.MAINTENANCE: "of a maintenance window",
-    Suppression.MUTE: "of a mute",
-}
 _SUBJECTS: Final = {
     "link": "{path} between {pair}",
     "stuck": "traffic between {pair}",
@@ -287,18 +279,6 @@ def repeated_blips(view: IncidentReport, number: int, url: str) -> tuple[str, st
         _reference(view, url),
     ]
     return _join(f"warning: {place} keeps dropping out", lines)
-
-
-def filtered(channel: str) -> str:
-    return f'The channel "{channel}" was not notified, because it takes other severities, kinds or sites.'
-
-
-def suppressed(channel: Channel, reason: Suppression, *, ongoing: bool) -> str:
-    """Say why a channel has had no notification of an incident."""
-    if reason is Suppression.BLIP and ongoing:
-        return f'The channel "{channel.name}" will be notified if this outlasts its wait of {seconds(channel.wait_s)}.'
-    because = _SUPPRESSED.get(reason, f"this did not outlast its wait of {seconds(channel.wait_s)}")
-    return f'The channel "{channel.name}" was not notified, because {because}.'
 
 
 def _sentences(view: IncidentReport, *clauses: str) -> str:

@@ -16,7 +16,9 @@ import msgspec
 
 from vagus_controller.core.incidents import timeline_text
 from vagus_controller.core.incidents.lifecycle import Incidents
-from vagus_controller.core.incidents.notifications import Notification, NotificationPolicy, NotificationState
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.policy import NotificationPolicy
+from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import IncidentView
 from vagus_protocol.json_text import from_json

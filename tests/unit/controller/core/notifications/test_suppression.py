@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.core.incidents.suppression import RULES, DueNotification, Suppression, suppression_reason
+from vagus_controller.core.notifications.suppression import RULES, DueNotification, Suppression, suppression_reason
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.incidents import IncidentHarness
 from vagus_lab.offline.notifications import FOUR_NODES, NOON, channel

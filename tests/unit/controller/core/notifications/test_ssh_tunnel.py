@@ -6,8 +6,8 @@ import pytest
 
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from vagus_controller.config import HttpConfig, JoinConfig, SshTunnel
-from vagus_controller.core.incidents.notifications_text import describe
 from vagus_controller.core.incidents.report import IncidentChanges
+from vagus_controller.core.notifications.text import describe
 
 HTTP = HttpConfig(url="http://100.64.0.1:8118")
 

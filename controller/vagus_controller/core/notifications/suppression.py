@@ -14,11 +14,12 @@ from typing import Final
 from msgspec import Struct
 
 from vagus_controller import config
-from vagus_controller.core.assessment.problem import NODE_CONDITIONS, nodes_of
+from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.failover.windows import Windows
-from vagus_controller.core.incidents import blips
-from vagus_controller.core.incidents.mutes import is_muted
-from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
+from vagus_controller.core.notifications import wait
+from vagus_controller.core.notifications.mutes import is_muted
+from vagus_controller.core.notifications.routing import affected_nodes, critical_consequences
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Mute
 
@@ -48,7 +49,7 @@ class DueNotification(Struct, frozen=True, kw_only=True):
     maintenance: Windows
     site_of: Callable[[str], str]
     wall: float | None
-    # True while the incident may still turn out to be a blip (see `blips.py`).
+    # True while the incident may still turn out to be a blip (see `wait.py`).
     may_be_blip: bool = False
     now: float = 0.0
     # The mutes that apply now.
@@ -101,7 +102,7 @@ def _harms_others(due: DueNotification, covers: Callable[[str], bool]) -> bool:
     """Return whether nodes that are not covered have a lasting outage, for example because they lost their relay."""
     return any(
         not any(map(covers, nodes_of((fault.kind, fault.subject)) or ("",)))
-        and blips.has_lasted(fault, due.channel.wait_s, due.now)
+        and wait.has_lasted(fault, due.channel.wait_s, due.now)
         for fault in critical_consequences(due.incident)
     )
 
@@ -122,16 +123,3 @@ RULES: Final[tuple[tuple[Suppression, Callable[[DueNotification], bool]], ...]] 
 def suppression_reason(due: DueNotification) -> Suppression | None:
     """Return the first rule that holds the notification back, or None if it may be sent."""
     return next((name for name, matches in RULES if matches(due)), None)
-
-
-def critical_consequences(incident: IncidentReport) -> list[IncidentFault]:
-    return [fault for fault in incident.faults.values() if fault.severity is Severity.CRITICAL and not fault.is_cause]
-
-
-def affected_nodes(incident: IncidentReport) -> list[str]:
-    """Return the nodes that the incident's root cause involves, or [] if the cause is a whole site or the fleet."""
-    scope, target = incident.cause.scope, incident.cause.target
-    causes = [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
-    if scope in ("sites", "apart") or any(kind in NODE_CONDITIONS for kind, _ in causes):
-        return sorted({node for key in causes for node in nodes_of(key)})
-    return target.split("--") if scope == "pair" else [target] if scope == "node" else []

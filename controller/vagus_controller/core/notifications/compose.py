@@ -1,0 +1,133 @@
+"""Builds each `Notification`: its facts, and its words from the text modules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from vagus_controller.config import Channel, SshTunnel
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport, NotificationKind
+from vagus_controller.core.notifications import text, waves_text
+from vagus_controller.core.notifications.current import CurrentIncidents
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.obstacles import KnownObstacles
+from vagus_controller.core.notifications.routing import ChannelFilter
+from vagus_controller.core.notifications.sent import advice_keys, reported_faults
+from vagus_controller.core.notifications.waves import SharedMessage
+from vagus_controller.models.records import Severity
+
+
+class Composer:
+    def __init__(
+        self,
+        incidents: CurrentIncidents,
+        channel_filter: ChannelFilter,
+        site_of: Callable[[str], str],
+        fleet: str,
+        url: str,
+        tunnel: SshTunnel | None,
+    ) -> None:
+        self._incidents = incidents
+        self._filter = channel_filter
+        self._site_of = site_of
+        self._fleet = fleet
+        self._url = url.rstrip("/")
+        self._tunnel = tunnel
+        self.obstacles = KnownObstacles()
+
+    def single(
+        self,
+        channel: Channel,
+        view: IncidentReport,
+        kind: NotificationKind,
+        changes: IncidentChanges,
+        wall: float | None,
+    ) -> Notification:
+        still_open = self._still_open(channel) if kind == "over" else []
+        fixes = self.obstacles.fixes_for(view, self._incidents.by_id.values())
+        title, body = text.describe(
+            view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes
+        )
+        return Notification(
+            channel=channel.name,
+            incident=view.id,
+            what=kind,
+            severity=Severity.OK if kind == "over" else view.severity,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            quorum_lost=changes.quorum_lost,
+            at=wall,
+            cause=view.cause,
+            faults=reported_faults(view),
+            recovered=changes.recovered,
+            advice=tuple(sorted(advice_keys(view))),
+        )
+
+    def wave(self, channel: Channel, message: SharedMessage, parts: Sequence[Notification]) -> Notification:
+        """Combine the notifications about the same fault on several nodes."""
+        first, recovered = parts[0], tuple(key for each in parts for key in each.recovered)
+        back = sorted(key.partition(":")[2] for key in recovered if key.startswith("liveness:"))
+        title, body = waves_text.describe(message, back, self._still_open(channel), self._site_of, self._url)
+        is_partial = first.what == "over" and bool(message.others)
+        return replace(
+            first,
+            what="update" if is_partial else first.what,
+            severity=message.due[0].member.fault.severity if is_partial else first.severity,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            faults={key: state for each in parts for key, state in each.faults.items()},
+            recovered=recovered,
+            other_incidents=tuple(each.incident for each in parts[1:]),
+            nodes=tuple(node for each in message.due for node in each.member.nodes),
+        )
+
+    def bundle(self, same: list[Notification], now: float) -> Notification:
+        """Combine the notifications about several faults of one machine."""
+        first = same[0]
+        if len(same) == 1:
+            return first
+        views = [self._incidents.by_id[each.incident].aged(now) for each in same]
+        title, body = text.describe_bundle(views, first.what, self._url)
+        return replace(
+            first,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            faults={key: state for each in same for key, state in each.faults.items()},
+            recovered=tuple(key for each in same for key in each.recovered),
+            other_incidents=tuple(each.incident for each in same[1:]),
+        )
+
+    def repeated_blips(self, channel: Channel, view: IncidentReport, number: int, wall: float | None) -> Notification:
+        title, body = text.repeated_blips(view, number, self._url)
+        return Notification(
+            channel=channel.name,
+            incident=view.id,
+            what="update",
+            severity=Severity.WARNING,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            at=wall,
+            cause=view.cause,
+            blips=number,
+        )
+
+    def summary(self, channel: Channel, wall: float | None) -> Notification:
+        incidents = self._open(channel)
+        title, body = text.summary(incidents, self._url)
+        return Notification(
+            channel=channel.name,
+            incident=0,
+            what="summary",
+            severity=Severity.INFO,
+            title=f"[{self._fleet}] {title}",
+            text=body,
+            at=wall,
+            faults={key: state for view in incidents for key, state in reported_faults(view).items()},
+        )
+
+    def _open(self, channel: Channel) -> list[IncidentReport]:
+        return [view for view in self._incidents.open() if self._filter.is_routed_to(channel, view)]
+
+    def _still_open(self, channel: Channel) -> list[IncidentReport]:
+        return [view for view in self._open(channel) if view.faults]

@@ -1,0 +1,30 @@
+"""Text that says why a channel was not notified of an incident."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_controller.config import Channel
+from vagus_controller.core.notifications.suppression import Suppression
+from vagus_controller.models.durations import seconds
+
+QUIET_HOURS: Final = "quiet hours"
+NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
+_SUPPRESSED: Final = {
+    Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before",
+    Suppression.QUIET_HOURS: "of its quiet hours",
+    Suppression.MAINTENANCE: "of a maintenance window",
+    Suppression.MUTE: "of a mute",
+}
+
+
+def filtered(channel: str) -> str:
+    return f'The channel "{channel}" was not notified, because it takes other severities, kinds or sites.'
+
+
+def suppressed(channel: Channel, reason: Suppression, *, ongoing: bool) -> str:
+    """Say why a channel has had no notification of an incident."""
+    if reason is Suppression.BLIP and ongoing:
+        return f'The channel "{channel.name}" will be notified if this outlasts its wait of {seconds(channel.wait_s)}.'
+    because = _SUPPRESSED.get(reason, f"this did not outlast its wait of {seconds(channel.wait_s)}")
+    return f'The channel "{channel.name}" was not notified, because {because}.'

@@ -1,0 +1,221 @@
+"""Decides what is new to a channel about an incident.
+
+A "fault" is one ongoing problem inside an incident. A "loss" is a very serious fault: a lost etcd quorum, a dead node,
+a pair whose traffic is lost, or the controller's loss of contact with the fleet.
+
+News is one of these kinds of notification:
+
+  - "began": The incident is open. The channel subscribes to the incident and has not been notified yet.
+  - "worse": The incident has become more severe since the last notification, or has a new loss.
+  - "back": The incident has reopened after an "over" notification, or the same loss has happened again.
+  - "update": A fault has appeared or ended since the last notification, and this change has lasted for some time.
+    New advice also causes an update: a move now needs approval, an agent has found out why a link is down, or vagus
+    has restarted a stuck tailscaled or will not do so.
+  - "over": The incident has ended, or an operator has resolved it. The notification includes the duration.
+
+Every new loss causes a notification, even if the channel already knows the incident. A lost quorum is sent at once to
+every channel that subscribes to quorum incidents. When other losses happen together, they share one notification.
+
+Once the fleet is stable, the last notification about each node or link must be true. So an update is due when the
+current faults have differed from the channel's record in `sent.py` for long enough.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from vagus_controller.config import Channel
+from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
+from vagus_controller.core.notifications import wait
+from vagus_controller.core.notifications.current import CurrentIncidents
+from vagus_controller.core.notifications.known_losses import SAME_LOSS_S, KnownLosses
+from vagus_controller.core.notifications.losses import QUORUM, losses_of
+from vagus_controller.core.notifications.routing import ChannelFilter
+from vagus_controller.core.notifications.sent import SentLog, SentRecord, advice_keys, is_more_severe, reported_faults
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
+
+# Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
+_WORSE_DELAY_S: Final = 5.0
+# An "update" notification is sent only after a change has lasted long enough:
+# - A new fault must last `_NEW_FAULT_DELAY_S` seconds.
+# - A recovery, or a new fault that is measured over minutes, must last `_RECOVERY_DELAY_S` seconds. This delay doubles
+#   with each update, up to `MAX_HOLD_S`, so that a flapping link soon stops causing updates.
+_NEW_FAULT_DELAY_S: Final = 30.0
+_RECOVERY_DELAY_S: Final = 120.0
+# `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
+# severe than in its last notification.
+_MILDER: Final = ""
+
+
+class ChannelNews:
+    def __init__(self, incidents: CurrentIncidents, sent: SentLog, channel_filter: ChannelFilter) -> None:
+        self._incidents = incidents
+        self._sent = sent
+        self._filter = channel_filter
+        self.losses = KnownLosses()
+        # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
+        self._worse_since: dict[tuple[str, int], float] = {}
+        # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
+        # change.
+        self._differs_since: dict[tuple[str, int], dict[str, float]] = {}
+        # When each piece of advice first and last appeared. Advice can disappear, return or move to another incident.
+        self._advice_seen: dict[str, tuple[float, float]] = {}
+
+    def track(self, channels: Iterable[Channel], now: float) -> None:
+        """Note the present losses and advice. Call this at the start of each tick."""
+        self.losses.track(channels, self._incidents.by_id.values(), now)
+        seen = {key: times for key, times in self._advice_seen.items() if now - times[1] < _RECOVERY_DELAY_S}
+        offered = (key for view in self._incidents.by_id.values() for key in advice_keys(view))
+        self._advice_seen = seen | {key: (seen.get(key, (now,))[0], now) for key in offered}
+
+    def due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
+        """Return the kind of notification that is due, or None if the channel is up to date."""
+        sent = self._sent.get(channel.name, view.id)
+        if view.state != "open":
+            return "over" if sent is not None and sent.awaits_end else None
+        wanted = self._filter.wants(channel, view)
+        if self._sent.was_handed_over(channel.name, view.id):
+            # The channel was already notified of this incident, so do not announce it as new.
+            return "update" if wanted else None
+        if sent is None or (sent.missed and not sent.title):
+            return "began" if wanted else None
+        if sent.over:
+            return "back" if wanted else None
+        if not view.faults:
+            # The incident is about to close, and "over" is the only notification that reports a recovery.
+            self._differs_since.pop((channel.name, view.id), None)
+            return None
+        if wanted and (worse := self._escalation_kind(channel, view, sent, now)):
+            return worse
+        if wanted and self.is_worsening(channel.name, view.id):
+            # A "worse" notification is due in a few seconds and will include these changes.
+            return None
+        if wanted and self.has_overdue_approval(view, sent.advice, _NEW_FAULT_DELAY_S, now):
+            return "update"
+        return "update" if self._is_outdated(channel, view, sent, now, wanted=wanted) else None
+
+    def is_worsening(self, channel: str, incident: int) -> bool:
+        return (channel, incident) in self._worse_since
+
+    def has_overdue_approval(self, view: IncidentReport, known: set[str], wait_s: float, now: float) -> bool:
+        approvals = {f"approve:{pair}" for pair in view.awaiting if view.state == "open"} - known
+        return any(now - self._advice_seen[key][0] >= wait_s for key in approvals)
+
+    def changes(
+        self, channel: str, view: IncidentReport, kind: NotificationKind, sent: SentRecord, now: float
+    ) -> IncidentChanges:
+        """Compare the incident with the channel's last notification."""
+        previous = sent.faults or {}
+        is_first = sent.over and kind != "update"
+        listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
+        return IncidentChanges(
+            new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
+            recovered=tuple(
+                key for key in previous if not self._sent.is_still_active(channel, key, closing=kind == "over")
+            ),
+            advice=frozenset(advice_keys(view) - sent.advice),
+            more_severe=is_more_severe(view, sent),
+            quorum_lost=view.quorum_lost and not self.losses.is_known(channel, QUORUM, now),
+            missed=sent.missed,
+            last_title=sent.title,
+            restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
+        )
+
+    def record(self, channel: str, view: IncidentReport, now: float) -> None:
+        """Note that the channel has been notified of the incident's present state."""
+        self.losses.record(channel, view, now)
+        self._worse_since.pop((channel, view.id), None)
+        self._differs_since.pop((channel, view.id), None)
+
+    def prune(self, now: float) -> None:
+        self._differs_since = {
+            key: each for key, each in self._differs_since.items() if key[1] in self._incidents.by_id
+        }
+        self._worse_since = {key: since for key, since in self._worse_since.items() if key[1] in self._incidents.by_id}
+        self.losses.prune(now)
+
+    def _is_outdated(
+        self, channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, wanted: bool
+    ) -> bool:
+        """Return whether an "update" notification is due.
+
+        An update is due if the incident has changed since its last notification, and the change has lasted long enough.
+        """
+        previous = self._differs_since.pop((channel.name, view.id), {})
+        if sent.faults is None:
+            sent.faults = reported_faults(view)
+        if not any(fault.is_cause for fault in view.faults.values()):
+            # Send no update: the root cause has ended, so the incident is about to close. Any faults that continue will
+            # get incidents of their own.
+            return False
+        slow = min(_RECOVERY_DELAY_S * 2.0 ** min(sent.updates, 10), MAX_HOLD_S)
+        waits = dict.fromkeys(sent.faults.keys() - self._incidents.active_faults.keys(), slow)
+        if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
+            waits[_MILDER] = slow
+        for key, fault in view.faults.items():
+            sent_grade = sent.faults.get(key)
+            if sent_grade == fault.grade or fault.implied or (sent_grade is None and not wanted):
+                continue
+            if sent_grade is None and _is_covered(fault, view, sent, now):
+                sent.faults[key] = fault.grade
+            else:
+                urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
+                is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
+                waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
+                waits[key] = max(waits[key], wait.full_wait_s(channel.wait_s) * fault.can_be_blip)
+        if wanted:
+            waits |= dict.fromkeys(advice_keys(view) - sent.advice, _NEW_FAULT_DELAY_S)
+        if not waits:
+            return False
+        since = self._differs_since[channel.name, view.id] = {key: previous.get(key, now) for key in waits}
+        # Wait longer if the incident is a load spike that affects neither etcd nor a link. Such load often starts and
+        # ends on one node after another, and each of these changes would cause an update.
+        due = min(since[key] + (MAX_HOLD_S if view.harmless else delay) for key, delay in waits.items())
+        # Delay the update while faults are still appearing or recovering, so that one update covers them all.
+        return now >= max(due, min(max(since.values()) + _NEW_FAULT_DELAY_S, due + _RECOVERY_DELAY_S))
+
+    def _escalation_kind(
+        self, settings: Channel, view: IncidentReport, sent: SentRecord, now: float
+    ) -> NotificationKind | None:
+        channel = settings.name
+        has_cause = any(fault.is_cause for fault in view.faults.values())
+
+        def counts(fault: IncidentFault) -> bool:
+            # If the cause has ended, a dead link is about to get an explanation or an incident of its own.
+            is_placed = has_cause or fault.traffic is None
+            return is_placed and not fault.implied and wait.has_lasted(fault, settings.wait_s, now)
+
+        lasting = losses_of(view, counts)
+        lost = [loss for loss in lasting if not self.losses.is_known(channel, loss, now)]
+        if view.acknowledged_by:
+            # An operator has acknowledged the incident, so do not notify again when the same node goes down again. A
+            # lost quorum, and a pair whose traffic is lost, are still notified every time.
+            lost = [
+                loss
+                for loss in lost
+                if loss == QUORUM or "--" in loss or not self.losses.has_happened_before(channel, loss)
+            ]
+        critical = {fault.kind for fault in view.faults.values() if fault.severity is Severity.CRITICAL}
+        # The two dead paths of a pair can be in two incidents. Only one of them reports that the pair is cut off.
+        is_known = bool(lasting) and not lost and critical <= {"link", "stuck"}
+        more_severe = is_more_severe(view, sent) and not is_known
+        if not (lost or more_severe):
+            self._worse_since.pop((channel, view.id), None)
+            return None
+        since = self._worse_since.setdefault((channel, view.id), now)
+        if QUORUM not in lost and (now - since < _WORSE_DELAY_S or (not more_severe and now - sent.at < SAME_LOSS_S)):
+            return None
+        again = not more_severe and all(self.losses.has_happened_before(channel, loss) for loss in lost)
+        return "back" if again else "worse"
+
+
+def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, now: float) -> bool:
+    """Return whether a newly failed link needs no update, because a recent notification already reported its outage.
+
+    When a whole network fails, some of its dead links are often detected only after the first notification.
+    """
+    recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
+    return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)

@@ -1,0 +1,39 @@
+"""The message that a channel receives."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from vagus_controller.core.incidents.report import NotificationKind
+from vagus_controller.models.records import CauseView, Severity
+
+
+class Notification(Struct, frozen=True, kw_only=True):
+    """One notification for one channel.
+
+    `incident` is the incident's ID, or 0 for a test or a summary. `quorum_lost` is true for the first notification
+    about a lost etcd quorum. `at` is the Unix time at which the notification was created. If the delivery is late, the
+    recipient can see the delay from `at`.
+
+    `cause`, `faults` and `recovered` hold the same information as `text`, but as structured data. `faults` maps each
+    fault to its state. `advice` holds a key for each approval and each diagnosis that the text offers.
+    """
+
+    channel: str
+    incident: int
+    what: NotificationKind
+    severity: Severity
+    title: str
+    text: str
+    quorum_lost: bool = False
+    at: float | None = None
+    cause: CauseView | None = None
+    faults: dict[str, str] = {}
+    recovered: tuple[str, ...] = ()
+    advice: tuple[str, ...] = ()
+    # For the warning about repeated brief outages, their number. No recovery follows that warning.
+    blips: int = 0
+    # The other incidents that the same message reports (see `bundles.py` and `waves.py`).
+    other_incidents: tuple[int, ...] = ()
+    # If several nodes with the same fault share the message, the nodes that it is due for.
+    nodes: tuple[str, ...] = ()

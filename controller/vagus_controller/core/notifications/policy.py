@@ -1,0 +1,355 @@
+"""Runs the stages that turn incidents into notifications.
+
+In each tick, every incident passes these stages for every channel (see `_run_stages`):
+
+1. What is new to this channel? `news.py`, or else `reminders.py`.
+2. What holds it back? `holds.py`, with the rules in `suppression.py` and the channel's wait in `wait.py`.
+3. What shares a message? `waves.py` collects the nodes that have the same fault.
+4. What is the text? `compose.py`.
+5. Which controller sends it? `standby.py`.
+
+At the end of the tick, `bundles.py` joins the messages about one machine, and `summaries.py` makes up for lost ones.
+
+Each stage owns its state. The stages share only the incidents (`current.py`) and the log of what was sent (`sent.py`).
+A notification enters that log after stage 3, so one that stops earlier is due again in the next tick.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from vagus_controller.config import Channel, NotifyConfig, SshTunnel
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
+from vagus_controller.core.incidents.scopes import Trouble
+from vagus_controller.core.notifications import bundles, wait
+from vagus_controller.core.notifications.compose import Composer
+from vagus_controller.core.notifications.current import CurrentIncidents
+from vagus_controller.core.notifications.holds import Holds
+from vagus_controller.core.notifications.news import ChannelNews
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.obstacles import KnownObstacles
+from vagus_controller.core.notifications.reminders import Reminders
+from vagus_controller.core.notifications.repeated_blips import RepeatedBlips
+from vagus_controller.core.notifications.routing import ChannelFilter
+from vagus_controller.core.notifications.saved import NotificationState
+from vagus_controller.core.notifications.sent import SentLog, SentRecord, advice_keys
+from vagus_controller.core.notifications.spikes import Spikes
+from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
+from vagus_controller.core.notifications.summaries import Summaries
+from vagus_controller.core.notifications.suppression import Suppression, suppression_reason
+from vagus_controller.core.notifications.waves import SharedMessage, WaveMember, Waves
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_protocol.messages import Mute
+
+
+class NotificationPolicy:
+    """Turns incident changes into notifications for each channel. `site_of` returns a node's site."""
+
+    def __init__(
+        self,
+        settings: NotifyConfig,
+        windows: Windows,
+        site_of: Callable[[str], str],
+        fleet: str,
+        url: str,
+        tunnel: SshTunnel | None = None,
+    ) -> None:
+        # True in a large fleet, where nodes with the same fault share their notifications.
+        self.shares_messages = False
+        self._incidents = CurrentIncidents()
+        self._sent = SentLog(self._incidents)
+        self._filter = ChannelFilter(site_of)
+        self._news = ChannelNews(self._incidents, self._sent, self._filter)
+        self._holds = Holds(windows, site_of, self._sent)
+        self._waves = Waves()
+        self._composer = Composer(self._incidents, self._filter, site_of, fleet, url, tunnel)
+        self._standby = StandbyGate(self._sent)
+        self._reminders = Reminders(self._sent, self._filter, self._waves, self._standby)
+        self._summaries = Summaries(self._incidents, self._holds)
+        self._spikes = Spikes()
+        self._blips = RepeatedBlips()
+        self.reconfigure(settings)
+
+    def reconfigure(self, settings: NotifyConfig) -> None:
+        """Apply new channel settings. A new channel is notified of the open incidents that it subscribes to."""
+        self._channels = settings.channel
+        self._holds.reconfigure(settings.channel)
+
+    def tick(
+        self,
+        changed: Iterable[IncidentReport],
+        now: float,
+        wall: float | None,
+        *,
+        leads: bool,
+        epoch: int = 0,
+        new_troubles: Callable[[], Iterable[Trouble]] = tuple,
+    ) -> list[Notification]:
+        """Return the notifications to send now.
+
+        `wall` is the Unix time, used only for quiet hours, maintenance windows and display. `new_troubles` returns the
+        problems that have no incident yet.
+        """
+        self._apply_changes(list(changed))
+        self._news.track(self._channels, now)
+        self._standby.set_role(now, leads=leads)
+        notifications = self._take_over(epoch, now) if leads else []
+        # A new incident goes first, because it names the failure that has made an older one worse.
+        known, incidents = self._sent.open_incidents(), self._incidents.by_id
+        notifications += [
+            notification
+            for view in sorted(incidents.values(), key=lambda view: view.id in known)
+            for channel in self._channels
+            if (
+                notification := self._run_stages(channel, view, now, wall)
+                or self._warn_of_blips(channel, view, now, wall)
+            )
+        ]
+        for message in self._waves.release(incidents, self._sent.reported_members, new_troubles, now):
+            notifications += filter(None, [self._notify_together(message, now, wall)])
+        if leads and not notifications:
+            notifications = [
+                self._composer.summary(each, wall) for each in self._summaries.pop_due(self._channels, now, wall)
+            ]
+        latest = {(each.channel, each.incident): each for each in notifications}.values()
+        notifications = [self._composer.bundle(same, now) for same in bundles.group(latest, incidents)]
+        self._prune(now)
+        # Send the most serious notification first, in case the recipient reads only one.
+        return sorted(
+            notifications,
+            key=lambda each: (each.what == "over", not each.quorum_lost, -SEVERITY_ORDER.index(each.severity)),
+        )
+
+    # --- the stages --------------------------------------------------------------------------------------------------
+
+    def _run_stages(
+        self, channel: Channel, view: IncidentReport, now: float, wall: float | None
+    ) -> Notification | None:
+        if self._continues_elsewhere(channel.name, view):
+            return None
+        routine = self._spikes.check(channel.name, view, now, notified=self._sent.is_open(channel.name, view.id))
+        kind = self._due_kind(channel, view, now)
+        if kind is None or self._hold_back(channel, view, kind, now, wall, routine_spike=routine):
+            return None
+        if self._join_wave(channel.name, view, kind):
+            return None
+        return self._notify(channel, view, kind, now, wall)
+
+    def _continues_elsewhere(self, channel: str, view: IncidentReport) -> bool:
+        """Return whether the incident's outage continues in another incident, and move the channel's record there."""
+        if view.faults:
+            return False
+        if (successor := self._sent.successor(channel, view)) is not None:
+            self._hand_over(channel, view.id, successor)
+        return self._sent.was_handed_over(channel, view.id)
+
+    def _due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
+        if kind := self._news.due_kind(channel, view, now):
+            return kind
+        if self._reminders.is_due(channel, view, now) and not self._news.is_worsening(channel.name, view.id):
+            return "lasts"
+        self._holds.explain_nothing_due(channel, view)
+        return None
+
+    def _hold_back(
+        self,
+        channel: Channel,
+        view: IncidentReport,
+        kind: NotificationKind,
+        now: float,
+        wall: float | None,
+        *,
+        routine_spike: bool,
+    ) -> bool:
+        """Return whether the notification is held back."""
+        waits = kind != "over" and self._is_waiting(channel, view, now)
+        reason = self._holds.reason(channel, view, kind, now, wall, routine_spike=routine_spike, may_be_blip=waits)
+        if reason is Suppression.BLIP:
+            self._waves.expect(channel.name, view)
+        if reason is None and kind != "over" and not view.faults:
+            # The faults have cleared before their first notification, so the channel gets only "over".
+            self._sent.record_missed(channel.name, view, now)
+            return True
+        return reason is not None
+
+    def _is_waiting(self, channel: Channel, view: IncidentReport, now: float) -> bool:
+        if (channel.name, view.id) in self._waves.held and not any(fault.is_cause for fault in view.faults.values()):
+            # The cause ended while it waited for a shared message, so it was no blip. Report it once its side effects
+            # have ended too, or have moved to incidents of their own.
+            return bool(view.faults)
+        return wait.is_waiting(view, channel.wait_s, now) and (
+            view.severity is Severity.CRITICAL
+            or not self._news.has_overdue_approval(view, set(), wait.full_wait_s(channel.wait_s), now)
+        )
+
+    def _join_wave(self, channel: str, view: IncidentReport, kind: NotificationKind) -> bool:
+        """Queue the notification for a shared message. Return false if it needs a message of its own."""
+        member = self._member(view, kind, self._sent.get(channel, view.id)) if self.shares_messages else None
+        if member is not None:
+            self._waves.add(channel, view, kind, member)
+        return member is not None
+
+    def _member(self, view: IncidentReport, kind: NotificationKind, sent: SentRecord | None) -> WaveMember | None:
+        if kind == "over" and sent is not None and not sent.missed:
+            return sent.member
+        if kind != "over" and not any(fault.is_cause for fault in view.faults.values()):
+            return None
+        return None if advice_keys(view) - (sent.advice if sent else set()) else self._waves.members.get(view.id)
+
+    def _notify(
+        self, channel: Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
+    ) -> Notification | None:
+        """Return the notification, or None if this controller is a standby and leaves the sending to the leader."""
+        notification = self._prepare(channel, view, kind, now, wall)
+        return notification if notification and self._standby.claim(notification, view, now) else None
+
+    def _notify_together(self, message: SharedMessage, now: float, wall: float | None) -> Notification | None:
+        """Like `_notify`, for one message about all nodes in `message`."""
+        channel = next(each for each in self._channels if each.name == message.channel)
+        if not message.is_shared:
+            return self._notify(channel, message.due[0].view, message.due[0].kind, now, wall)
+        parts = [part for each in message.due if (part := self._prepare(channel, each.view, each.kind, now, wall))]
+        if message.phase == "alert":
+            self._sent.record_wave(message)
+        if not parts:
+            return None
+        notification = self._composer.wave(channel, message, parts)
+        return notification if self._standby.claim_shared(notification, message, now) else None
+
+    def _prepare(
+        self, channel: Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
+    ) -> Notification | None:
+        """Record that the channel has been notified of the incident's current state, and return the notification.
+
+        Return None for a recovery if the channel has turned off notifications about recoveries.
+        """
+        sent = self._sent.get_or_add(channel.name, view, now)
+        changes = self._news.changes(channel.name, view, kind, sent, now)
+        if kind == "over" and not sent.missed and sent.cause not in ("", view.cause.kind):
+            # The incident's cause has changed, for example to a brief node outage, and the channel was not notified.
+            view = replace(view, title=sent.title, ending="")
+        self._news.record(channel.name, view, now)
+        self._sent.record(channel.name, view, kind, changes.recovered, self._waves.members.get(view.id), now)
+        is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
+        if is_recovery and not channel.recovery and not changes.restarts:
+            return None
+        return self._composer.single(channel, view.aged(now), kind, changes, wall)
+
+    def _warn_of_blips(
+        self, channel: Channel, view: IncidentReport, now: float, wall: float | None
+    ) -> Notification | None:
+        number = self._blips.count(channel, view, self._sent.get(channel.name, view.id), now)
+        if not number or now < self._standby.leads_since:
+            return None
+        wanted = Severity.WARNING in channel.severities and self._filter.is_routed_to(channel, view)
+        if not wanted or suppression_reason(self._holds.due(channel, view, "update", Severity.WARNING, wall)):
+            return None
+        self._blips.record(channel.name, view, now)
+        return self._composer.repeated_blips(channel, view, number, wall)
+
+    # --- keeping the stages up to date -------------------------------------------------------------------------------
+
+    def _apply_changes(self, changed: list[IncidentReport]) -> None:
+        if not changed:
+            return
+        for incident, into in self._incidents.update(changed).items():
+            for channel in self._channels:
+                self._hand_over(channel.name, incident, into)
+        self._waves.update(changed)
+        self._composer.obstacles.update(changed, self._incidents.active_faults)
+        if not self._channels:
+            self._holds.explain_no_channel(changed)
+
+    def _hand_over(self, channel: str, incident: int, into: int | None) -> None:
+        self._standby.forget(channel, incident)
+        self._sent.hand_over(channel, incident, into)
+
+    def _take_over(self, epoch: int, now: float) -> list[Notification]:
+        if self._standby.has_missed_a_term(epoch):
+            self._summaries.reset((channel.name for channel in self._channels), now + CONFIRM_S)
+        return self._standby.take_over(epoch)
+
+    def _prune(self, now: float) -> None:
+        self._incidents.prune(lambda incident: self._sent.awaits_end(self._channels, incident))
+        self._sent.prune(now)
+        self._news.prune(now)
+        self._holds.prune(self._incidents.by_id)
+        self._waves.prune(self._incidents.by_id)
+        self._standby.prune(now)
+        self._blips.prune(now)
+
+    # --- calls from the rest of the controller -----------------------------------------------------------------------
+
+    @property
+    def mutes(self) -> tuple[Mute, ...]:
+        return self._holds.mutes
+
+    @mutes.setter
+    def mutes(self, mutes: tuple[Mute, ...]) -> None:
+        self._holds.mutes = mutes
+
+    @property
+    def epoch(self) -> int | None:
+        return self._standby.epoch
+
+    def skip_empty_summary(self) -> None:
+        self._summaries.skip_empty = True
+
+    def active_quiet_hours(self, channel: str, wall: float | None) -> str:
+        return self._holds.active_quiet_hours(channel, wall)
+
+    def pop_explanations(self) -> dict[int, tuple[str, ...]]:
+        return self._holds.pop_explanations()
+
+    def on_dropped(self, notification: Notification, now: float) -> None:
+        """Record that a channel's full queue dropped a notification, and schedule a summary of the open incidents."""
+        self._sent.record_dropped(notification, now)
+        self._summaries.schedule(notification.channel, now + CONFIRM_S)
+
+    def on_queued(self, notifications: list[Notification], waiting: list[Notification], now: float) -> None:
+        """Send a summary at once if a new notification replaces a `waiting` one that also reports other incidents.
+
+        A channel's queue keeps only the newest notification of each incident, and a shared message is queued under one.
+        """
+        newest = {(each.channel, each.incident): each for each in notifications}
+        for old in waiting:
+            new = newest.get((old.channel, old.incident))
+            if new is not None and not set(old.other_incidents) <= set(new.other_incidents):
+                self._sent.record_dropped(old, now)
+                self._summaries.schedule(old.channel, now)
+
+    # --- saving and restoring state ----------------------------------------------------------------------------------
+
+    def snapshot(self, now: float, *, final: bool = True) -> NotificationState:
+        """Return the notification state to save.
+
+        `final` is false if the controller keeps running and may send more notifications after this save. If such a save
+        is restored after a crash or from a backup, those later notifications are missing from it. The restored
+        controller therefore sends a summary of the open incidents to every channel.
+        """
+        return NotificationState(
+            sent=self._sent.snapshot(now),
+            quorum=self._news.losses.snapshot(now),
+            ended=self._incidents.snapshot(),
+            assumed=self._standby.snapshot(now),
+            summaries=[each.name for each in self._channels if not final or self._summaries.is_scheduled(each.name)],
+            epoch=self.epoch,
+            spikes=self._spikes.snapshot(now),
+            blips=self._blips.snapshot(now),
+            obstacles=dict(self._composer.obstacles.remedies),
+        )
+
+    def restore(self, state: NotificationState, incidents: Iterable[IncidentReport], now: float) -> None:
+        """Restore saved notification state. `incidents` holds the restored open and recently ended incidents."""
+        names = {channel.name for channel in self._channels}
+        self._composer.obstacles = KnownObstacles(state.obstacles)
+        self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
+        self._sent.restore(state.sent, names, now)
+        self._news.losses.restore(state.quorum, now)
+        self._standby.restore(state.assumed, state.epoch, now)
+        self._summaries.reset(names.intersection(state.summaries), now + CONFIRM_S)
+        self._spikes = Spikes(state.spikes, now)
+        self._blips.restore(state.blips, now)

@@ -1,0 +1,246 @@
+"""Records what each channel was last sent about each incident. The stages compare the incidents with this log.
+
+When an outage continues in another incident, its record moves there, so the channel gets neither "over" nor "began".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from vagus_controller.config import Channel
+from vagus_controller.core.assessment.problem import PairTraffic
+from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.verdict import LinkFacts
+from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
+from vagus_controller.core.incidents.scopes import own_cause
+from vagus_controller.core.notifications.current import CurrentIncidents
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
+from vagus_controller.models.records import SEVERITY_ORDER, Severity
+
+# When an incident ends, the record of its notifications is kept for this many seconds, in case the incident reopens.
+REMEMBER_S: Final = 86_400.0
+
+
+class SentRecord(Struct, kw_only=True):
+    """The last notification that one channel was sent about one incident.
+
+    `at` is the monotonic time of the notification. In the saved state, `at` holds the notification's age in seconds
+    instead.
+    """
+
+    severity: Severity
+    at: float
+    over: bool = False
+    # Maps each fault that was reported to the channel to the fault's state at that time. The whole field is None in
+    # records that release 0.2 saved.
+    faults: dict[str, str] | None = None
+    title: str = ""
+    # The kind of the incident's cause at that time.
+    cause: str = ""
+    updates: int = 0
+    # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
+    # channel may not have received the latest notification. For example, this controller was a standby and relied on
+    # the leader to send it.
+    ours: bool = True
+    unconfirmed: bool = False
+    # True if the incident's faults cleared before the channel was notified of them. Only "over" is then left to send.
+    # `over` stays true meanwhile, and `title` is "" if the channel has never been notified of this incident.
+    missed: bool = False
+    # The keys of the advice (see `advice_keys`) that the channel has received since the incident opened.
+    advice: set[str] = set()
+    # The reported fault, if other nodes with the same fault can share this incident's notifications.
+    member: WaveMember | None = None
+
+    @property
+    def awaits_end(self) -> bool:
+        return self.missed or not self.over
+
+
+class SentLog:
+    def __init__(self, incidents: CurrentIncidents) -> None:
+        self._incidents = incidents
+        self._sent: dict[tuple[str, int], SentRecord] = {}
+        # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
+        self._handed_over: set[tuple[str, int]] = set()
+
+    def __getitem__(self, key: tuple[str, int]) -> SentRecord:
+        return self._sent[key]
+
+    def get(self, channel: str, incident: int) -> SentRecord | None:
+        return self._sent.get((channel, incident))
+
+    def get_or_add(self, channel: str, view: IncidentReport, now: float) -> SentRecord:
+        unsent = SentRecord(severity=view.severity, at=now, over=True, ours=False)
+        return self._sent.setdefault((channel, view.id), unsent)
+
+    def is_open(self, channel: str, incident: int) -> bool:
+        """Return whether the channel knows the incident as open."""
+        sent = self.get(channel, incident)
+        return sent is not None and not sent.over
+
+    def open_incidents(self) -> set[int]:
+        """Return the incidents that any channel knows as open."""
+        return {incident_id for (_, incident_id), sent in self._sent.items() if not sent.over}
+
+    def awaits_end(self, channels: Iterable[Channel], incident: int) -> bool:
+        return any(sent.awaits_end for channel in channels if (sent := self.get(channel.name, incident)))
+
+    def reported_members(self, channel: str) -> dict[int, WaveMember]:
+        records = ((key[1], sent) for key, sent in self._sent.items() if key[0] == channel and not sent.over)
+        return {incident: sent.member for incident, sent in records if sent.member is not None}
+
+    def is_still_active(self, channel: str, fault: str, *, closing: bool) -> bool:
+        """Return whether a fault is still active. If it is not, the channel's next notification lists it as recovered.
+
+        `closing` is true if the incident that contained the fault is ending. The fault then counts as active only if it
+        now belongs to another incident, and a notification about that incident has listed the fault.
+        """
+        if fault not in self._incidents.active_faults or not closing:
+            return fault in self._incidents.active_faults
+        other = self._sent.get((channel, self._incidents.active_faults[fault]))
+        return other is not None and fault in (other.faults or ())
+
+    def record(
+        self,
+        channel: str,
+        view: IncidentReport,
+        kind: NotificationKind,
+        recovered: Sequence[str],
+        member: WaveMember | None,
+        now: float,
+    ) -> None:
+        """Remember what the channel knows after this notification."""
+        sent = self._sent[channel, view.id]
+        sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
+        sent.over, sent.missed = kind == "over", False
+        sent.faults = {} if sent.over else (sent.faults or {}) | reported_faults(view)
+        sent.advice = set() if sent.over else sent.advice | advice_keys(view)
+        member = None if sent.over else member
+        if member is not None and sent.member is not None and member.fault == sent.member.fault:
+            member = replace(member, wave=sent.member.wave)
+        sent.member = member
+        sent.updates = 0 if sent.over else sent.updates + (kind == "update")
+        for (name, _), other in self._sent.items():
+            if name == channel and other.faults:
+                for fault in recovered:
+                    other.faults.pop(fault, None)
+
+    def record_missed(self, channel: str, view: IncidentReport, now: float) -> None:
+        sent = self.get_or_add(channel, view, now)
+        sent.missed, sent.severity = True, view.severity
+
+    def record_wave(self, message: SharedMessage) -> None:
+        """Remember that the nodes of a shared alert were reported together."""
+        for incident in (*(each.view.id for each in message.due), *message.others):
+            sent = self._sent[message.channel, incident]
+            sent.member = sent.member and replace(sent.member, wave=message.due[0].view.id)
+
+    def record_dropped(self, notification: Notification, now: float) -> None:
+        for incident in (notification.incident, *notification.other_incidents):
+            if sent := self._sent.get((notification.channel, incident)):
+                sent.unconfirmed, sent.at = True, now
+
+    def mark_all_unconfirmed(self) -> None:
+        for sent in self._sent.values():
+            sent.unconfirmed = True
+
+    def successor(self, channel: str, view: IncidentReport) -> int | None:
+        """Return the incident in which the outage of an ended incident continues, or None if it is really over."""
+        sent = self.get(channel, view.id)
+        if sent is None or view.faults or sent.over or view.state == "resolved":
+            return None
+        reported = sent.faults or {}
+        for key in (*reported, *view.moved_out):
+            if (other := self._incidents.active_faults.get(key)) is None:
+                continue
+            fault = self._incidents.by_id[other].faults[key]
+            is_known_there = self.is_still_active(channel, key, closing=True)
+            is_same_outage = (
+                key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause
+            )
+            if is_same_outage or (view.state == "over" and fault.traffic is PairTraffic.LOST and not fault.implied):
+                return other
+        return None
+
+    def hand_over(self, channel: str, incident_id: int, into: int | None) -> None:
+        """Move the channel's record of an incident to the incident with the ID `into`."""
+        self._handed_over.add((channel, incident_id))
+        sent = self._sent.pop((channel, incident_id), None)
+        if sent is None or sent.over or into is None:
+            return
+        other = self._sent.get((channel, into))
+        if other is None or other.over:
+            self._sent[channel, into] = sent
+        else:
+            other.faults = (sent.faults or {}) | (other.faults or {})
+            other.advice |= sent.advice
+            if other.member and sent.member and other.member.fault == sent.member.fault:
+                nodes = tuple(sorted({*other.member.nodes, *sent.member.nodes}))
+                other.member = WaveMember(other.member.fault, nodes, other.member.wave or sent.member.wave)
+            other.ours, other.unconfirmed = other.ours or sent.ours, other.unconfirmed or sent.unconfirmed
+
+    def was_handed_over(self, channel: str, incident: int) -> bool:
+        """Return whether the incident lacks a record only because the record has moved to another incident."""
+        return (channel, incident) in self._handed_over and (channel, incident) not in self._sent
+
+    def prune(self, now: float) -> None:
+        self._sent = {
+            key: sent
+            for key, sent in self._sent.items()
+            if key[1] in self._incidents.by_id or now - sent.at < REMEMBER_S
+        }
+        self._handed_over = {key for key in self._handed_over if key[1] in self._incidents.by_id}
+
+    def snapshot(self, now: float) -> list[tuple[str, int, SentRecord]]:
+        return [
+            (channel, incident, replace(sent, at=now - sent.at)) for (channel, incident), sent in self._sent.items()
+        ]
+
+    def restore(self, saved: Iterable[tuple[str, int, SentRecord]], channels: Container[str], now: float) -> None:
+        """Restore the records of the `channels` that still exist. The incidents must be restored first."""
+        self._sent = {
+            (channel, incident): replace(sent, at=now - sent.at)
+            for channel, incident, sent in saved
+            if channel in channels
+        }
+        for (_, incident), sent in self._sent.items():
+            if sent.faults and incident in self._incidents.by_id:
+                sent.faults = _with_machine_faults(sent.faults, self._incidents.by_id[incident])
+
+
+def _with_machine_faults(reported: dict[str, str], view: IncidentReport) -> dict[str, str]:
+    """Convert a record from before release 0.7, which had one entry with the codes of all of a machine's faults."""
+    converted = {key: grade for key, grade in reported.items() if not key.startswith("machine:") or "/" in key}
+    for key, fault in view.faults.items():
+        node, _, subject = parse_fault(fault.subject)
+        listed = reported.get(f"machine:{node}", "").split("+")
+        has_subjects = any(each.startswith(f"{fault.state} ") for each in listed)
+        if fault.kind == "machine" and (f"{fault.state} {subject}" if has_subjects else fault.state) in listed:
+            converted[key] = fault.grade
+    return converted
+
+
+def is_more_severe(view: IncidentReport, sent: SentRecord) -> bool:
+    return SEVERITY_ORDER.index(view.severity) > SEVERITY_ORDER.index(sent.severity)
+
+
+def reported_faults(view: IncidentReport) -> dict[str, str]:
+    """Return the faults that a notification about the incident lists, with the state of each."""
+    return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.implied}
+
+
+def advice_keys(view: IncidentReport) -> set[str]:
+    """Return a key for each piece of advice that often becomes known only after an incident's first notification."""
+    if view.state != "open":
+        return set()
+    links = [fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied]
+    diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
+    diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
+    diagnoses |= {f"unrepaired:{node}" for facts in links for node in facts.unrepaired}
+    diagnoses |= {each.key for each in view.restarts if each.is_final}
+    return diagnoses | {f"approve:{pair}" for pair in view.awaiting}

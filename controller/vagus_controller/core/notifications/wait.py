@@ -1,0 +1,62 @@
+"""Keeps brief outages (blips) from causing notifications.
+
+A fault of a node or a line is reported to a channel only after it has lasted for the channel's `wait_s`. The wait
+starts again when the fault turns into an outage, or stops being one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_controller.core.detect.liveness.detector import OFFLINE_S
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
+from vagus_controller.models.records import Severity, rank
+
+# When a line is back, its tunnels and agents need up to this many seconds to reconnect. They are added to the wait.
+_RECONNECT_S: Final = 15.0
+
+
+def full_wait_s(wait_s: float) -> float:
+    return wait_s + min(wait_s, _RECONNECT_S)
+
+
+def has_lasted(fault: IncidentFault, wait_s: float, now: float) -> bool:
+    if not (wait_s and fault.can_be_blip):
+        return True
+    # After a stopped agent starts again, its links count as down until probes succeed. Wait for those probes before
+    # sending a warning.
+    is_reconnecting = fault.severity is not Severity.CRITICAL and now - fault.implied_at < min(wait_s, _RECONNECT_S)
+    return fault.measured and not is_reconnecting and now - fault.rated_at >= full_wait_s(wait_s)
+
+
+def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
+    """Return whether all the faults that give the incident its severity may still turn out to be blips."""
+    if not report.faults:
+        return bool(wait_s) and report.can_be_blip
+    if (
+        report.severity is not Severity.CRITICAL
+        and report.critical_at
+        and now - report.critical_at < min(wait_s, _RECONNECT_S)
+    ):
+        # An outage has just ended, so give the remaining problems time to end too.
+        return True
+    if (
+        wait_s
+        and report.severity is not Severity.CRITICAL
+        and any(each.state == "node down" for each in report.faults.values())
+    ):
+        # The node answers pings again. Within a minute, it is either back or has a stopped agent.
+        return True
+    stopped = (each for each in report.faults.values() if each.state == "offline")
+    if (
+        wait_s
+        and report.severity is Severity.INFO
+        and any(now - each.rated_at < OFFLINE_S + wait_s for each in stopped)
+    ):
+        # A stopped agent soon either returns or becomes a warning, which would cause a second notification.
+        return True
+    if wait_s and report.cause.kind == "link" and all(each.implied for each in report.faults.values()):
+        # These links may have recovered, but cannot be probed until the agent at one end is back.
+        return True
+    worst = [fault for fault in report.faults.values() if rank(fault.severity) >= rank(report.severity)]
+    return not any(has_lasted(fault, wait_s, now) for fault in [each for each in worst if not each.implied] or worst)
