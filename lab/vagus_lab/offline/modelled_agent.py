@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from vagus_agent.config import Config
 from vagus_agent.uplink import report, roster
-from vagus_agent.uplink.batching import ReportBatcher
+from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
 from vagus_agent.wireguard.peers import offers_relay
 from vagus_protocol import __version__, compression, topics
 from vagus_protocol import messages as m
@@ -51,11 +51,11 @@ class _ModelledLink:
 class ModelledAgent:
     """Set `has_power` to False for a dead machine, `is_running` for a crashed agent, `has_overlay` for Tailscale.
 
-    `failed_units`, `disk_used` and `temperature_c` give the machine its faults.
+    Without `has_line`, no path works. `failed_units`, `disk_used` and `temperature_c` give the machine its faults.
     """
 
     def __init__(self, world: AgentWorld, config: Config, key: bytes) -> None:
-        self.has_power = self.is_running = self.has_overlay = True
+        self.has_power = self.is_running = self.has_overlay = self.has_line = True
         self.failed_units: tuple[str, ...] = ()
         self.disk_used, self.temperature_c = 0.31, 48.0
         self.config = self._file_config = config
@@ -76,6 +76,14 @@ class ModelledAgent:
     def peers(self) -> set[str]:
         return {peer.name for peer in self.config.peers}
 
+    @property
+    def session(self) -> str:
+        return self.name
+
+    @property
+    def boot_id(self) -> str:
+        return self._id.hexdigest()[:32]
+
     def start(self) -> None:
         self._announce()
         self._world.after(self._random.uniform(0, _REPORT_S), self._tick)
@@ -83,7 +91,7 @@ class ModelledAgent:
     def stop(self) -> None:
         """Shut the agent down cleanly."""
         self.is_running = False
-        self._publish("presence", encode(report.stopped_presence(self.config, self.name)), retain=True)
+        self._publish("presence", encode(report.stopped_presence(self.config, self.session)), retain=True)
 
     def resume(self, retained_roster: bytes) -> None:
         self.has_power = self.is_running = True
@@ -121,8 +129,8 @@ class ModelledAgent:
             if desired.assignments[peer].trial
         }
         observed = m.Observed(
-            v=1, node=self.name, session=self.name, epoch=epoch, generation=generation, state=m.ObservedState.APPLIED,
-            paths=self._paths, verifications=verifications,
+            v=1, node=self.name, session=self.session, epoch=epoch, generation=generation,
+            state=m.ObservedState.APPLIED, paths=self._paths, verifications=verifications,
         )  # fmt: skip
         self._publish("observed", encode(observed), retain=True)
 
@@ -143,8 +151,8 @@ class ModelledAgent:
             tailscale=m.TailscaleLogin(id=f"n{self._id.hexdigest()[:10]}CNTRL", name=self.name),
         )
         card = seal_card(m.Card(v=1, fleet=config.fleet, member=member), self._key)
-        machine = self._id.hexdigest()[:32]
-        presence = report.online_presence(config, self.name, machine, __version__, machine[:16], card)
+        machine = self._id.hexdigest()[:16]
+        presence = report.online_presence(config, self.session, self.boot_id, __version__, machine, card)
         self._publish("presence", encode(presence), retain=True)
 
     def _tick(self) -> None:
@@ -152,31 +160,38 @@ class ModelledAgent:
         if not (self.has_power and self.is_running):
             return
         now = self._world.now
-        keys = [(peer.name, path.name) for peer in self.config.peers for path in self.config.paths_to(peer)]
-        self._links = {key: self._links.get(key) or _ModelledLink(now) for key in keys}
-        for peer, path in [key for key, link in self._links.items() if self._probe(*key, link)]:
-            self._event_seq += 1
-            links = tuple(self._describe(*key) for key in keys if key[0] == peer)
-            event = m.Event(
-                v=1, node=self.name, session=self.name, seq=self._event_seq, kind=m.EventKind.LINK,
-                text=f"{path} to {peer} has changed", peer=peer, path=path, links=links,
-            )  # fmt: skip
-            self._publish("event", encode(event))
+        self._probe_links()
         states = [(key, link.state, link.is_hidden, link.pinged_since) for key, link in self._links.items()]
         self._batcher.observe(self._calm_load, (), None, states, now)
         system = self._system()
         if self._batcher.is_holding(now) and self._batcher.hold(system, now):
             return
         if timing := self._batcher.plan(_REPORT_S, system, None, now):
-            self._seq += 1
-            message = m.Report(
-                v=1, node=self.name, session=self.name, seq=self._seq, boot_id=self._id.hexdigest()[:32], system=system,
-                links=tuple(self._describe(*key) for key in keys), event_seq=self._event_seq, unprotected=(),
-                dns=True, units=m.Units(failed=self.failed_units),
-                tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
-                clock=round(self._world.wall), **timing._asdict(),
+            self._send_report(report.encode_report(self._next_report(system, timing)), system)
+
+    def _probe_links(self) -> None:
+        """Update all links, and publish an event for each that has changed."""
+        now = self._world.now
+        keys = [(peer.name, path.name) for peer in self.config.peers for path in self.config.paths_to(peer)]
+        self._links = {key: self._links.get(key) or _ModelledLink(now) for key in keys}
+        for peer, path in [key for key, link in self._links.items() if self._probe(*key, link)]:
+            self._event_seq += 1
+            links = tuple(self._describe(*key) for key in keys if key[0] == peer)
+            event = m.Event(
+                v=1, node=self.name, session=self.session, seq=self._event_seq, kind=m.EventKind.LINK,
+                text=f"{path} to {peer} has changed", peer=peer, path=path, links=links,
             )  # fmt: skip
-            self._send_report(report.encode_report(message), system)
+            self._publish("event", encode(event))
+
+    def _next_report(self, system: m.System, timing: ReportTiming) -> m.Report:
+        self._seq += 1
+        return m.Report(
+            v=1, node=self.name, session=self.session, seq=self._seq, boot_id=self.boot_id, system=system,
+            links=tuple(self._describe(*key) for key in self._links), event_seq=self._event_seq, unprotected=(),
+            dns=True, units=m.Units(failed=self.failed_units),
+            tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
+            clock=round(self._world.wall), **timing._asdict(),
+        )  # fmt: skip
 
     def _send_report(self, payload: bytes, system: m.System) -> None:
         now = self._world.now
@@ -192,7 +207,7 @@ class ModelledAgent:
         now, other, before = self._world.now, self._world.agents[peer], link.state
         link.is_hidden = self._world.hides(self.name, peer)
         has_path = path != self.config.paths[0].name or (self.has_overlay and other.has_overlay)
-        is_reachable = other.has_power and has_path and not link.is_hidden
+        is_reachable = other.has_power and self.has_line and other.has_line and has_path and not link.is_hidden
         answers = is_reachable and other.is_running and (self.name, path) in other._links
         if answers:
             link.state, link.replied_at = m.LinkState.UP, now

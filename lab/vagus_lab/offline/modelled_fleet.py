@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from vagus_agent.config import Config
 from vagus_agent.settings.loader import load as load_agent
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
@@ -93,8 +94,7 @@ class ModelledFleet:
         config = replace(self.config, name=name or self.config.name)
         self.engine = Engine(config, _KEY, f"session-{next(self._numbers)}", self, self.now)
         self._expander = ReportExpander(self.engine, self._echo)
-        if saved and (error := self.engine.restore(saved, self.now)):
-            raise ValueError(error)
+        self._restore(saved)
         self._set_records()
         self.engine.on_session(True, "broker", self.now)
         for topic, payload in list(self.retained.items()):
@@ -118,7 +118,7 @@ class ModelledFleet:
         (self._folder / "agent.toml").write_text(text)
         self.engine.add(name)
         self._set_records()
-        agent = self.agents[name] = ModelledAgent(self, load_agent(self._folder / "agent.toml"), node_key(_KEY, name))
+        agent = self.agents[name] = self._new_agent(load_agent(self._folder / "agent.toml"), node_key(_KEY, name))
         agent.start()
         return agent
 
@@ -133,6 +133,13 @@ class ModelledFleet:
 
     def view(self) -> FleetView:
         return EngineSnapshot(self.engine, self.now).full_view()
+
+    def _new_agent(self, config: Config, key: bytes) -> ModelledAgent:
+        return ModelledAgent(self, config, key)
+
+    def _restore(self, saved: bytes) -> None:
+        if saved and (error := self.engine.restore(saved, self.now)):
+            raise ValueError(error)
 
     def _set_records(self) -> None:
         records = {name: JoinRecord(entry.addresses, entry.inner) for name, entry in self._entries.items()}

@@ -1,0 +1,1 @@
+"""Plays days or weeks of a modelled fleet, and judges what its owner is told."""
