@@ -126,7 +126,13 @@ class _ScheduledFleet(ModelledFleet):
                 self.engine.incidents.acknowledge(incident.id, self.now, self.wall, who="owner")
 
     def _ignore(self, event: TimedFault) -> None:
-        rules = [HealthRule(scope="node", target=node, name="/") for node in event.nodes]
+        rules = [
+            # The button of release 0.7 ignores the fault's whole subject.
+            HealthRule(scope="node", target=node.name, name=getattr(fault, "rule", fault.subject))
+            for node in self.view().nodes
+            for fault in node.health
+            if node.name in event.nodes and fault.code == "low-disk-space"
+        ]
         self._configure(health=(*self.config.health, *rules))
 
     # --- the controller ----------------------------------------------------------------------------------------------
