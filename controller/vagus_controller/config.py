@@ -222,7 +222,7 @@ class Threshold(with_limits(ScopedSection), frozen=True, kw_only=True, omit_defa
 
 
 class HealthRule(ScopedSection, frozen=True, kw_only=True):
-    """Ignores a unit, a mount or another subject, or requires that a service is running."""
+    """Ignores one fault ("VARIANT:SUBJECT") or all faults of a subject, or requires that a service is running."""
 
     name: str
     action: Literal["ignore", "require"] = "ignore"

@@ -72,9 +72,9 @@ def test_each_fault_has_its_time_advice_and_ignore_button(home: GallerySite, pho
 
     phone.get_by_role("button", name="Ignore: smartmontools.service").click()
     expect(phone.locator("#toasts")).to_contain_text("is now ignored")
-    assert ignored(home) == [(NODE, "smartmontools.service")]
+    assert ignored(home) == [(NODE, "failed-service:smartmontools.service")]
     home.advance(12)
-    expect(rows).to_have_count(2)
+    expect(rows.last).to_contain_text("Ignored: smartmontools.service")
     expect(phone.get_by_role("button", name="Stop ignoring: smartmontools.service")).to_be_visible()
 
     rows.first.get_by_role("link").click()
@@ -88,7 +88,7 @@ def test_each_fault_has_its_time_advice_and_ignore_button(home: GallerySite, pho
 
     phone.get_by_role("button", name="Ignore: k3s.service").click()
     expect(phone.locator("#toasts")).to_contain_text("is now ignored")
-    assert (NODE, "k3s.service") in ignored(home)
+    assert (NODE, "failed-service:k3s.service") in ignored(home)
     home.advance(12)
     expect(phone.get_by_role("button", name="Stop ignoring: k3s.service")).to_be_visible()
     expect(phone.locator("#standing code")).to_contain_text(["du -xh"])

@@ -10,6 +10,7 @@ from browser import samples
 from browser.samples import OSAKA
 from browser.site_harness import SiteHarness
 from vagus_controller.config import HealthRule
+from vagus_controller.core.detect.machine.text import coverage
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import HealthFaultView
 from vagus_protocol.messages import ActiveServices
@@ -22,28 +23,32 @@ def publish(site: SiteHarness, **changes: object) -> None:
 
 
 def test_full_disk_is_red_and_can_be_ignored_until_the_rule_is_removed(page: Page, site: SiteHarness) -> None:
-    publish(
-        site,
-        health=(
-            HealthFaultView(
-                code="full-disk", subject="/boot", severity=Severity.CRITICAL, text="", title="/boot is full"
-            ),
-        ),
+    rule = "full-disk:/boot"
+    full = HealthFaultView(
+        code="full-disk", subject="/boot", severity=Severity.CRITICAL, text="", title="/boot is full", rule=rule
     )
+    publish(site, health=(full,))
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#health .bar")).to_have_class(["bar ok", "bar critical"])
     expect(page.locator("#health")).to_contain_text("systemd units is unknown")
     page.get_by_role("button", name="Ignore: /boot").click()
-    expect(page.locator("#toasts")).to_contain_text("/boot is now ignored")
-    assert site.settings.config.health == (HealthRule(scope="node", target=OSAKA, name="/boot"),)
-    publish(site, ignored=("/boot",))
+    page.get_by_role("button", name="Undo").click()
+    expect(page.locator("#toasts")).to_contain_text("no longer ignored")
+    assert site.settings.config.health == ()
+    page.reload()
+    page.get_by_role("button", name="Ignore: /boot").click()
+    expect(page.locator("#toasts")).to_contain_text("“/boot is full” is now ignored")
+    assert site.settings.config.health == (HealthRule(scope="node", target=OSAKA, name=rule),)
+    publish(site, ignored=(rule,), ignored_faults=(full,), coverage={rule: coverage(rule)})
+    expect(page.locator("#standing")).to_contain_text("apart from 1 ignored fault")
+    expect(page.locator("#health .bar")).to_have_class(["bar ok", "bar critical"])
     page.get_by_role("button", name="Stop ignoring: /boot").click()
     expect(page.locator("#toasts")).to_contain_text("no longer ignored")
     assert site.settings.config.health == ()
 
 
 def test_rule_of_the_fleet_is_removed_only_after_a_confirmation(page: Page, site: SiteHarness) -> None:
-    publish(site, ignored=("cpu",))
+    publish(site, ignored=("cpu",), coverage={"cpu": coverage("cpu")})
     site.open(page, f"/nodes/{OSAKA}")
     rule = {"scope": "fleet", "target": "", "name": "cpu", "action": "ignore"}
     assert page.request.put(f"{site.url}/api/v1/health-rules", data=rule, headers={"X-Vagus-Request": "page"}).ok

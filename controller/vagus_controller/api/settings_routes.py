@@ -14,6 +14,7 @@ from msgspec.structs import asdict, replace
 from vagus_controller.api.auth import ApiRequest, require_manager
 from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
 from vagus_controller.config import HealthRule, Threshold, Window, with_limits
+from vagus_controller.core.detect.machine.text import coverage
 from vagus_controller.models.hours import zones
 from vagus_controller.models.records import MAX_PAUSE_S, MAX_REASON_LENGTH, Refused, View
 from vagus_controller.models.views import NodeLimitsView, Operator, WindowView
@@ -83,7 +84,7 @@ class ThresholdView(with_limits(_ScopeView, required=True), frozen=True, kw_only
 class HealthRuleAsk(_ScopeAsk, frozen=True, kw_only=True):
     """A request to set a rule, with the fields of `[[health]]`. The action "reset" removes the rule."""
 
-    name: Annotated[str, Meta(min_length=1, max_length=256)]
+    name: Annotated[str, Meta(min_length=1, max_length=300)]
     action: Literal["ignore", "require", "reset"]
 
 
@@ -93,6 +94,8 @@ class HealthRuleView(_ScopeView, frozen=True, kw_only=True):
     name: str
     action: Literal["ignore", "require"]
     in_file: bool
+    # Says which faults the rule ignores. It is "" for a required service.
+    covers: str = ""
 
 
 class VersionView(View, frozen=True, kw_only=True):
@@ -248,7 +251,12 @@ def _health_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRou
     @get("/health-rules", sync_to_thread=False, summary="Ignored units and mounts, and services that must be running")
     def health_rules() -> tuple[HealthRuleView, ...]:
         in_file = settings.file_config.health
-        return tuple(HealthRuleView(**asdict(rule), in_file=rule in in_file) for rule in settings.config.health)
+        return tuple(
+            HealthRuleView(
+                **asdict(rule), in_file=rule in in_file, covers=coverage(rule.name) * (rule.action == "ignore")
+            )
+            for rule in settings.config.health
+        )
 
     @put("/health-rules", status_code=204, summary="Ignore a unit or a mount, require a service, or remove such a rule")
     async def set_health_rule(request: ApiRequest, data: RequestBody[HealthRuleAsk]) -> None:

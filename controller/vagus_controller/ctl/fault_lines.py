@@ -70,9 +70,22 @@ def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
         and not any(_is_same(fault, node.name, own) for own in health)
     ]
     for own in health:
-        details = (own.detail, own.advice, _history(fleet, own), _ignore(node.name, own.subject))
+        details = (own.detail, own.advice, _history(fleet, own), _ignore(node.name, own.rule, own.subject))
         entries.append(FaultLines(sentence(own.title, [node.name]), own.severity, details))
     return sorted(entries, key=lambda entry: -rank(entry.severity or Severity.OK))
+
+
+def ignored_faults(node: NodeView) -> list[FaultLines]:
+    return [
+        FaultLines(f"Ignored: {fault.title}", None, [fault.detail * (not node.stale), _describe_rule(node, fault.rule)])
+        for fault in node.ignored_faults
+    ]
+
+
+def _describe_rule(node: NodeView, rule: str) -> str:
+    if rule not in node.coverage:
+        return "Its rule was removed, which takes effect with the node's next report."
+    return f"Its rule covers {node.coverage[rule]}. To list the rules, run `vagusctl health`."
 
 
 def incident_faults(view: IncidentView) -> list[FaultLines]:
@@ -80,7 +93,12 @@ def incident_faults(view: IncidentView) -> list[FaultLines]:
     entries = []
     for fault in (trouble for trouble in view.troubles if trouble.title):
         if is_current := view.state == "open" and not fault.over:
-            details = [fault.detail, fault.advice, _began(fault.since_s), _ignore(fault.subject, fault.name)]
+            details = [
+                fault.detail,
+                fault.advice,
+                _began(fault.since_s),
+                _ignore(fault.subject, fault.rule, fault.name),
+            ]
         else:
             details = [fault.detail and f"At the time: {fault.detail}", "It has ended." * (view.state == "open")]
         headline = sentence(fault.title, [fault.subject]) if fault.is_cause else f"As a result, {fault.title}"
@@ -124,7 +142,14 @@ def _began(since_s: float) -> str:
     return f"It began {duration(max(since_s, 1.0))} ago."
 
 
-def _ignore(node: str, name: str) -> str:
+def _ignore(node: str, rule: str, subject: str) -> str:
+    """Controllers before release 0.8 send no `rule`, and can only ignore a whole subject."""
+    if rule:
+        return f"To ignore only this fault, run {health_command('ignore', rule, '--node', node)}."
+    return subject and f"To ignore every fault of {subject}, run {health_command('ignore', subject, '--node', node)}."
+
+
+def health_command(action: str, name: str, *options: str) -> str:
     # A unit such as "-.mount" would be read as an option.
-    arguments = ["--node", node, "--", name] if name.startswith("-") else [name, "--node", node]
-    return name and f"To ignore it, run `vagusctl health ignore {shlex.join(arguments)}`."
+    arguments = [*options, "--", name] if name.startswith("-") else [name, *options]
+    return f"`vagusctl health {action} {shlex.join(arguments)}`"

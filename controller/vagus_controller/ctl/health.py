@@ -1,4 +1,4 @@
-"""`vagusctl health`, which ignores a unit or a mount, or marks a service as one that must be running."""
+"""`vagusctl health`, which ignores faults, or marks a service as one that must be running."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from msgspec import Struct
 from rich.console import Console
 
 from vagus_controller.ctl import tables
+from vagus_controller.ctl.fault_lines import health_command
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, show
+from vagus_controller.ctl.prose import hint
 from vagus_controller.ctl.settings import NodeOption, SiteOption, scope_body
 
 health = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})
@@ -19,7 +21,8 @@ _Name = Annotated[
     str,
     typer.Argument(
         metavar="NAME",
-        help="A fault's subject: a unit, a mount point, a device, check:NAME, or a word such as cpu, dns or power.",
+        help="One fault, such as low-disk-space:/, or a whole subject: a unit, a mount point, a device, check:NAME, "
+        "or a word such as cpu, dns or power.",
     ),
 ]
 _Service = Annotated[str, typer.Argument(metavar="SERVICE", help="A systemd service, such as k3s.service.")]
@@ -31,11 +34,12 @@ class HealthRuleRow(Struct):
     name: str
     action: str
     in_file: bool
+    covers: str = ""
 
 
 @health.callback(invoke_without_command=True)
 def health_list(context: typer.Context, json: Json = False) -> None:
-    """Ignore a unit or a mount, or require a service.
+    """Ignore a fault, or require a service.
 
     Without a command, this lists the rules.
     """
@@ -45,9 +49,9 @@ def health_list(context: typer.Context, json: Json = False) -> None:
 
 @health.command()
 def ignore(context: typer.Context, name: _Name, site: SiteOption = None, node: NodeOption = None) -> None:
-    """Never report a unit, a mount or another subject.
+    """Stop reporting one fault, or all of a subject.
 
-    In the name, * matches any text.
+    `vagusctl why NODE` shows each fault's name. In the subject, * matches any text.
     """
     _set_rule(context, name, "ignore", site, node)
 
@@ -68,16 +72,28 @@ def _set_rule(context: typer.Context, name: str, action: str, site: str | None, 
     body = {**scope_body(site, node), "name": name, "action": action}
     client = context.find_root().obj.client()
     client.request("PUT", "/health-rules", body)
-    show(False, client.request("GET", "/health-rules"), list[HealthRuleRow], _print_rules)
+
+    def print_result(console: Console, rules: list[HealthRuleRow]) -> None:
+        _print_rules(console, rules)
+        if action == "ignore":
+            scope = ["--node", node] if node else ["--site", site] if site else []
+            hint(console, f"To undo this, run {health_command('reset', name, *scope)}.")
+
+    show(False, client.request("GET", "/health-rules"), list[HealthRuleRow], print_result)
 
 
 def _print_rules(console: Console, rules: list[HealthRuleRow]) -> None:
-    columns = (TableColumn("scope"), TableColumn("name", wraps=True), TableColumn("rule"), TableColumn("set in", 1))
+    columns = (
+        TableColumn("scope"),
+        TableColumn("name", wraps=True),
+        TableColumn("rule", wraps=True),
+        TableColumn("set in", 1),
+    )
     rows = [
         (
             f"{rule.scope} {rule.target}".strip(),
             rule.name,
-            "ignored" if rule.action == "ignore" else "must be running",
+            f"ignored: {rule.covers or 'every fault'}" if rule.action == "ignore" else "must be running",
             "settings file" if rule.in_file else "page or vagusctl",
         )
         for rule in rules

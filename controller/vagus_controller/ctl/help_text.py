@@ -62,7 +62,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
         ("Every Sunday night, for one site", "windows add 'sun 02:00-04:00' --site tokyo --reason updates"),
         ("Once, for the whole fleet", "windows add '2030-12-24 22:00-02:00' --reason 'new switch'"),
     ),
-    "health ignore": (("Ignore a disk that is often unplugged", "health ignore /mnt/usb --node tokyo"),),
+    "health ignore": (("Ignore a disk that is often unplugged", "health ignore missing-mount:/mnt/usb --node tokyo"),),
     "health require": (("Report k3s even if it was stopped on purpose", "health require k3s.service"),),
     "thresholds change": (
         ("Let one node run hotter", "thresholds change --node tokyo --temperature 85"),

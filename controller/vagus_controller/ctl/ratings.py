@@ -6,9 +6,10 @@ value from the other data in the response. Do not add new severity rules here. T
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.models.phrases import path_label, path_name
+from vagus_controller.models.phrases import count, path_label, path_name
 from vagus_controller.models.records import Severity, worst
 from vagus_controller.models.views import MemberView, NodeView, PairView, PathView, QuorumView, SummaryView
 from vagus_protocol.messages import System
@@ -98,3 +99,9 @@ def is_stale(node: NodeView) -> bool:
 def current_system(node: NodeView) -> System | None:
     """Return the node's system metrics, or None if it has reported none or they are out of date."""
     return None if node.report is None or is_stale(node) else node.report.system
+
+
+def apart_from_ignored(nodes: Iterable[NodeView]) -> str:
+    """Return the clause that must follow a claim that these nodes are healthy, or "" if none is needed."""
+    ignored = sum(len(node.ignored_faults) for node in nodes)
+    return f", apart from {count(ignored, 'ignored fault')}" if ignored else ""

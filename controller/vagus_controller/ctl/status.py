@@ -15,7 +15,7 @@ from vagus_controller.ctl.site_summary import MAX_ROWS, should_shorten
 from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts
 from vagus_controller.models.guide import GuideView
 from vagus_controller.models.hours import with_zone
-from vagus_controller.models.phrases import count
+from vagus_controller.models.phrases import count, limit_lines
 from vagus_controller.models.records import PauseView, Severity
 from vagus_controller.models.views import FleetView, VerdictView, WindowView
 from vagus_protocol.messages import Mute
@@ -55,6 +55,10 @@ def print_overview(console: Console, fleet: FleetView, *, every: bool = False) -
         print_wrapped(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
     else:
         explain(console, with_stop(fleet.summary), fleet.severity, NO_ACTION * (fleet.severity is Severity.OK))
+    if ignored := [fault.title for node in fleet.nodes for fault in node.ignored_faults]:
+        console.print()
+        titles = ignored if every else limit_lines(ignored)
+        print_wrapped(console, with_stop(f"{count(len(ignored), 'ignored fault')}: {'; '.join(titles)}"))
     if not fleet.leads:
         console.print()
         explain(console, with_stop(f"This controller is on standby, because {fleet.standing}"), Severity.INFO)

@@ -79,6 +79,7 @@ class _Saved(msgspec.Struct, frozen=True):
     machines: list[_SavedFault]
     certificates: list[_SavedCertificates]
     more_machines: list[_SavedFault] = []
+    ignored: list[_SavedFault] = []
 
 
 class OpenFaults:
@@ -99,7 +100,8 @@ class OpenFaults:
             saved = _SavedFault.of(node, fault, now)
             (older if saved.kind in _KNOWN_TO_0_6.get(saved.code, ()) else newer).append(saved)
         expiring = [_SavedCertificates(node, tuple(each), now - at) for node, each, at in self._certificates.reports()]
-        return msgspec.json.encode(_Saved(older, expiring, newer))
+        ignored = [_SavedFault.of(node, fault, now) for node, fault in self._machines.open_faults(ignored=True)]
+        return msgspec.json.encode(_Saved(older, expiring, newer, ignored))
 
     def restore(self, state: bytes, now: float) -> str:
         """Restore the result of `dump_state`. If it is corrupt, restore nothing and return the error."""
@@ -108,10 +110,13 @@ class OpenFaults:
             # Skip a fault that only a newer release knows.
             known = (each for each in (*saved.machines, *saved.more_machines) if (each.code, each.kind) in _CHECKS)
             faults = [(each.node, each.record(now)) for each in known]
+            ignored = [(each.node, each.record(now)) for each in saved.ignored if (each.code, each.kind) in _CHECKS]
         except msgspec.MsgspecError as error:
             return str(error)
         for node, fault in faults:
             self._machines.restore_fault(node, fault)
+        for node, fault in ignored:
+            self._machines.restore_ignored(node, fault)
         for report in saved.certificates:
             self._certificates.observe(report.node, report.certificates, now - report.age_s)
         self._saved_keys = self._keys()
@@ -124,5 +129,6 @@ class OpenFaults:
                 (node, each.check.code, each.check.facts.__name__, each.subject)
                 for node, each in self._machines.open_faults()
             ),
+            *((node, each.check.code, each.subject) for node, each in self._machines.open_faults(ignored=True)),
             *((node, each.role, each.where) for node, certificates, _ in reports for each in certificates),
         }

@@ -244,9 +244,9 @@ class TroubleView(View, frozen=True, kw_only=True):
       - "load": the same machine is under load.
       - "machine fault": another fault of the same machine, such as a full disk.
 
-    For a fault of a machine, `subject` is the node, `state` is the fault's code, and `name` is the name under which a
-    rule can ignore it. `title`, `detail` and `advice` are then as in `HealthFaultView`. These four fields are "" for
-    other problems, and in records from before release 0.7.
+    For a fault of a machine, `subject` is the node, `state` is the fault's code, and `name` is its unit, disk or
+    other subject. `title`, `detail`, `advice` and `rule` are then as in `HealthFaultView`. These fields are "" for
+    other problems, and in the records of releases that lacked them.
     """
 
     kind: str
@@ -262,6 +262,7 @@ class TroubleView(View, frozen=True, kw_only=True):
     title: str = ""
     detail: str = ""
     advice: str = ""
+    rule: str = ""
 
 
 class IncidentStep(View, frozen=True, kw_only=True):

@@ -62,11 +62,14 @@ class RelayView(View, frozen=True, kw_only=True):
 
 
 class HealthFaultView(View, frozen=True, kw_only=True):
-    """A lasting fault of a machine. `subject` is the name under which a rule can ignore it.
+    """A lasting fault of a machine. `subject` is its unit, its disk, or a word such as "power".
 
     `title` names the fault and its node. `detail` adds the measurements and the effect, and `advice` says what to do.
     `text` has the measurements and the advice in one line. `incident` is the number of the fault's open incident, once
     there is one. Controllers before release 0.7 send only the first four fields.
+
+    `rule` is the name of the health rule that would ignore just this fault. For an ignored fault, it names the rule
+    that does so. Controllers before release 0.8 do not send it.
     """
 
     code: str
@@ -78,6 +81,7 @@ class HealthFaultView(View, frozen=True, kw_only=True):
     advice: str = ""
     since_s: float | None = None
     incident: int | None = None
+    rule: str = ""
 
 
 class NodeView(View, frozen=True, kw_only=True):
@@ -127,6 +131,9 @@ class NodeView(View, frozen=True, kw_only=True):
     health: tuple[HealthFaultView, ...] = ()
     ignored: tuple[str, ...] = ()
     required: tuple[str, ...] = ()
+    # The present faults that a rule ignores, and for each name in `ignored`, a phrase that says what it covers.
+    ignored_faults: tuple[HealthFaultView, ...] = ()
+    coverage: dict[str, str] = field(default_factory=dict)
     # Whether vagus only monitors the node, and never moves its traffic.
     monitored: bool = False
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.

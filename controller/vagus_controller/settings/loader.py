@@ -40,6 +40,7 @@ from vagus_controller.config import (
     is_private_address,
 )
 from vagus_controller.core.detect.machine.checks import CHECKS
+from vagus_controller.core.detect.machine.variants import VARIANTS, parse_rule
 from vagus_controller.core.failover.damping import max_penalty
 from vagus_controller.models.hours import parse as parse_hours
 from vagus_controller.models.names import name_key
@@ -343,17 +344,22 @@ def _check_threshold(threshold: Threshold, report_error: ErrorSink) -> None:
 
 def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
     _check_scope(rule, "a rule", report_error)
-    if len(rule.name) > 256 or not rule.name.isprintable():
+    variant, subject = parse_rule(rule.name)
+    subjects = {check.fixed_subject for check in CHECKS if check.code == VARIANTS.get(variant)}
+    if len(subject) > 256 or not rule.name.isprintable():
         report_error("name", "must have at most 256 characters, and no control characters")
     elif rule.action == "require" and not _SERVICE_NAME.fullmatch(rule.name):
         report_error(
             "name", f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}"
         )
-    elif rule.name not in _NAMED_SUBJECTS and not _HEALTH_SUBJECT.fullmatch(rule.name):
+    elif variant and "" not in subjects and subject not in subjects:
+        report_error("name", f"must be {variant}:{min(subjects)} for this fault, not {format_value(rule.name)}")
+    elif subject not in _NAMED_SUBJECTS and not _HEALTH_SUBJECT.fullmatch(subject):
         report_error(
             "name",
             "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, zfs:POOL, or one of "
-            f"{', '.join(_NAMED_SUBJECTS)}, not {format_value(rule.name)}",
+            f"{', '.join(_NAMED_SUBJECTS)}, not {format_value(rule.name)}. To ignore one fault, copy its name from "
+            "`vagusctl why NODE`, such as low-disk-space:/",
         )
 
 

@@ -62,13 +62,13 @@ def find_faults(
 
 def headline(engine: Engine, faults: Sequence[FaultView]) -> tuple[str, Severity]:
     """Return a one-line summary of the fleet's health, and its severity."""
+    ignored = sum(map(engine.machines.count_ignored, engine.fleet.nodes))
     if faults:
-        return text.summary([fault.text for fault in faults[:_MAX_IN_SUMMARY]]), faults[0].severity
+        return text.summary([fault.text for fault in faults[:_MAX_IN_SUMMARY]], ignored), faults[0].severity
     if not engine.fleet.nodes:
         return text.NO_NODES, Severity.UNKNOWN
-    return text.all_healthy(
-        len(engine.fleet.nodes), len(engine.fleet.pairs()), engine.quorum_verdict.state
-    ), Severity.OK
+    pairs = len(engine.fleet.pairs())
+    return text.all_healthy(len(engine.fleet.nodes), pairs, engine.quorum_verdict.state, ignored), Severity.OK
 
 
 def is_silent(engine: Engine, name: str, now: float) -> bool:

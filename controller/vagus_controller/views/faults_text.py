@@ -139,8 +139,9 @@ def _place(scope: FaultScope, targets: Sequence[str]) -> str:
     return f"sites {pairs}" if scope == "sites" else pairs
 
 
-def all_healthy(nodes: int, pairs: int, quorum: str) -> str:
-    return f"All is well: {count(nodes, 'node')}, {count(pairs, 'pair')}" + _ETCD_WELL.get(quorum, "")
+def all_healthy(nodes: int, pairs: int, quorum: str, ignored: int = 0) -> str:
+    exception = f", apart from {count(ignored, 'ignored fault')}" if ignored else ""
+    return f"All is well{exception}: {count(nodes, 'node')}, {count(pairs, 'pair')}" + _ETCD_WELL.get(quorum, "")
 
 
 def sentence(fault: FaultText, etcd: str) -> str:
@@ -150,8 +151,8 @@ def sentence(fault: FaultText, etcd: str) -> str:
     return f"{first}. {fault.detail}" if fault.detail else first
 
 
-def summary(sentences: Sequence[str]) -> str:
-    return ". ".join(sentences)
+def summary(sentences: Sequence[str], ignored: int = 0) -> str:
+    return ". ".join(sentences) + f". Also {count(ignored, 'ignored fault')}" * bool(ignored)
 
 
 def controller(observer: Verdict, certificates: Verdict) -> FaultText:

@@ -144,7 +144,7 @@ def rate_node(
     node has stopped reporting. `blind` is True if the controller has lost contact with the fleet.
     """
     stale = node.report is not None and (silent or node.liveness.state in _GONE)
-    current = () if stale else codes
+    current = () if stale else (*codes, *(fault.code for fault in node.ignored_faults))
     if blind:
         severity, label = Severity.UNKNOWN, "Unknown"
     else:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine import text as machine_text
 from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.detect.machine.variants import rule_name
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
@@ -228,6 +229,11 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
         relaying=_relaying(engine, name, now),
         health=tuple(_fault_view(engine, each, now) for each in faults if each.severity is not Severity.INFO),
         ignored=rules.ignored,
+        ignored_faults=tuple(
+            replace(_fault_view(engine, each, now), rule=rule, incident=None)
+            for each, rule in engine.machines.ignored(name)
+        ),
+        coverage={rule: machine_text.coverage(rule) for rule in rules.ignored},
         required=rules.required,
         monitored=monitoring.covers_node(engine.fleet, name),
         temperature_limit_c=engine.machines.temperature_limit(name, system)
@@ -254,6 +260,7 @@ def _fault_view(engine: Engine, verdict: Verdict, now: float) -> HealthFaultView
         advice=machine_text.advice(fault),
         since_s=max(now - verdict.since, 0.0),
         incident=engine.incidents.tracker.incident_of(verdict.key),
+        rule=rule_name(verdict.state, fault.subject, fault.facts),
     )
 
 

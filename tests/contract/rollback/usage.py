@@ -88,6 +88,7 @@ def add_rules(api: ApiRecorder) -> None:
     for name in (
         "old-*.service",
         "/mnt/usb",
+        "low-disk-space:/",
         *sorted({check.fixed_subject for check in CHECKS if check.fixed_subject}),
     ):
         api.send("PUT", "/health-rules", scope="node", target="c", name=name, action="ignore")

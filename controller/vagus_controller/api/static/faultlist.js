@@ -4,7 +4,7 @@ import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
 import { acknowledgedBy, details, healthFaultOf, inOrder, isLastKnown } from './faults.js';
 import { closed, known, plural, sentence } from './format.js';
-import { ruleButton } from './health.js';
+import { ignoreButton } from './health.js';
 import { whatToDo } from './summary.js';
 
 // More rows than this would push the rest of the page out of sight, so they are folded.
@@ -58,7 +58,7 @@ export function faultFacts(fleet, fault, heard, link) {
 }
 
 /**
- * Return the rows of a node's page: its own faults, and then the `related` faults of the fleet.
+ * Return the rows of a node's page: its own faults, the `related` faults of the fleet, and its ignored faults.
  * @param {Api.FleetView} fleet @param {Api.NodeView} node @param {Api.FaultView[]} own @param {Api.FaultView[]} related
  * @returns {Row[]}
  */
@@ -67,7 +67,15 @@ export function nodeRows(fleet, node, own, related) {
     ...fault,
     key: `${fault.code} ${fault.subject}`,
     facts: faultFacts(fleet, fault, node.heard, fault.incident === null ? null : { href: `/incidents/${fault.incident}`, words: `Incident ${fault.incident}` }),
-    button: fault.subject && ruleButton('ignore', node.name, fault.subject),
+    button: ignoreButton(node, fault),
+  });
+  const ofIgnored = (/** @type {Api.HealthFaultView} */ fault) => ({
+    ...ofMachine(fault),
+    key: `ignored ${fault.code} ${fault.subject}`,
+    severity: 'info',
+    title: `Ignored: ${fault.title}`,
+    detail: [!node.stale && fault.detail, fault.rule && `The rule covers ${node.coverage[fault.rule]}.`].filter(Boolean).join(' '),
+    advice: '',
   });
   const ofFleet = (/** @type {Api.FaultView} */ fault) => ({
     ...fault,
@@ -81,7 +89,7 @@ export function nodeRows(fleet, node, own, related) {
   const rows = inOrder(fleet, [...own.filter((fault) => !healthFaultOf(node, fault)).map(ofFleet), ...newestFirst.map(ofMachine)]);
   // A fault and its consequences share an incident, and stay together.
   const together = new Set(rows.flatMap((row) => (row.incident === null ? [row] : causeFirst(fleet, rows.filter(({ incident }) => incident === row.incident)))));
-  return [...together, ...related.map(ofFleet)];
+  return [...together, ...related.map(ofFleet), ...node.ignored_faults.map(ofIgnored)];
 }
 
 /**

@@ -4,8 +4,8 @@ import { since } from './ages.js';
 import { h, icon, redraw, withCode } from './dom.js';
 import { faultFacts, remarks } from './faultlist.js';
 import { acknowledgedBy, details, healthFaultOf, inOrder, isLastKnown, machineOf } from './faults.js';
-import { closed, known, plural } from './format.js';
-import { ruleButton } from './health.js';
+import { closed, known, plural, sentence } from './format.js';
+import { ignoreButton } from './health.js';
 import { nodeUrl } from './nodes.js';
 import { MOODS } from './shell.js';
 import { named } from './store.js';
@@ -28,8 +28,9 @@ export function drawHeadline(target, fleet) {
   const [first] = faults;
   const empty = fleet.nodes.length ? '' : firstStep();
   const signature = JSON.stringify(faults, (key, value) => (key === 'since_s' && value !== null ? Math.round(fleet.heard / 5000 - value / 5) : value));
-  const extras = faults.map((fault) => [acknowledgedBy(fleet, fault), ignorable(fleet, fault)]).join();
-  redraw(target, [severity, fleet.summary, signature, extras, empty], () => {
+  const extras = faults.map((fault) => [acknowledgedBy(fleet, fault), Object.values(ruleButtonOf(fleet, fault)?.dataset ?? {})]).join();
+  const ignored = fleet.nodes.flatMap((node) => node.ignored_faults.map((fault) => ({ node, fault })));
+  redraw(target, [severity, fleet.summary, signature, extras, empty, ignored.map(({ fault }) => [fault.title, fault.rule]).join()], () => {
     const others = otherRows(fleet, faults);
     const folded = others.slice(MOST_ROWS, MOST_ROWS + MOST_FOLDED);
     const rest = countFaults(others.slice(MOST_ROWS + MOST_FOLDED));
@@ -48,10 +49,11 @@ export function drawHeadline(target, fleet) {
           h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), severity !== 'info' && first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
           advice && [' ', h('strong', {}, 'What to do: '), withCode(advice)],
           who && h('span.muted', {}, ` ${who} is on it.`),
-          first && [faultLink(first), ignoreButton(fleet, first)],
+          first && [faultLink(first), ' ', ruleButtonOf(fleet, first)],
         ),
         others.length > 0 && h('ul.faults', {}, others.slice(0, MOST_ROWS)),
         others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, folded), rest > 0 && h('a', { href: '/incidents' }, `${rest} more under Incidents`)),
+        ignored.length > 0 && ignoredList(ignored),
       ),
     ];
   });
@@ -60,14 +62,19 @@ export function drawHeadline(target, fleet) {
 const firstStep = () =>
   document.body.dataset.joins === 'yes' ? 'Add your first node: “Add node” gives you a line to paste on it.' : 'Set up an agent on a node; it appears here with its first report.';
 
-/** Return the name under which a rule can ignore the fault, or "". @param {Api.FleetView} fleet @param {Api.FaultView} fault */
-function ignorable(fleet, fault) {
+/** @param {Api.FleetView} fleet @param {Api.FaultView} fault */
+function ruleButtonOf(fleet, fault) {
   const node = machineOf(fault) && named(fleet.nodes, machineOf(fault));
-  return (node && healthFaultOf(node, fault)?.subject) || '';
+  const own = node && healthFaultOf(node, fault);
+  return (own && ignoreButton(node, own)) || null;
 }
 
-/** @param {Api.FleetView} fleet @param {Api.FaultView} fault */
-const ignoreButton = (fleet, fault) => ignorable(fleet, fault) && [' ', ruleButton('ignore', machineOf(fault), ignorable(fleet, fault))];
+/** @param {{node: Api.NodeView, fault: Api.HealthFaultView}[]} ignored */
+function ignoredList(ignored) {
+  const rows = ignored.slice(0, MOST_FOLDED).map(({ node, fault }) => h('li', {}, icon('info', 'info', 16), h('p', {}, h('a', { href: nodeUrl(node.name) }, withCode(sentence(fault.title, node.name))), ' ', ignoreButton(node, fault))));
+  const rest = ignored.length - rows.length;
+  return h('details.more-faults', { 'data-key': 'ignored' }, h('summary', {}, plural(ignored.length, 'ignored fault')), h('ul.faults', {}, rows), rest > 0 && h('p.muted', {}, `${rest} more are on their nodes' pages.`));
+}
 
 /** @param {HTMLElement[]} rows */
 const countFaults = (rows) => rows.reduce((sum, { dataset }) => sum + Number(dataset.faults ?? 1), 0);
@@ -87,6 +94,6 @@ function otherRows(fleet, faults) {
       return fault === same[1] ? [h('li', { 'data-key': node, 'data-faults': same.length - 1 }, sign, more)] : [];
     }
     const facts = remarks(faultFacts(fleet, fault, fleet.heard, details(fault)));
-    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', !isLastKnown(fleet, fault) && withCode(fault.advice), ' ', facts, ignoreButton(fleet, fault)))];
+    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', !isLastKnown(fleet, fault) && withCode(fault.advice), ' ', facts, ' ', ruleButtonOf(fleet, fault)))];
   });
 }

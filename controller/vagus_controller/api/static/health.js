@@ -12,29 +12,35 @@ import { toast } from './toast.js';
 
 /** Each button's label, its action in the API, and what its toast says. @type {Record<string, string[]>} */
 const BUTTONS = {
-  ignore: ['Ignore', 'ignore', 'is now ignored'],
+  ignore: ['Ignore', 'ignore', 'is now ignored. vagus still reports a worse or a different fault'],
   unignore: ['Stop ignoring', 'reset', 'is no longer ignored'],
   require: ['Require', 'require', 'must now be running'],
   unrequire: ['Stop requiring', 'reset', 'is no longer required'],
 };
 
-/** Return the label of a subject such as "cpu", or the name of a unit or a disk as it is. @param {string} name */
-const subjectLabel = (name) => (Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] : name);
-
-/** @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name */
-export function ruleButton(kind, node, name) {
+/**
+ * @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name the rule's name
+ * @param {{subject?: string, title?: string}} fault the fault that the button stands beside, if any
+ */
+function ruleButton(kind, node, name, { subject = name, title } = {}) {
   const [label] = BUTTONS[kind];
-  return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-command': true, 'aria-label': `${label}: ${name}` }, label);
+  return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-title': title, 'data-command': true, 'aria-label': `${label}: ${subject}` }, label);
 }
 
-/** @param {string} severity @param {string} name @param {Element} button */
-const row = (severity, name, button) => h('li', { 'data-key': name }, icon(severity, severity, 14), h('span.grow', {}, withCode(Object.hasOwn(SUBJECTS, name) ? sentence(SUBJECTS[name]) : name)), button);
+/**
+ * Return a fault's Ignore button, or the button that undoes it once the rule exists.
+ * @param {Api.NodeView} node @param {{rule: string, subject: string, title: string}} fault
+ */
+export const ignoreButton = (node, fault) => fault.rule && ruleButton(node.ignored.includes(fault.rule) ? 'unignore' : 'ignore', node.name, fault.rule, fault);
+
+/** @param {string} severity @param {string} words @param {Element} button */
+const row = (severity, words, button) => h('li', { 'data-key': words }, icon(severity, severity, 14), h('span.grow', {}, withCode(words)), button);
 
 /** @param {string} title @param {Element[]} rows */
 const group = (title, rows) => rows.length > 0 && h('div', { 'data-key': title }, h('h3', {}, title), h('ul.list.rules', {}, rows));
 
 /** @param {Api.NodeView} node @param {string} mount */
-const diskSeverity = (node, mount) => worst(['ok', ...node.health.filter(({ subject }) => subject === mount).map(({ severity }) => known(severity))]);
+const diskSeverity = (node, mount) => worst(['ok', ...[...node.health, ...node.ignored_faults].filter(({ subject }) => subject === mount).map(({ severity }) => known(severity))]);
 
 /** Resolve a service's alias, such as sshd.service. @param {Api.AgentView | null} agent @param {string} name */
 const realName = (agent, name) => Object.entries(agent?.services?.aliases ?? {}).find(([alias]) => alias === name)?.[1] ?? name;
@@ -49,21 +55,21 @@ export function healthBody(node, agent) {
   return [
     disks.length > 0 && h('dl.of', {}, disks.map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, diskSeverity(node, disk.mount)))),
     units && h('p.muted', {}, withCode(units)),
-    group('Ignored', node.ignored.map((name) => row('info', name, ruleButton('unignore', node.name, name)))),
+    group('Ignore rules', node.ignored.map((name) => row('info', sentence(node.coverage[name] ?? name), ruleButton('unignore', node.name, name)))),
     group('Required services', node.required.map((name) => row(isActive(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, ruleButton('unrequire', node.name, name)))),
   ];
 }
 
 /**
- * Describe the units that the node's faults leave out, because they are ignored or have only just failed.
+ * Describe the units that the node's faults leave out, because they are harmless or have only just failed.
  * @param {Api.NodeView} node @param {Api.Units | null | undefined} units
  */
-function describeUnits({ health }, units) {
+function describeUnits({ health, ignored_faults: ignored }, units) {
   if (!units) return 'The state of systemd units is unknown: the machine has no systemd, or its agent is older than 0.6.';
   if (units.error) return `The state of systemd units is unknown: ${units.error}.`;
   const broken = [units.failed, units.more_failed, units.restarting, units.more_restarting].flatMap((names) => names ?? []);
   if (!broken.length) return 'No systemd unit has failed.';
-  const unlisted = broken.filter((name) => !health.some(({ subject }) => subject === name));
+  const unlisted = broken.filter((name) => ![...health, ...ignored].some(({ subject }) => subject === name));
   return unlisted.length ? `Failed or restarting, but not counted as a fault: ${unlisted.join(', ')}.` : '';
 }
 
@@ -91,17 +97,24 @@ async function inheritedRule(node, name) {
 
 /** @param {Event} event */
 export async function onRuleClick(event) {
-  const { rule: kind, node, name } = /** @type {Element} */ (event.target).closest('button')?.dataset ?? {};
-  if (!kind || !node || !name) return;
+  const { rule: kind, node, name, title } = /** @type {Element} */ (event.target).closest('button')?.dataset ?? {};
+  if (kind && node && name) await changeRule(kind, node, name, title);
+}
+
+/** @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name @param {string} [title] the fault's title */
+async function changeRule(kind, node, name, title) {
   const [label, action, result] = BUTTONS[kind];
+  const subject = Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] : name;
+  const undo = kind === 'ignore' ? () => changeRule('unignore', node, name, title) : undefined;
   const apply = async (/** @type {{scope: string, target: string}} */ { scope, target }) => {
     await api.setHealthRule({ scope, target, name, action });
-    toast(`On ${scope === 'node' ? node : where({ scope, target })}, ${subjectLabel(name)} ${result}.`);
+    const what = title && scope === 'node' ? `“${title}”` : `On ${scope === 'node' ? node : where({ scope, target })}, ${subject}`;
+    toast(`${what} ${result}.`, 'ok', undo);
   };
   try {
     const inherited = action === 'reset' ? await inheritedRule(node, name) : undefined;
     if (!inherited) await apply({ scope: 'node', target: node });
-    else ask({ title: `${label} ${subjectLabel(name)}`, consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`], confirm: label, act: () => apply(inherited) });
+    else ask({ title: `${label} ${subject}`, consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`], confirm: label, act: () => apply(inherited) });
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');
   }

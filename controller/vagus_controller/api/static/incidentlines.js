@@ -3,7 +3,7 @@
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
 import { atMost, closed, duration, known, sentence, subjectWords } from './format.js';
-import { ruleButton } from './health.js';
+import { ignoreButton } from './health.js';
 import { when } from './history.js';
 import { named } from './store.js';
 
@@ -68,7 +68,9 @@ export function machineRows(incident, fleet) {
     const node = named(fleet.nodes, one.subject);
     const isOver = one.over || incident.state === 'over';
     const detail = one.title ? one.detail : sentence(one.reason, one.subject);
-    const isIgnored = node?.ignored.includes(one.name);
+    // A rule with a pattern, or one for the whole subject, may ignore the fault too.
+    const rule = node?.ignored_faults.find(({ title, code }) => title === one.title && code === one.state && isOver)?.rule || (node?.ignored.includes(one.name) ? one.name : one.rule);
+    const isIgnored = node?.ignored.includes(rule);
     return {
       key: `${one.subject} ${one.state} ${one.name}`,
       severity: isIgnored ? 'info' : isOver ? 'ok' : one.severity,
@@ -81,7 +83,7 @@ export function machineRows(incident, fleet) {
       ],
       detail: detail && isOver ? `At the time: ${detail}` : detail,
       advice: isOver || isIgnored ? '' : one.advice,
-      button: node && one.name && ruleButton(isIgnored ? 'unignore' : 'ignore', node.name, one.name),
+      button: node && ignoreButton(node, { rule, subject: one.name, title: one.title }),
     };
   });
 }

@@ -141,7 +141,7 @@ function standing(fleet, node, pairs, { own, related }, rows) {
   const quoted = own.filter((fault) => fault.kind === 'liveness' || (fault.advice && (fault.nodes[0] === name || name in fault.advice_by_node))).map(({ kind }) => kind);
   const remarks = notes(node, node.health.length || own.some(machineOf) ? [...quoted, 'machine'] : quoted);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs))),
+    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs, node.ignored_faults.length))),
     faultList(rows),
     h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : describe(node, pairs, own)),
     whatIsNext(pairs, [...own, ...related].filter((fault) => adviceFor(name, fault))),
@@ -150,9 +150,10 @@ function standing(fleet, node, pairs, { own, related }, rows) {
 }
 
 // "All well" describes the fleet, and a healthy node may still have a peer with a problem.
-function heading(severity, pairs) {
+function heading(severity, pairs, ignored) {
   if (severity !== 'ok') return MOODS[severity];
-  return pairs.some((pair) => pair.cut_off) ? 'Healthy, but cannot reach every peer' : 'This node is healthy';
+  if (pairs.some((pair) => pair.cut_off)) return 'Healthy, but cannot reach every peer';
+  return ignored ? `Healthy, apart from ${plural(ignored, 'ignored fault')}` : 'This node is healthy';
 }
 
 const LIVENESS = {

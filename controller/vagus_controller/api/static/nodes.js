@@ -270,5 +270,5 @@ const fullest = (system) => (system?.disks ?? []).reduce((top, one) => (top && t
 
 function disk(node) {
   const found = fullest(system(node));
-  return found ? meter(`${Math.round(100 * found.used)} %`, found.used, node.health?.some(({ code, severity }) => code === 'full-disk' && severity === 'critical') ? 'critical' : judged(node.full_disk), `${found.mount}: ${bytes(found.free_bytes)} free`) : ABSENT;
+  return found ? meter(`${Math.round(100 * found.used)} %`, found.used, [...node.health, ...node.ignored_faults].some(({ code, severity }) => code === 'full-disk' && severity === 'critical') ? 'critical' : judged(node.full_disk), `${found.mount}: ${bytes(found.free_bytes)} free`) : ABSENT;
 }

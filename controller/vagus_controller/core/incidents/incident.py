@@ -13,6 +13,7 @@ from vagus_controller.core.detect.link.status import condition_rank
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.machine.variants import rule_name
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
@@ -637,10 +638,11 @@ class Incident:
         )
         if trouble.key[0] != "machine":
             return view
-        fault = trouble.fault
+        fault, name = trouble.fault, parse_fault(trouble.key[1])[2]
         return msgspec.structs.replace(
             view,
-            name=parse_fault(trouble.key[1])[2],
+            name=name,
+            rule=rule_name(trouble.state, name, fault.facts if fault is not None else None),
             title=text.machine_fault(trouble),
             detail=fault_text.detail(fault) if fault is not None else "",
             advice=fault_text.advice(fault) if fault is not None else "",

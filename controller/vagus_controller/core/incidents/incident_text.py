@@ -287,6 +287,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     if any(trouble.ending is Ending.IGNORED for trouble in causes):
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
         return f"now ignored: {join_limited(ignored)}"
+    if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
+        return fault_text.eased(cause.target, parse_fault(eased[0].key[1])[2])
     if any(trouble.ending is Ending.REPLACED for trouble in causes):
         return f"the fault on {cause.target} now has a separate incident"
     if {trouble.state for trouble in causes} == {"needs-approval"}:

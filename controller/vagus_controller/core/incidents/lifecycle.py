@@ -46,7 +46,7 @@ from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
-from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, MachineFault, parse_fault
+from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
@@ -116,7 +116,7 @@ _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 # The states of a machine's last verdict on a fault that are no recovery.
-_FAULT_ENDINGS: Final = {IGNORED: Ending.IGNORED, REPLACED: Ending.REPLACED}
+_FAULT_ENDINGS: Final = {IGNORED: Ending.IGNORED, EASED: Ending.EASED, REPLACED: Ending.REPLACED}
 
 
 class Incidents:

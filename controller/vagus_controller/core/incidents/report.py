@@ -163,6 +163,7 @@ class Ending(Enum):
     UNCONFIGURED = auto()
     THRESHOLD_CHANGED = auto()
     IGNORED = auto()
+    EASED = auto()
     REPLACED = auto()
 
 

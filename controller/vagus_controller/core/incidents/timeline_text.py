@@ -20,6 +20,7 @@ _ENDINGS: Final = {
     Ending.THRESHOLD_CHANGED: "no longer reported, after a threshold was changed",
     Ending.IGNORED: "no longer reported, because it is now ignored",
     Ending.UNCONFIGURED: "no longer configured",
+    Ending.EASED: "only an ignored fault remains",
     Ending.REPLACED: "now reported in a separate incident",
 }
 _HEADINGS: Final = {

@@ -61,7 +61,8 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
 
 def _how_to_ignore(view: IncidentReport, trouble: TroubleView) -> str:
     faults = (each.facts for each in view.faults.values() if isinstance(each.facts, MachineFault))
-    return next((fault_text.how_to_ignore(fault) for fault in faults if fault.subject == trouble.name), "")
+    same = (fault for fault in faults if (fault.check.code, fault.subject) == (trouble.state, trouble.name))
+    return next(map(fault_text.how_to_ignore, same), "")
 
 
 def _ongoing(view: IncidentReport) -> list[TroubleView]:

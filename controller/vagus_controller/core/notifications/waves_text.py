@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from shlex import quote
 from typing import Final
 
 from vagus_controller.core.assessment.places_text import absence
@@ -100,10 +99,9 @@ def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
     if not isinstance(facts, MachineFault):
         return {"To do": text.remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
-    ignore = f"`sudo vagusctl health ignore {quote(facts.subject)}` ignores it on all nodes."
     return {
         f"On {node}": fault_text.detail(facts),
         "Probably as a result": join_limited(filter(None, effects)),
         "To do": fault_text.advice(facts),
-        "If this is expected": ignore * facts.check.can_be_harmless,
+        "If this is expected": fault_text.how_to_ignore(facts, everywhere=True),
     }

@@ -53,7 +53,7 @@ def test_node_has_one_paragraph_for_each_of_its_own_faults(fleet: SimulatedFleet
         assert paragraph.startswith(f"{job} failed on tokyo-1.")
         assert f"`sudo journalctl -eu {job} --no-pager`" in paragraph
         assert "It began 2 min ago." in paragraph
-        assert f"`vagusctl health ignore {job} --node tokyo-1`" in paragraph
+        assert f"`vagusctl health ignore failed-service:{job} --node tokyo-1`" in paragraph
         assert "berlin-1" not in paragraph
 
 
@@ -71,12 +71,12 @@ def test_incident_lists_the_cause_and_its_consequence_once(fleet: SimulatedFleet
     assert cause.count("sudo du") == cause.count("It began") == 1
     assert "k3s" not in cause
     assert effect.startswith("As a result, k3s.service failed on berlin-1.")
-    assert "`vagusctl health ignore k3s.service --node berlin-1`" in effect
+    assert "`vagusctl health ignore failed-service:k3s.service --node berlin-1`" in effect
 
 
 def test_name_that_looks_like_an_option_can_be_ignored(fleet: SimulatedFleet) -> None:
     node = node_of(fleet.view(), "tokyo-1")
-    node = replace(node, health=(replace(node.health[0], subject="-a b.mount"),))
+    node = replace(node, health=(replace(node.health[0], subject="-a b.mount", rule=""),))
     [entry] = node_faults(replace(fleet.view(), faults=()), node)
     assert "`vagusctl health ignore --node tokyo-1 -- '-a b.mount'`" in entry.details[-1]
 

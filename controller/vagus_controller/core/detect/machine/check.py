@@ -65,11 +65,11 @@ class Check(Generic[F]):
     """One thing that vagus checks on every machine.
 
     Several rows can share a code, such as a unit that has failed and one that keeps restarting. They then describe the
-    same fault, and the first row whose condition holds applies.
+    same fault, and the first row whose condition holds applies. `variants.py` tells them apart for Ignore.
     """
 
     code: str
-    # The condition. It yields the subject and the facts of each occurrence. The owner ignores a fault by its subject.
+    # The condition. It yields the subject and the facts of each occurrence.
     find: Callable[[Observation], Iterable[tuple[str, F]]]
     facts: type[F]
     # The subject, if it is a word such as "power" and not the name of a unit or a disk. Rules accept these words.

@@ -13,7 +13,15 @@ from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network, services
-from vagus_controller.core.detect.machine.fault import IGNORED, RECOVERED, WELL, MachineFault, fault_id, parse_fault
+from vagus_controller.core.detect.machine.fault import (
+    EASED,
+    IGNORED,
+    RECOVERED,
+    WELL,
+    MachineFault,
+    fault_id,
+    parse_fault,
+)
 from vagus_controller.core.detect.machine.observation import Observation, Surroundings
 from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.detect.machine.tracker import FaultRecord, FaultTracker
@@ -75,6 +83,24 @@ class MachineDetector:
     def verdicts(self, node: str) -> Collection[Verdict]:
         """Return a verdict for each of the node's faults, the most serious first. Its facts are a `MachineFault`."""
         return self._machines[node].verdicts.values() if node in self._machines else ()
+
+    def ignored(self, node: str) -> list[tuple[Verdict, str]]:
+        """Return a verdict for each of the node's ignored faults, with the name of the rule that ignores it."""
+        return [(_verdict(node, each, None), each.ignored_by(self.rules(node))) for each in self._ignored(node)]
+
+    def count_ignored(self, node: str) -> int:
+        return len(self._ignored(node))
+
+    def _ignored(self, node: str) -> list[FaultRecord]:
+        """Leave out a fault while a worse stage of it is reported."""
+        if (machine := self._machines.get(node)) is None or not machine.tracker.ignored:
+            return []
+        stages = _leading_stages(record for record in machine.tracker.ignored.values() if record.is_fault)
+        return [
+            record
+            for name, record in stages.items()
+            if name not in machine.verdicts or rank(machine.verdicts[name].severity) <= rank(record.severity)
+        ]
 
     def rules(self, node: str) -> NodeRules:
         key = node, self._site_of(node)
@@ -163,15 +189,18 @@ class MachineDetector:
             self._machines[node].was_known = True
         return ""
 
-    def open_faults(self) -> Iterator[tuple[str, FaultRecord]]:
-        """Yield the faults to save, each with its node."""
+    def open_faults(self, *, ignored: bool = False) -> Iterator[tuple[str, FaultRecord]]:
+        """Yield the reported or the `ignored` faults to save, each with its node."""
         for node, machine in self._machines.items():
-            records = machine.tracker.records.values()
+            records = (machine.tracker.ignored if ignored else machine.tracker.records).values()
             yield from ((node, record) for record in records if record.is_fault and record.facts is not None)
 
     def restore_fault(self, node: str, fault: FaultRecord) -> None:
         self._machines[node].tracker.records[fault.check.code, fault.subject] = fault
         self._machines[node].was_known = True
+
+    def restore_ignored(self, node: str, fault: FaultRecord) -> None:
+        self._machines[node].tracker.ignored[fault.check.code, fault.subject] = fault
 
     def adopt(self, restored: Iterable[Verdict]) -> None:
         """Watch the faults of restored incidents, so that they end even if the faults themselves were not saved."""
@@ -191,7 +220,7 @@ class MachineDetector:
         """Forget every node that is not in `nodes`. The saved state may include nodes that have left the fleet."""
         for node in self._machines.keys() - set(nodes):
             del self._machines[node]
-        facts = (record.facts for _, record in self.open_faults())
+        facts = (record.facts for _, record in (*self.open_faults(), *self.open_faults(ignored=True)))
         self._witnesses.removed = {each.source for each in facts if isinstance(each, services.FailingCheck)} - {*nodes}
 
 
@@ -227,7 +256,7 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None) -> Verdic
 
 def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
-    reason = describe(record.check.code, node, record.subject)
+    reason = text.eased(node, record.subject) if state == EASED else describe(record.check.code, node, record.subject)
     return Verdict("machine", node, state, Severity.OK, reason, (), now, fault=fault_id(record.check, record.subject))
 
 

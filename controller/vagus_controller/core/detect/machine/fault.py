@@ -9,8 +9,9 @@ from vagus_controller.core.detect.verdict import Facts
 from vagus_protocol.metrics import SENSORS
 
 # The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it
-# has. The other two are no recoveries: a rule ended the fault, or it continues under its subject's name.
-WELL, RECOVERED, IGNORED, REPLACED = "well", "recovered", "ignored", "replaced"
+# has. The others are no recoveries: a rule ended the fault, it has turned into one that a rule ignores, or it continues
+# under its subject's name.
+WELL, RECOVERED, IGNORED, EASED, REPLACED = "well", "recovered", "ignored", "eased", "replaced"
 # A fault counts as the result of another if it began at most this many seconds after it. A disk that stays full must
 # not hide every later fault.
 _EFFECT_WITHIN_S: Final = 1800.0

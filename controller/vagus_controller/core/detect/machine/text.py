@@ -10,6 +10,8 @@ from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.checks.services import CHECK_PREFIX
 from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
+from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
 from vagus_controller.models.phrases import printable, sentence
 
 SAVED: Final = "history is on disk"
@@ -39,6 +41,10 @@ def recovery(code: str, node: str, subject: str) -> str:
     return _fill(BY_CODE[code].recovery, node, subject) if code in BY_CODE else f"the fault on {node} has ended"
 
 
+def eased(node: str, subject: str) -> str:
+    return _fill("only an ignored fault of {subject} remains on {node}", node, SUBJECT_LABELS.get(subject, subject))
+
+
 def _fill(template: str, node: str, subject: str) -> str:
     name = f"the check {subject.removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
     return template.format(node=node, subject=printable(name) or "(unknown)")
@@ -63,10 +69,22 @@ def advice(fault: MachineFault) -> str:
     return sentence(fault.remedy)
 
 
-def how_to_ignore(fault: MachineFault) -> str:
-    if not fault.check.can_be_harmless:
+def how_to_ignore(fault: MachineFault, *, everywhere: bool = False) -> str:
+    """Return the command that ignores just this fault, or "" if a notification should not suggest that."""
+    rule = rule_name(fault.check.code, fault.subject, fault.facts)
+    if not (rule and fault.check.can_be_harmless):
         return ""
-    return printable(f"`sudo vagusctl health ignore {quote(fault.subject)} --node {fault.node}`")
+    command = f"sudo vagusctl health ignore {quote(rule)}"
+    return printable(f"`{command}` ignores it on all nodes." if everywhere else f"`{command} --node {fault.node}`")
+
+
+def coverage(rule: str) -> str:
+    """Say which faults are ignored by the rule with this name."""
+    variant, subject = parse_rule(rule)
+    label = printable(SUBJECT_LABELS.get(subject, subject))
+    if not variant:
+        return f"every fault of {label}"
+    return f'only the fault "{variant}" of {label}' + ", and its milder stages" * (variant in MILDER_STAGES)
 
 
 def describe(fault: MachineFault) -> str:

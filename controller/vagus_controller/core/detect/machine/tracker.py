@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import WARM_UP_S, Check
-from vagus_controller.core.detect.machine.fault import IGNORED, REPLACED, explains, fault_id
+from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, explains, fault_id
 from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.core.detect.machine.rules import NodeRules
+from vagus_controller.core.detect.machine.variants import covering
 from vagus_controller.models.records import Severity
 
 # Seconds after a boot in which most conditions do not count.
@@ -45,56 +47,90 @@ class FaultRecord:
         notice_s = self.check.timing.notice_s
         return Severity.INFO if notice_s is not None and self.present_s >= notice_s else Severity.OK
 
+    def ignored_by(self, rules: NodeRules) -> str:
+        """Return the name of the rule that ignores this condition, or ""."""
+        return rules.rule_for(self.subject, covering(self.check.code, self.facts))
+
+
+# Both are keyed by code and subject.
+_Records = dict[tuple[str, str], FaultRecord]
+_Findings = dict[tuple[str, str], tuple[Check[Any], object]]
+
 
 class FaultTracker:
-    """`joined_at` is the time of the node's first report, or None if an earlier controller process knew the node."""
+    """`joined_at` is the time of the node's first report, or None if an earlier controller process knew the node.
+
+    The conditions that a rule ignores are tracked in the same way as the others, but in `ignored` and not in `records`.
+    So they stay visible, and cannot take the place of another fault that has the same code.
+    """
 
     def __init__(self) -> None:
         self.joined_at: float | None = None
-        self.records: dict[tuple[str, str], FaultRecord] = {}
+        self.records: _Records = {}
+        self.ignored: _Records = {}
 
     @property
     def faults(self) -> dict[tuple[str, str], object]:
-        """The facts of the open faults, by code and subject."""
-        return {key: record.facts for key, record in self.records.items() if record.is_fault}
+        """The facts of the open faults, including the ignored ones, by code and subject."""
+        return {key: record.facts for key, record in (*self.ignored.items(), *self.records.items()) if record.is_fault}
 
     def update(self, seen: Observation, checks: Sequence[Check[Any]], step_s: float) -> dict[str, str]:
         """Run `checks` on an observation that covers `step_s` seconds.
 
         Return the state of each fault that has ended without recovering, by the fault's ID.
         """
-        found: dict[tuple[str, str], tuple[Check[Any], object]] = {}
+        found: _Findings = {}
+        ignored: _Findings = {}
         for check in checks:
             for subject, facts in check.find(seen):
-                if not seen.rules.ignores(subject):
-                    found.setdefault((check.code, subject), (check, facts))
-        if not (found or self.records):
+                if not seen.rules.is_harmless(subject):
+                    is_ignored = seen.rules.rule_for(subject, covering(check.code, facts))
+                    (ignored if is_ignored else found).setdefault((check.code, subject), (check, facts))
+        if not (found or ignored or self.records or self.ignored):
             return {}
+        endings = {fault_id(check, subject): EASED for (_, subject), (check, _) in ignored.items()}
+        endings |= self._apply_rules(seen.rules)
+        self._advance(self.ignored, ignored, seen, checks, step_s)
+        return endings | self._advance(self.records, found, seen, checks, step_s)
+
+    def _apply_rules(self, rules: NodeRules) -> dict[str, str]:
+        """Move records into or out of `ignored`. Return the newly ignored faults, in the same form as `update`."""
+        leaving = [key for key, record in self.records.items() if record.ignored_by(rules)]
+        returning = [key for key, record in self.ignored.items() if not record.ignored_by(rules)]
+        left = {key: self.records.pop(key) for key in leaving}
+        for key in returning:
+            self.records.setdefault(key, self.ignored.pop(key))
+        self.ignored |= left
+        return {fault_id(record.check, record.subject): IGNORED for record in left.values()}
+
+    def _advance(
+        self, records: _Records, found: _Findings, seen: Observation, checks: Sequence[Check[Any]], step_s: float
+    ) -> dict[str, str]:
         is_booting = seen.system is not None and 0 < seen.system.uptime_s < _BOOT_S
         at_joining = self.joined_at is not None and seen.now - self.joined_at <= _JOINING_S
         for key, (check, facts) in found.items():
-            if (record := self.records.get(key)) is None:
-                record = self.records[key] = FaultRecord(check, key[1], facts, seen.now, at_joining=at_joining)
+            if (record := records.get(key)) is None:
+                record = records[key] = FaultRecord(check, key[1], facts, seen.now, at_joining=at_joining)
             elif check.timing.counts_during_boot or not is_booting:
                 record.present_s += step_s + record.absent_s * check.timing.comes_and_goes
             record.check, record.facts, record.absent_s, record.is_hidden = check, facts, 0.0, False
             shorter_s = check.shorter_hold(seen) if check.shorter_hold is not None else None
             record.due_in_s = (check.timing.hold_s if shorter_s is None else shorter_s) - record.present_s
         dropped = {}
-        for key, record in list(self.records.items()):
+        for key, record in list(records.items()):
             if key in found or record.check not in checks:
                 continue
             if reason := self._reason_to_drop(record, seen):
                 dropped[fault_id(record.check, record.subject)] = reason
             counts = record.check.timing.counts_during_boot or not is_booting
             if reason or self._has_ended(record, seen, step_s * counts):
-                del self.records[key]
-        pending = (record for key, record in self.records.items() if key in found or record.due_in_s <= 0)
+                del records[key]
+        pending = (record for key, record in records.items() if key in found or record.due_in_s <= 0)
         self._confirm([record for record in pending if not record.is_fault], seen)
         return dropped
 
     def _reason_to_drop(self, record: FaultRecord, seen: Observation) -> str:
-        if seen.rules.ignores(record.subject) or record.check.is_unwatched(seen, record.subject):
+        if seen.rules.is_harmless(record.subject) or record.check.is_unwatched(seen, record.subject):
             return IGNORED
         # Older releases saved some faults without their subject.
         is_named = not record.subject and any(subject for code, subject in self.faults if code == record.check.code)
@@ -123,7 +159,7 @@ class FaultTracker:
         """Return whether the fault is turning into another stage, as a full disk that is now only nearly full does."""
         return any(
             not other.is_fault and (other.check.family, other.subject) == (record.check.family, record.subject)
-            for other in self.records.values()
+            for other in (*self.records.values(), *self.ignored.values())
         )
 
     def _confirm(self, pending: list[FaultRecord], seen: Observation) -> None:

@@ -58,7 +58,10 @@ class Stalled(NamedTuple):
 
 def nodes_without(seen: Observation, code: str, server: str, *, is_lost: bool) -> tuple[str, ...]:
     """Return all nodes that have lost a server that the fleet shares, if the fault belongs to this node."""
-    is_lost = is_lost and not seen.rules.ignores(server)
+    if is_lost and seen.rules.ignores(server, [code]):
+        # This node lists the fault as ignored, and leaves it to the other nodes to report their own loss.
+        nodes_without(seen, code, server, is_lost=False)
+        return (seen.node,)
     return seen.witnesses.sharing(
         server, seen.node, seen.now, seen.trends.step_s, is_lost=is_lost, is_open=seen.is_open(code, server)
     )

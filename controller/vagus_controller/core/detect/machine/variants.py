@@ -1,0 +1,85 @@
+"""Names each fault exactly enough that the owner can ignore it without hiding a worse or a different one.
+
+A fault's *variant* is its code, unless that code stands for several faults. A rule with the name "VARIANT:SUBJECT"
+ignores that variant and its milder stages. Releases before 0.8 keep such a rule, but its name matches no subject there.
+The variants are part of stored rules, so never rename one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from vagus_controller.core.detect.machine.checks import BY_CODE
+from vagus_controller.core.detect.machine.checks.blind_spots import OmittedUnits
+from vagus_controller.core.detect.machine.checks.memory import Thrashing
+from vagus_controller.core.detect.machine.checks.mounts import CrashedMount
+from vagus_controller.core.detect.machine.checks.redundancy import InactiveRaid
+from vagus_controller.core.detect.machine.checks.services import RestartingUnit, StoppedUnit
+from vagus_controller.core.detect.machine.checks.space import FullDisk, LowInodes, LowSpace
+from vagus_protocol.messages import DegradedPool, DegradedRaid
+
+
+def _has(kind: type) -> Callable[[object], bool]:
+    return lambda facts: isinstance(facts, kind)
+
+
+# The other variants of each code, with a test of the fault's facts. The first match applies.
+_SPECIAL: Final[dict[str, dict[str, Callable[[Any], bool]]]] = {
+    "full-disk": {"no-inodes": _has(LowInodes), "disk-above-threshold": _has(FullDisk)},
+    "low-disk-space": {
+        "low-inodes": _has(LowInodes),
+        "disk-full-soon": lambda disk: isinstance(disk, LowSpace) and disk.full_in_s is not None,
+    },
+    "disk-errors": {"crashed-mount": _has(CrashedMount), "unreadable-disk": lambda disk: disk.errors is None},
+    "worn-disk": {"few-spare-blocks": lambda disk: disk.lacks_spares},
+    "degraded-raid": {
+        "inactive-raid": _has(InactiveRaid),
+        "several-disks-lost": lambda raid: isinstance(raid, DegradedRaid) and raid.disks - raid.working > 1,
+        "failed-pool": lambda pool: isinstance(pool, DegradedPool) and pool.type == "zfs" and pool.state != "DEGRADED",
+    },
+    "io-stall": {"thrashing": _has(Thrashing)},
+    "failed-service": {"restarting-service": _has(RestartingUnit), "stopped-service": _has(StoppedUnit)},
+    "kubernetes-pressure": {
+        "disk-pressure": lambda node: node.conditions == ("DiskPressure",),
+        "memory-pressure": lambda node: node.conditions == ("MemoryPressure",),
+        "pid-pressure": lambda node: node.conditions == ("PIDPressure",),
+    },
+    "blind-spot": {"unlisted-units": _has(OmittedUnits)},
+}
+MILDER_STAGES: Final = {
+    "full-disk": ("disk-full-soon", "disk-above-threshold", "low-disk-space"),
+    "disk-full-soon": ("low-disk-space",),
+    "no-inodes": ("low-inodes",),
+    "few-spare-blocks": ("worn-disk",),
+    "several-disks-lost": ("degraded-raid",),
+    "thermal-throttling": ("high-temperature",),
+    "kubernetes-pressure": tuple(_SPECIAL["kubernetes-pressure"]),
+}
+# The code of each variant.
+VARIANTS: Final = {variant: code for code in BY_CODE for variant in (code, *_SPECIAL.get(code, ()))}
+
+
+def variant_of(code: str, facts: object) -> str:
+    """Return a fault's variant, or "" if that depends on facts that were lost in a restart."""
+    if facts is None and code in _SPECIAL:
+        return ""
+    return next((variant for variant, applies in _SPECIAL.get(code, {}).items() if applies(facts)), code)
+
+
+def covering(code: str, facts: object) -> list[str]:
+    """Return the variants whose rules ignore a fault: its own, and its worse stages."""
+    own = variant_of(code, facts)
+    return [own, *(worse for worse, milder in MILDER_STAGES.items() if own in milder)] if own else []
+
+
+def rule_name(code: str, subject: str, facts: object) -> str:
+    """Return the name of the rule that ignores just this fault, or "" if too little is known about the fault."""
+    variant = variant_of(code, facts)
+    return f"{variant}:{subject}" if variant and subject else ""
+
+
+def parse_rule(name: str) -> tuple[str, str]:
+    """Split a rule's name into variant and subject. The variant is "" if the rule covers every fault of its subject."""
+    variant, colon, subject = name.partition(":")
+    return (variant, subject) if colon and variant in VARIANTS else ("", name)
