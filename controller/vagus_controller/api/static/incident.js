@@ -210,7 +210,7 @@ const commands = {
   acknowledge() {
     ask({
       title: 'Acknowledge',
-      consequence: ['This shows others that you are working on the incident, and stops its notifications. It stays open until the problem clears or someone resolves it.'],
+      consequence: ['This shows others that you are working on the incident, and stops its notifications, also when the fault repeats. You are notified again if it gets worse. The incident stays open until the problem clears or someone resolves it.'],
       confirm: 'Acknowledge',
       act: async () => take(await api.acknowledge(id)),
     });
