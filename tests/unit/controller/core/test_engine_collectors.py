@@ -190,7 +190,7 @@ def test_only_the_scratch_disk_of_cloud_init_may_be_absent(machine: Machine) -> 
     machine.write("fstab", "/dev/sdb /mnt auto defaults,nofail 0 2\n")
     sent = machine.live()
     assert ("/mnt is not mounted" in sent, "cable and power" in sent) == (True, True)
-    assert "`sudo vagusctl health ignore blind-spot:/mnt --node a`" in sent
+    assert "`sudo vagusctl health ignore missing-mount:/mnt --node a`" in sent
 
 
 @pytest.mark.parametrize(

@@ -169,4 +169,4 @@ def test_under_voltage_that_comes_and_goes_is_one_fault(harness: HealthHarness) 
 
 def test_blind_spot_is_notified_once_with_the_command_that_ignores_it() -> None:
     [sent] = HealthHarness(step_s=60.0).live(15_000, on_a(unread=(Unread(what="/home/pi/my data", cause="EACCES"),)))
-    assert "`sudo vagusctl health ignore 'missing-mount:/home/pi/my data' --node a`" in sent.text
+    assert "`sudo vagusctl health ignore 'blind-spot:/home/pi/my data' --node a`" in sent.text
