@@ -141,7 +141,7 @@ def test_ignored_fault_survives_a_restart_and_is_notified_after_an_undo() -> Non
     assert harness.live(60, on_a(**NEARLY_FULL)) == []
     assert harness.view.nodes[0].ignored_faults[0].since_s > 600
     harness.set_rules()
-    [sent] = harness.live(300, on_a(**NEARLY_FULL))
+    [sent] = (each for each in harness.live(300, on_a(**NEARLY_FULL)) if each.what != "summary")
     assert "filling up" in sent.title
 
 
