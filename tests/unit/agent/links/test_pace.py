@@ -66,7 +66,7 @@ def test_eighteen_idle_nodes_come_up_quickly_and_use_little_bandwidth() -> None:
 @pytest.mark.parametrize("seed", share(range(6)))
 def test_idle_pair_detects_dead_path_within_one_quiet_interval(seed: int) -> None:
     network = running_network(names=NAMES[:2], seed=seed)
-    network.run(seed * 1.7)
+    network.run(seed % 6 * 1.7)
     since = cut(network, NAMES[0], "overlay")
     network.run(30)
     assert detection_times(network, since, NAMES[0])[NAMES[1]] < 18.5
