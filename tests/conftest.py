@@ -12,9 +12,10 @@ from pathlib import Path
 from types import FrameType
 
 import pytest
+from hypothesis.internal.conjecture import providers
 
 import seed_share
-from groups import LONGEST_FILE, group_of
+from groups import group_of, may_have_quick_tests, start_rank
 from run_summary import Recorder
 from vagus_protocol.path_names import name_overlay
 from vagus_runtime import names
@@ -40,6 +41,9 @@ _reset_ignored_signals()
 os.umask(0o022)
 # With Python's default threshold of 700, garbage collection takes up to a sixth of the test run.
 gc.set_threshold(50_000)
+# Hypothesis mixes the constants of all imported source files into its examples, and has no setting against that.
+# Rewording a message or running one file alone would then change the examples, despite the fixed seed.
+pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda _path: False)
 
 
 @pytest.fixture(autouse=True)
@@ -63,10 +67,30 @@ def _group(item: pytest.Item) -> str:
     return group_of(item.nodeid, getattr(item, "fixturenames", ()), slow=item.get_closest_marker("slow") is not None)
 
 
+def _is_plain_run(config: pytest.Config) -> bool:
+    """Return whether the command names neither a group nor a part of tests/."""
+    everything = (config.rootpath, config.rootpath / "tests")
+    paths = [(config.invocation_params.dir / argument).resolve() for argument in config.args]
+    return not config.getoption("group") and all(path in everything for path in paths)
+
+
+def _selected_group(config: pytest.Config) -> str | None:
+    return "quick" if _is_plain_run(config) else config.getoption("group")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Keep a quick run from importing the files that have no test for it."""
+    if _selected_group(config) != "quick":
+        return None
+    path = collection_path.relative_to(config.rootpath).as_posix() + ("/" if collection_path.is_dir() else "")
+    lacks_root = os.geteuid() != 0 and _is_plain_run(config) and not path.startswith("tests/unit/")
+    return True if lacks_root or not may_have_quick_tests(path) else None
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if group := config.getoption("group"):
+    if group := _selected_group(config):
         items[:] = [item for item in items if _group(item) == group]
-    items.sort(key=lambda item: not item.nodeid.startswith(LONGEST_FILE))
+    items.sort(key=lambda item: start_rank(item.nodeid))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -100,9 +124,13 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-def pytest_report_header(config: pytest.Config) -> str:
+def pytest_report_header(config: pytest.Config) -> list[str]:
     part = "everything" if seed_share.PART is None else f"part {seed_share.PART} of {seed_share.PARTS}"
-    return f"random searches: seed {config.option.hypothesis_seed}, {part}"
+    lines = [f"random searches: seed {config.option.hypothesis_seed}, {part}"]
+    if _is_plain_run(config):
+        selection = "the quick tests" if os.geteuid() == 0 else "the quick unit tests, which need no root"
+        lines.append(f"running only {selection}; name a file or a tier's folder to run all of its tests")
+    return lines
 
 
 @pytest.hookimpl(tryfirst=True)

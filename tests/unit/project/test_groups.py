@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
-from groups import FAILOVER, SLOW_CONTRACTS, SLOW_UNITS, group_of
+from groups import FAILOVER, LONGEST_CONTRACTS, SLOW_CONTRACTS, SLOW_UNITS, group_of
 from sources import REPOSITORY
 
 
@@ -30,6 +36,29 @@ def test_slow_marker_moves_a_test_to_the_rest() -> None:
 
 def test_groups_name_only_existing_tests() -> None:
     assert [name for name in SLOW_UNITS if not (REPOSITORY / "tests/unit" / name).exists()] == []
-    assert [name for name in SLOW_CONTRACTS if not (REPOSITORY / "tests/contract" / name).exists()] == []
+    contracts = SLOW_CONTRACTS + LONGEST_CONTRACTS
+    assert [name for name in contracts if not (REPOSITORY / "tests/contract" / name).exists()] == []
     file, function = FAILOVER.split("::")
     assert f"\ndef {function}(" in (REPOSITORY / file).read_text()
+
+
+@pytest.mark.slow
+def test_plain_pytest_selects_the_quick_tests_and_a_named_file_runs_whole(tmp_path: Path) -> None:
+    failover_file, failover = FAILOVER.split("::")
+    unit, contract, on_demand = (f"tests/{tier}/test_it.py" for tier in ("unit", "contract", "kernel"))
+    files = (unit, contract, on_demand, failover_file, f"tests/unit/{SLOW_UNITS[0]}")
+    for file in files:
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / file).write_text(f"import pytest\ndef {failover}(): ...\n@pytest.mark.slow\ndef test_slow(): ...")
+    shutil.copy(REPOSITORY / "tests/conftest.py", tmp_path / "tests")
+    shutil.copy(REPOSITORY / "pyproject.toml", tmp_path)
+
+    def selected(*arguments: str) -> set[str]:
+        argv = [sys.executable, "-m", "pytest", "--collect-only", "-q", *arguments]
+        env = os.environ | {"PYTHONPATH": str(REPOSITORY / "tests")}
+        output = subprocess.check_output(argv, cwd=tmp_path, env=env, text=True, timeout=300)
+        return {line for line in output.splitlines() if "::" in line}
+
+    quick_files = (unit, contract, failover_file) if os.geteuid() == 0 else (unit,)
+    assert selected() == selected(".") == {f"{file}::{failover}" for file in quick_files}
+    assert selected(*files) == {f"{file}::{test}" for file in files for test in (failover, "test_slow")}
