@@ -23,10 +23,16 @@ def parsed(file: Path) -> ast.Module:
     return ast.parse(file.read_text(), str(file))
 
 
+@cache
+def walk(tree: ast.AST) -> tuple[ast.AST, ...]:
+    """Return the nodes of `ast.walk`, which takes longer than the checks that use it."""
+    return tuple(ast.walk(tree))
+
+
 def strings(node: ast.AST) -> Iterator[str]:
     """Yield every string in the code except docstrings, with `…` in place of interpolated values."""
     docstrings = set()
-    for child in ast.walk(node):
+    for child in walk(node):
         if isinstance(child, ast.Expr):
             docstrings.add(child.value)
         elif isinstance(child, ast.JoinedStr):

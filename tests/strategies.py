@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
+from string import ascii_lowercase, digits
 from typing import Any, TypeVar
 
 import msgspec
@@ -13,7 +14,12 @@ from vagus_protocol.messages import Payload
 
 P = TypeVar("P", bound=Payload)
 
-names = st.from_regex(r"[a-z0-9]([a-z0-9._-]{0,10}[a-z0-9])?", fullmatch=True).filter(lambda name: "--" not in name)
+# Not `from_regex`, whose first use builds a table of all Unicode characters for several seconds.
+names = (
+    st.text(ascii_lowercase + digits + "._-", min_size=1, max_size=12)
+    .map(lambda name: name.strip("._-"))
+    .filter(lambda name: name and "--" not in name)
+)
 # JSON has no lone surrogates; msgspec refuses to encode them.
 texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 json_values = st.recursive(

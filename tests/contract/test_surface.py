@@ -7,6 +7,7 @@ Anything removed or restricted fails with a sentence that describes what the ear
 from __future__ import annotations
 
 import copy
+import importlib
 import json
 from collections.abc import Iterator
 from functools import cache
@@ -58,6 +59,15 @@ def test_list_of_accepted_incompatibilities_has_no_outdated_entries() -> None:
     assert set(ACCEPTED_CHANGES) <= problems
 
 
+@pytest.fixture
+def reused_parser(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Build the program's argument parser only once, because that takes longer than checking a file."""
+    module = importlib.import_module(f"vagus_{program}.__main__")
+    monkeypatch.setattr(module, "_build_parser", cache(module._build_parser))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("reused_parser")
 @pytest.mark.parametrize("program", ["agent", "controller"])
 def test_setting_values_of_earlier_release_are_still_accepted(release: dict[str, Any], program: str) -> None:
     """Check the release's example file, and each value that the release accepted in it."""
@@ -297,11 +307,8 @@ def changed_surface(key_path: str, value: Any) -> dict[str, Any]:
     ],
 )
 def test_compatibility_check_detects_breaking_changes(key_path: str, value: Any, message: str) -> None:
-    problems = [
-        problem
-        for file in RELEASES
-        for problem in incompatibilities(read_recording(file), changed_surface(key_path, value))
-    ]
+    changed = changed_surface(key_path, value)
+    problems = [problem for file in RELEASES for problem in incompatibilities(read_recording(file), changed)]
     assert any(message in problem for problem in problems), problems
 
 

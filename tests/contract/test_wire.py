@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from vagus_protocol.messages import Desired, Roster
 from vagus_protocol.signing import node_key, open_roster, open_sealed
 
 RELEASES = sorted(path for path in WIRE.iterdir() if (path / "messages.json").exists())
+_samples = cache(encode_samples)
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -75,7 +77,7 @@ def forward_differences(release: Path, protocol: Path) -> list[str]:
 
     Signed messages, probe packets and topics must be identical to the release's own.
     """
-    old, new = load_recording(release, "messages"), encode_samples(protocol)
+    old, new = load_recording(release, "messages"), _samples(protocol)
     resealed = run_codec(protocol, [["reseal", *sample] for sample in old["sealed"]])
     return [
         *decoding_differences(release, protocol, new["samples"]),
@@ -113,6 +115,7 @@ def test_packet_and_message_formats_are_unchanged_since_earlier_releases(file: P
 
 
 # --- Tests of the compatibility check itself -------------------------------------------------------------------------
+# The check is the same code for every release, so one recording is enough to test it.
 
 
 def changed_protocol(directory: Path, old_text: str, new_text: str, file: str = "messages.py") -> Path:
@@ -133,12 +136,11 @@ def changed_protocol(directory: Path, old_text: str, new_text: str, file: str = 
     ],
     ids=["a field", "a map"],
 )
-def test_adding_optional_message_fields_is_compatible(
-    tmp_path: Path, release: Path, old_text: str, new_text: str
-) -> None:
+@pytest.mark.slow
+def test_adding_optional_message_fields_is_compatible(tmp_path: Path, old_text: str, new_text: str) -> None:
     new = changed_protocol(tmp_path, old_text, new_text)
-    assert backward_differences(release, new) == []
-    assert forward_differences(release, new) == []
+    assert backward_differences(RELEASES[-1], new) == []
+    assert forward_differences(RELEASES[-1], new) == []
 
 
 @pytest.mark.parametrize(
@@ -161,11 +163,10 @@ def test_adding_optional_message_fields_is_compatible(
         ('ROOT = "vagus/1"', 'ROOT = "vagus/2"', "topics.py"),
     ],
 )
-def test_breaking_protocol_changes_are_detected(
-    tmp_path: Path, release: Path, old_text: str, new_text: str, file: str
-) -> None:
+@pytest.mark.slow
+def test_breaking_protocol_changes_are_detected(tmp_path: Path, old_text: str, new_text: str, file: str) -> None:
     new = changed_protocol(tmp_path, old_text, new_text, file)
-    assert backward_differences(release, new) or forward_differences(release, new)
+    assert backward_differences(RELEASES[-1], new) or forward_differences(RELEASES[-1], new)
 
 
 # --- Behaviour with mixed versions -----------------------------------------------------------------------------------

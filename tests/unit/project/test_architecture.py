@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from sources import REPOSITORY, parsed
+from sources import REPOSITORY, parsed, walk
 
 PACKAGES = {
     "vagus_protocol": REPOSITORY / "protocol",
@@ -41,6 +41,7 @@ class Import(NamedTuple):
         return f"{self.importer}:{self.line} imports {self.module}"
 
 
+@cache
 def sources() -> dict[str, Path]:
     """Map the dotted name of every module in the packages to its file."""
     return {
@@ -111,6 +112,7 @@ LAYERS = {
 }
 
 
+@cache
 def part_of(module: str, package: str) -> str:
     """Return the name of the direct child of `package` that contains `module`, or "" if there is none."""
     return module.removeprefix(f"{package}.").split(".")[0] if module.startswith(f"{package}.") else ""
@@ -145,7 +147,7 @@ def test_class_names_are_unique_within_a_program(program: str) -> None:
     modules_by_name = defaultdict(list)
     for module, tree in trees().items():
         if any(is_in(module, package) for package in (program, "vagus_protocol", "vagus_runtime")):
-            for node in ast.walk(tree):
+            for node in walk(tree):
                 if isinstance(node, ast.ClassDef):
                     modules_by_name[node.name.lstrip("_")].append(module)
     assert {name: modules for name, modules in modules_by_name.items() if len(modules) > 1} == {}
@@ -440,7 +442,7 @@ def test_no_decision_reads_the_wall_clock() -> None:
     for module, code in trees().items():
         if any(is_in(module, allowed) for allowed in WALL_CLOCK_EXEMPTIONS):
             continue
-        for node in ast.walk(code):
+        for node in walk(code):
             if isinstance(node, ast.Attribute) and ".".join(ast.unparse(node).split(".")[-2:]) in _WALL_CLOCK:
                 violations.append(f"{module}:{node.lineno}: {ast.unparse(node)}")
             if isinstance(node, ast.ImportFrom) and node.module == "time":
@@ -466,10 +468,10 @@ def find_text_parsing(code: ast.AST) -> Iterator[tuple[str, int, str]]:
         name = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
         return name in _TEXT_VARIABLES
 
-    for function in ast.walk(code):
+    for function in walk(code):
         if not isinstance(function, ast.FunctionDef):
             continue
-        for node in ast.walk(function):
+        for node in walk(function):
             matched = False
             if (
                 isinstance(node, ast.Call)
@@ -517,7 +519,7 @@ def _strings(code: ast.AST) -> Iterator[ast.Constant]:
 
 def find_codes(code: ast.AST) -> Iterator[str]:
     """Yield the string values of `Literal` types and enums."""
-    for node in ast.walk(code):
+    for node in walk(code):
         match node:
             case ast.Subscript(ast.Name("Literal")):
                 yield from (literal.value for literal in _strings(node))
