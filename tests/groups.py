@@ -21,15 +21,21 @@ LONGEST_CONTRACTS: Final = (
 )
 # The files in tests/unit that consist mostly of long simulations.
 SLOW_UNITS: Final = (
-    "controller/core/notifications/test_wait.py",
+    "agent/links/test_prober_late_loop.py",
+    "agent/links/test_prober_stalls.py",
+    "agent/test_memory_footprint.py",
+    "ansible/test_action.py",
+    "bench/test_load_traces.py",
     "controller/core/incidents/test_correlation_invariants.py",
     "controller/core/incidents/test_grace.py",
     "controller/core/incidents/test_lifecycle.py",
     "controller/core/incidents/test_lifecycle_controller_faults.py",
-    "controller/core/notifications/test_policy.py",
     "controller/core/notifications/test_final_state.py",
     "controller/core/notifications/test_known_facts.py",
     "controller/core/notifications/test_persistent_faults.py",
+    "controller/core/notifications/test_policy.py",
+    "controller/core/notifications/test_wait.py",
+    "controller/core/test_engine_collectors.py",
     "controller/core/test_engine_health.py",
     "controller/views/test_faults.py",
 )

@@ -97,6 +97,7 @@ def test_expiry_is_reported_only_for_cas_that_the_servers_certificate_depends_on
             assert (ca.role, ca.where, round(ca.left_s / DAY_S)) == ("ca", where, days)
 
 
+@pytest.mark.slow
 def test_operator_is_notified_when_the_broker_certificate_nears_expiry_expires_and_is_renewed(tmp_path: Path) -> None:
     ca, webhook = issue_certificate(tmp_path, "ca", 900, ca=True), WebhookReceiver()
     issue_certificate(tmp_path, "broker", 3, "ca")

@@ -621,6 +621,7 @@ def test_only_a_new_fleet_enforces_access_rules_unless_the_variable_is_set(
     assert written["tailscale"].get("enforce_access") == (expected or None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings_file", "expected"),
     [("", ""), ("[tailscale]\n", "off"), ("[tailscale]\nenforce_access = true\n", "on")],

@@ -114,6 +114,7 @@ def refused(fleet: InventoryFleet, facts: Mapping[str, Mapping[str, str]]) -> li
     return [problem.partition(":")[0] for problem in size.check_limit(fleet, facts)]
 
 
+@pytest.mark.slow
 def test_only_the_new_host_is_refused_in_a_full_fleet() -> None:
     full = failing_over(MAX_FAILOVER_NODES - len(CLUSTER))
     new = {"vagus_service_addresses": ["100.64.1.1"], "vagus_backup_addresses": ["10.88.0.200"]}
@@ -130,6 +131,7 @@ def test_fleet_that_is_already_too_large_passes_until_it_grows() -> None:
     assert refused(with_hosts(failing_over(1)), facts | {"pi-0": {}}) == ["pi-0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings_file", "expected"), [(None, None), ('node = "a"\n', "yes"), ("[steering]\nenabled = false\n", None)]
 )
@@ -151,6 +153,7 @@ def inventory_with(folder: Path, added: Mapping[str, Any], **group_vars: Any) ->
     return AnsibleHarness(inventory)
 
 
+@pytest.mark.slow
 def test_check_offers_the_variable_to_an_inventory_that_is_too_large(tmp_path: Path) -> None:
     control = inventory_with(tmp_path, failing_over(MAX_FAILOVER_NODES - len(CLUSTER) + 1))
     with pytest.raises(AnsibleActionFail) as refusal:

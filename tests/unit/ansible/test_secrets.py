@@ -91,6 +91,7 @@ def test_broker_password_hash_is_deterministic_and_salted_per_user() -> None:
     assert mosquitto.password_line("austin", "secret").split("$")[3] != line.split("$")[3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("invalid", "expected"),
     [
@@ -166,6 +167,7 @@ def test_certificate_chain_including_the_ca_is_accepted() -> None:
     )
 
 
+@pytest.mark.slow
 def test_wildcard_certificate_matches_exactly_one_dns_label() -> None:
     ca = authority.create_ca()
     given = {**authority.issue_server_certificate(ca, ["*.example.org"]), "ca": ca["certificate"]}
@@ -176,6 +178,7 @@ def test_wildcard_certificate_matches_exactly_one_dns_label() -> None:
         )
 
 
+@pytest.mark.slow
 def test_error_about_a_users_certificate_names_the_inventory_variable() -> None:
     other, _ = generate_secrets()
     assert certificate_errors({}, certificate="x") == ["vagus_broker_certificate_file: contains no PEM certificate"]
@@ -281,6 +284,7 @@ def test_unparsable_secrets_file_is_reported(content: str, expected: str, tmp_pa
         secret_file.parse(tmp_path / "x", content)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["fleet_key", "passwords", "wireguard", "ca", "broker", "operator_password"])
 def test_secret_set_to_null_is_regenerated(name: str, tmp_path: Path) -> None:
     first, _ = generate_secrets()

@@ -69,6 +69,7 @@ def test_port_mtu_and_keepalive_variables_configure_the_tunnel(port: int) -> Non
     assert peer_tunnels("vps", changes)["tokyo"]["port"] == port
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("variables", "lan"),
     [
@@ -119,6 +120,7 @@ def test_no_tunnel_is_configured_if_the_user_runs_the_backup_network() -> None:
     assert not any(peer_tunnels("vps", UNMANAGED).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "change"),
     [

@@ -65,6 +65,7 @@ def test_decoding_any_json_value_in_any_field_never_raises(kind: type[Payload], 
     assert isinstance(decode(msgspec.json.encode(body), kind), kind | Rejected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
 def test_decoding_a_corrupted_message_never_raises(kind: type[Payload], data: st.DataObject) -> None:

@@ -38,6 +38,7 @@ def agent_link(path, condition):
     return link
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("overlay", "backup"), list(itertools.product(REPORTS, repeat=2)))
 def test_controller_and_agent_both_choose_the_more_usable_path_and_stay_there(overlay, backup):
     moves = list(REPORTS).index(backup) > list(REPORTS).index(overlay)

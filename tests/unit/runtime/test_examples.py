@@ -38,6 +38,7 @@ def test_example_command_without_name_lists_all_examples_in_80_columns(
     assert all(len(line.split()) > 3 and len(line) <= 80 for line in lines)
 
 
+@pytest.mark.slow
 @every_program
 def test_example_command_prints_the_named_file_unchanged(program: Program, capsys: pytest.CaptureFixture[str]) -> None:
     folder = Path(__import__(program.__module__, fromlist=["x"]).__file__).with_name("examples")

@@ -132,6 +132,7 @@ def test_invisible_characters_are_escaped_in_error_messages() -> None:
     assert settings.format_value("home\u00a0") == r'"home\u00a0"'
 
 
+@pytest.mark.slow
 def test_password_with_a_trailing_space_also_matches_a_hash_from_an_older_release() -> None:
     # Release 0.1 included a trailing space from the password file in the hash.
     old = passwords._HASHER.hash(b"correct horse ")

@@ -210,6 +210,7 @@ def test_node_is_refused_while_monitored_nodes_take_all_links(fleet: JoiningFlee
     assert not only_monitors(fleet.join("berlin"))
 
 
+@pytest.mark.slow
 def test_500_monitored_nodes_join_beside_a_cluster_and_fit_into_a_standbys_copy(fleet: JoiningFleet) -> None:
     assert only_monitors(fleet.join(*numbered(MAX_MONITORED_NODES, "kiosk"), monitored=True))
     fleet.join("berlin")

@@ -18,6 +18,7 @@ def report(pair: ProtectedPair, nodes: str = "ab") -> None:
         pair.doubt(node, PEER_OF[node], "overlay")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("senders", "doubting"), [("ab", "ab"), ("ab", "a"), ("a", "a"), ("a", "b")])
 def test_distant_pair_is_ready_to_move_within_the_aim(senders: str, doubting: str, seed: int) -> None:

@@ -406,6 +406,7 @@ def test_every_link_state_can_be_entered_and_left() -> None:
         assert state is UNKNOWN or state in TRANSITIONS.values()
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(10))
 @given(st.integers(0, 2**32), st.lists(st.tuples(st.floats(0.01, 3), st.floats(0, 1), st.booleans()), max_size=8))
 def test_links_recover_after_any_sequence_of_packet_loss(seed: int, outages: list[tuple[float, float, bool]]) -> None:
@@ -420,6 +421,7 @@ def test_links_recover_after_any_sequence_of_packet_loss(seed: int, outages: lis
     assert all(link.state is UP for prober in network.probers.values() for link in prober.links)
 
 
+@pytest.mark.slow
 def test_finished_outage_does_not_count_as_packet_loss() -> None:
     network = healthy_network()
     network.run(120)

@@ -100,6 +100,7 @@ def test_one_percent_loss_raises_no_alarm_in_six_hours() -> None:
     assert (pair.entered(DEGRADED), pair.down_changes()) == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loss", "busy", "retransmits", "median_s"), [(0.1, True, True, 20), (0.1, True, False, 40), (0.03, True, True, 90)]
 )
@@ -121,6 +122,7 @@ def test_hours_of_slight_loss_leave_enough_probes_to_find_serious_loss() -> None
     assert pair.seconds_until(DEGRADED, 600) < 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lossy_s", "recovers_within_s"), [(600, 90), (2 * HOUR_S, 360)])
 def test_lossy_link_stays_degraded_until_the_loss_ends(lossy_s: float, recovers_within_s: float) -> None:
     pair = MonitoredPair()

@@ -76,6 +76,7 @@ def test_idle_pair_detects_dead_path_within_one_quiet_interval(seed: int) -> Non
     assert network.state(NAMES[0], NAMES[1], "overlay") is LinkState.UP
 
 
+@pytest.mark.slow
 def test_failed_link_to_one_peer_makes_the_node_probe_its_idle_peers_too() -> None:
     network = running_network((NAMES[0], NAMES[1]))
     since = cut(network, NAMES[0], "overlay")

@@ -38,6 +38,7 @@ def test_routine_probes_find_a_cut_that_the_kernel_does_not_report(seed: int) ->
     assert pair.detection_s(cut_at) < 4.2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rtt_s", [0.002, 0.28])
 def test_protected_pair_sends_about_two_packets_a_second(rtt_s: float) -> None:
     pair = ProtectedPair(rtt_s=rtt_s).settle()
@@ -54,6 +55,7 @@ def test_faster_standby_of_a_protected_pair_is_probed_rarely_too() -> None:
     assert [link.schedule.idle_interval for link in pair.settle().probers["a"].links] == [4.0, 4.0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rtt_s", [0.002, 0.28])
 def test_constant_reports_about_a_healthy_link_change_nothing_and_cause_at_most_the_full_rate(rtt_s: float) -> None:
     """The kernel sends such reports for a stream that flows in only one direction."""
@@ -131,6 +133,7 @@ def test_one_lost_probe_brings_back_the_full_rate_for_20_seconds_and_counts_as_l
     assert pair.intervals() == [4.0, 4.0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", share(range(3)))
 @pytest.mark.parametrize(("loss", "degraded"), [(0.003, set()), (0.08, {"a", "b"})])
 def test_only_serious_loss_marks_a_protected_link_degraded(seed: int, loss: float, degraded: set[str]) -> None:
@@ -149,6 +152,7 @@ def test_path_that_drops_large_packets_is_found_without_much_delay(seed: int) ->
     assert [pair.overlay(node).wide.black_hole for node in "ab"] == [True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("idle_interval_s", "quiet_interval_s", "expected_s"),
     [(0.1, 18.0, 0.1), (0.25, 18.0, 4.0), (1.0, 18.0, 4.0), (10.0, 18.0, 10.0), (0.25, 0.25, 0.25), (0.25, 2.0, 2.0)],
@@ -186,6 +190,7 @@ def test_lasting_slight_loss_is_still_reported_while_its_probes_are_rationed() -
     assert 0.02 < sum(reported) / len(reported) < 0.06
 
 
+@pytest.mark.slow
 def test_heavy_loss_is_measured_at_the_full_rate_for_as_long_as_it_lasts() -> None:
     pair = ProtectedPair().settle()
     pair.lost = lambda sender, to, path: path == "overlay" and pair.random.random() < 0.1

@@ -51,6 +51,7 @@ def slow_pair(seed: int, packet_s: float, copying: str = "ab") -> SlowPair:
     return pair
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("packet_s", "copying"), [(0.02, ""), (0.04, ""), (0.04, "ab"), (0.1, "ab")])
 @pytest.mark.parametrize("seed", range(3))
 def test_slow_agent_keeps_up_and_no_link_goes_down(seed, packet_s, copying):
@@ -60,6 +61,7 @@ def test_slow_agent_keeps_up_and_no_link_goes_down(seed, packet_s, copying):
     assert pair.longest_queue < SOCKET_PACKETS / 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_slow_agent_catches_up_after_a_stall_that_took_its_links_down(seed):
     pair = slow_pair(seed, 0.1)

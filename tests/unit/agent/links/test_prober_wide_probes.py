@@ -114,6 +114,7 @@ def test_random_packet_loss_is_not_mistaken_for_an_mtu_problem() -> None:
     assert sum(lost_s is not None for lost_s in samples) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small_loss", [0.0, 0.5])
 def test_large_probes_lost_before_an_outage_count_only_if_they_had_proven_a_black_hole(small_loss: float) -> None:
     net = BlackHoleNetwork(seed=1)

@@ -229,6 +229,7 @@ ANSWERS = (
 )
 
 
+@pytest.mark.slow
 @given(response=ANSWERS)
 def test_any_tailscale_response_yields_a_valid_report(response: bytes) -> None:
     reported, relays, _ = parse_status(response, PEERS, BACKUP, WALL)

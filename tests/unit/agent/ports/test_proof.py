@@ -160,6 +160,7 @@ def test_stopped_service_is_not_mistaken_for_a_firewall(pair: PortCheckHarness) 
     assert not pair.ever_blocked
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", [0.1, 0.4])
 def test_packet_loss_is_not_mistaken_for_a_firewall_and_does_not_hide_one(pair: PortCheckHarness, loss: float) -> None:
     pair.loss = loss
@@ -169,6 +170,7 @@ def test_packet_loss_is_not_mistaken_for_a_firewall_and_does_not_hide_one(pair: 
     assert pair.run(900) == {"backup"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PATHS)
 def test_undetected_path_outage_is_not_mistaken_for_a_firewall(pair: PortCheckHarness, path: str) -> None:
     for seconds in range(1, 100):
@@ -217,6 +219,7 @@ def test_unused_ports_are_forgotten(pair: PortCheckHarness) -> None:
     assert not pair.proof.in_use
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listening", [True, False])
 def test_probes_of_many_ports_stay_within_the_ufw_rate_limit(pair: PortCheckHarness, listening: bool) -> None:
     pair.used, pair.listening = [ETCD._replace(port=2380 + n) for n in range(100)], listening

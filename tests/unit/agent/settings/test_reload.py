@@ -194,6 +194,7 @@ def node_config(name: str, *peers: str, **overrides: Any) -> Config:
     )
 
 
+@pytest.mark.slow
 def test_existing_links_keep_their_state_across_a_reload() -> None:
     for moment in (0.0, 0.001, 0.006, 0.05, 0.13, 0.24):
         network = ProberNetwork(node_config("a", "b"), node_config("b", "a"))

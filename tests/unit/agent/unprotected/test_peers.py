@@ -141,6 +141,7 @@ def test_every_kind_of_traffic_that_cannot_move_has_a_description():
         assert (f"({code})" not in text.describe(UnprotectedAt("a", finding(code)))) is is_known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("code", "answer"), [*ANSWERS.items(), ("from-a-later-release", "partly")])
 def test_forecast_for_a_tailscale_outage_names_the_traffic_that_cannot_move(code, answer):
     harness = SurvivalHarness()
@@ -184,6 +185,7 @@ def test_only_the_pair_with_an_ssh_session_has_a_move_warning():
     }
 
 
+@pytest.mark.slow
 def test_scheduled_drill_skips_a_pair_with_an_open_ssh_session():
     fleet = FleetWithSession()
     fleet.commands.scheduled_drill(fleet.now)

@@ -92,6 +92,7 @@ def stored_times(file: Path) -> dict[str, float]:
     return {event.text: event.at for event in events}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [43 * YEAR, -56 * YEAR, 80 * YEAR, 3 * YEAR, 200 * DAY, 5 * HOUR, -2 * HOUR])
 def test_booting_with_a_wrong_clock_deletes_no_history(file: Path, ahead: float) -> None:
     clocks = FakeClocks()

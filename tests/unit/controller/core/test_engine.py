@@ -80,6 +80,7 @@ def test_failback_moves_one_pair_before_the_others() -> None:
     assert len(harness.entries("failback")) == 3
 
 
+@pytest.mark.slow
 def test_other_pairs_stay_on_the_backup_if_the_first_failback_fails() -> None:
     harness = ControllerHarness()
     harness.cut()
@@ -102,6 +103,7 @@ def test_other_pairs_stay_on_the_backup_if_the_first_failback_fails() -> None:
     assert {harness.pair(name).assigned for name in ("a--b", "a--c", "b--c")} == {"overlay"}
 
 
+@pytest.mark.slow
 def test_node_that_fails_every_trial_does_not_keep_other_pairs_on_the_backup() -> None:
     harness = ControllerHarness()
     harness.cut()

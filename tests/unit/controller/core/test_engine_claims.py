@@ -145,6 +145,7 @@ def test_address_that_the_controller_refuses_is_one_warning_and_no_outage() -> N
     assert not harness.engine.machines.verdicts("a")
 
 
+@pytest.mark.slow
 def test_pairs_stay_managed_if_the_refused_card_only_adds_an_address() -> None:
     harness = JoinedFleet()
     harness.announce("a", "100.64.0.1", LAPTOP)
@@ -168,6 +169,7 @@ def test_address_that_an_agent_refuses_is_one_warning_and_no_outage() -> None:
     assert summary(harness.engine, harness.now)[1] is Severity.OK
 
 
+@pytest.mark.slow
 def test_refused_prefix_leaves_the_pair_managed() -> None:
     harness = JoinedFleet()
     harness.announce("b", refused=(RefusedClaim(peer="a", code="prefix", network="100.64.0.0/24", owner="laptop"),))

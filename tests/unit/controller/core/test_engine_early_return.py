@@ -92,6 +92,7 @@ class Fleet(ControllerHarness):
         self.run(RETURN_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", OBSTACLES)
 def test_pair_returns_at_once_only_if_the_backup_drops_traffic(case):
     change, returns = OBSTACLES[case]
@@ -111,6 +112,7 @@ def test_obstacle_that_appears_at_the_other_end_during_the_wait_ends_it():
     assert fleet.path == "overlay"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [BOUND, OBSTACLES["blocked port"][0]], ids=["bound server", "blocked port"])
 @pytest.mark.parametrize("max_moves", [200, 3])
 def test_pair_uses_a_flapping_tailscale_whenever_it_works(change, max_moves):

@@ -33,6 +33,7 @@ def harness() -> HealthHarness:
     return harness
 
 
+@pytest.mark.slow
 def test_only_the_fault_that_is_not_acknowledged_gets_reminders() -> None:
     harness = HealthHarness(step_s=60.0)
     [unit] = harness.live(300, on_a(units=failed(OLD)))
@@ -41,6 +42,7 @@ def test_only_the_fault_that_is_not_acknowledged_gets_reminders() -> None:
     assert (kinds(sent), titles(sent)) == (["began", "lasts"], ["RAID /dev/md0 is degraded on a"] * 2)
 
 
+@pytest.mark.slow
 def test_only_the_same_fault_is_damped_when_it_comes_back(harness: HealthHarness) -> None:
     for _ in range(3):
         harness.live(150, on_a(units=failed("flaky.service")))
@@ -49,6 +51,7 @@ def test_only_the_same_fault_is_damped_when_it_comes_back(harness: HealthHarness
     assert kinds(harness.live(110)) == ["over"]
 
 
+@pytest.mark.slow
 def test_incident_of_a_full_disk_keeps_its_title_when_a_service_fails_later(harness: HealthHarness) -> None:
     [full] = harness.live(2000, on_a(disks=disk(1.0)))
     [unit] = harness.live(150, on_a(disks=disk(1.0), units=failed("jellyfin.service")))
@@ -66,6 +69,7 @@ def test_consequence_that_outlasts_its_cause_is_notified_by_itself(harness: Heal
     assert harness.outbox.incident_views[full.incident].title == "disk /mnt/my-data is full on a"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mount", "incidents"), [("/", 1), ("/var", 1), ("/mnt/photos", 2)])
 def test_only_a_system_disk_explains_any_service(harness: HealthHarness, mount: str, incidents: int) -> None:
     sent = harness.live(300, on_a(disks=(Disk(mount=mount, used=1.0, free_bytes=0),), units=failed("pihole.service")))
@@ -81,12 +85,14 @@ def test_acknowledged_disk_gets_reminders_again_once_it_is_full(harness: HealthH
     assert "over" not in kinds(harness.live(600, on_a(disks=disk(0.93))))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("unit", "incidents"), [("k3s.service", 1), ("backup.service", 2), ("k3s-backup.service", 2)])
 def test_only_a_unit_of_kubernetes_explains_its_api_server(harness: HealthHarness, unit: str, incidents: int) -> None:
     sent = harness.live(400, on_a(units=failed(unit), kubernetes=Kubernetes(error="refused")))
     assert len(sent) == len(harness.view.incidents) == incidents
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("unit", "incidents"), [("pihole-FTL.service", 1), ("pihole-backup.service", 2)])
 def test_unit_explains_only_the_check_that_is_named_after_it(harness: HealthHarness, unit: str, incidents: int) -> None:
     """The agent sees the check fail before it next asks systemd."""
@@ -139,6 +145,7 @@ def test_name_with_control_characters_stays_on_its_line(harness: HealthHarness) 
     assert (odd.title.isprintable(), odd.text.count("\n")) == (True, plain.text.count("\n"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "unreadable"),
     [
@@ -167,6 +174,7 @@ def test_under_voltage_that_comes_and_goes_is_one_fault(harness: HealthHarness) 
     assert titles(harness.live(900, dips)) == ["under-voltage on a"]
 
 
+@pytest.mark.slow
 def test_blind_spot_is_notified_once_with_the_command_that_ignores_it() -> None:
     [sent] = HealthHarness(step_s=60.0).live(15_000, on_a(unread=(Unread(what="/home/pi/my data", cause="EACCES"),)))
     assert "`sudo vagusctl health ignore 'blind-spot:/home/pi/my data' --node a`" in sent.text

@@ -58,6 +58,7 @@ def kinds_of(sent, incident: int) -> list[str]:
     return [each.what for each in sent if each.incident == incident]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [0, 2])
 @pytest.mark.parametrize("name", CASES)
 def test_hidden_fault_ends_only_after_a_real_recovery(name: str, restarts: int) -> None:
@@ -71,6 +72,7 @@ def test_hidden_fault_ends_only_after_a_real_recovery(name: str, restarts: int) 
     assert kinds_of(harness.live(400, healthy), sent.incident) == ["over"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_controller", [False, True], ids=["agent", "agent and controller"])
 def test_restart_loop_is_not_over_while_a_new_agent_finds_it_again(with_controller: bool) -> None:
     harness = HealthHarness()
@@ -82,6 +84,7 @@ def test_restart_loop_is_not_over_while_a_new_agent_finds_it_again(with_controll
     assert kinds_of(harness.live(200), sent.incident) == ["over"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault", [on_a(temperature_c=90.0), on_all(kubernetes=Kubernetes(error="no answer"))], ids=["heat", "API server"]
 )

@@ -17,6 +17,7 @@ def silent(name: str, fault: Fault) -> Fault:
     return lambda node, seconds: None if node == name else fault(node, seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap", [on_a(oom_kills=None), silent("a", on_a())], ids=["unreadable", "silent"])
 def test_out_of_memory_ends_only_after_five_minutes_of_counted_kills(gap: Fault) -> None:
     harness = HealthHarness()
@@ -26,6 +27,7 @@ def test_out_of_memory_ends_only_after_five_minutes_of_counted_kills(gap: Fault)
     assert recovered(harness.live(120, on_a(oom_kills=9))) == list(began.faults)
 
 
+@pytest.mark.slow
 def test_busy_cpu_continues_after_a_crash_that_lost_the_last_minutes_of_its_history() -> None:
     harness, busy = HealthHarness(), on_a(cpu_user=0.97)
     harness.live(3300, busy)
@@ -45,6 +47,7 @@ def test_failing_check_of_a_silent_peer_does_not_pass_when_the_peer_reports_agai
     assert len(recovered(harness.live(200, on_a(services=(Service(name="web", peer="b", ok=True),))))) == 2
 
 
+@pytest.mark.slow
 def test_node_that_still_lacks_a_shared_server_is_notified_soon_after_the_first_node_recovers() -> None:
     harness, offline = HealthHarness(), {"tailscale": Tailscale(backend_state="Running", offline=True)}
     online = {"tailscale": Tailscale(backend_state="Running")}
@@ -66,6 +69,7 @@ def test_faults_are_not_lost_when_a_recovery_replaces_their_shared_message_in_a_
     assert set(summary.faults) == set(others)
 
 
+@pytest.mark.slow
 def test_restart_loop_ends_only_when_the_agent_has_had_time_to_find_it_after_a_reboot() -> None:
     def rebooted(node: str, seconds: float) -> dict[str, object]:
         return {"uptime_s": seconds, "session": "new", "boot_id": "new"} if node == "a" else {}

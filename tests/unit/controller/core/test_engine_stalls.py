@@ -32,6 +32,7 @@ def kinds(sent: list[Notification]) -> list[str]:
     return [each.what for each in sent if each.what != "lasts"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tasks", [2, 8])
 @pytest.mark.parametrize(
     ("fields", "cause"),
@@ -64,17 +65,20 @@ def test_stall_is_notified_beside_an_older_fault_and_blocks_no_upgrade() -> None
     assert not any(each.blocks_upgrade for each in harness.view.incidents)
 
 
+@pytest.mark.slow
 def test_second_stall_is_notified_although_its_spike_is_routine() -> None:
     harness = fleet()
     assert kinds(harness.live(HOUR, waiting(8, THRASHING)) + harness.live(HOUR)) == ["began", "over"]
     assert kinds(harness.live(1800, waiting(8, THRASHING))) == ["began"]
 
 
+@pytest.mark.slow
 def test_slow_disk_is_notified_after_hours() -> None:
     [sent] = fleet().live(3.2 * HOUR, waiting(2, card(write_bps=5e4, await_s=2.0)))
     assert "a is stuck waiting for a disk" in sent.title
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "hours"),
     [(card(read_bps=8e6, await_s=0.3), 4), (card(write_bps=2e5, await_s=3.0), 1.5), (THRASHING, 0.2)],
@@ -85,6 +89,7 @@ def test_job_on_a_slow_card_is_silent(fields: dict[str, Any], hours: float) -> N
     assert harness.live(hours * HOUR, waiting(3, fields)) + harness.live(600) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tasks", [2, 12])
 def test_server_that_loses_its_cpu_is_one_incident_until_it_recovers(tasks: int) -> None:
     harness = fleet()
@@ -95,6 +100,7 @@ def test_server_that_loses_its_cpu_is_one_incident_until_it_recovers(tasks: int)
     assert kinds(harness.live(1200)) == ["over"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "hours"), [(0.9, 0.75), (0.3, 3)], ids=["short", "ordinary"])
 def test_harmless_cpu_steal_is_silent(share: float, hours: float) -> None:
     harness = fleet()
@@ -105,6 +111,7 @@ def test_load_that_stays_high_is_never_announced_as_over() -> None:
     assert kinds(fleet().live(2 * HOUR, on_a(runnable=10))) == ["began"]
 
 
+@pytest.mark.slow
 def test_new_workload_stays_reported_but_stops_blocking_upgrades() -> None:
     harness, workload = fleet(), on_a(runnable=12, cpu_user=0.95)
     [first] = harness.live(600, workload)

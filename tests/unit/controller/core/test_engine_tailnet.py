@@ -61,6 +61,7 @@ def grant_in(advice: str) -> Any:
     return json.loads(advice.split("`")[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "unlisted", "cause"),
     [
@@ -126,6 +127,7 @@ def test_lockout_that_comes_and_goes_is_notified_once() -> None:
     assert ["logged out" in each.title for each in fleet.outbox.notifications] == [False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "dropped_by"),
     [(OFFLINE, ""), (OFFLINE, "b"), (RUNNING, "bc"), (Tailscale(backend_state="Stopped"), "")],
@@ -142,6 +144,7 @@ def test_ordinary_outage_is_not_called_a_lockout(status: Tailscale, dropped_by: 
     assert "nodes remove" not in notification.text
 
 
+@pytest.mark.slow
 def test_hidden_pair_neither_moves_nor_opens_an_incident() -> None:
     fleet = Tailnet()
     # One end learns of the new rules some seconds before the other.
@@ -196,6 +199,7 @@ MISSED_PROBES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missed", MISSED_PROBES.values(), ids=MISSED_PROBES)
 def test_probes_that_the_rules_refuse_cause_no_move_and_no_incident(missed: dict[str, Any]) -> None:
     fleet = Tailnet()

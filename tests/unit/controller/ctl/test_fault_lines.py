@@ -46,6 +46,7 @@ def disk_incident(fleet: SimulatedFleet) -> IncidentView:
     return next(incident for incident in fleet.incidents() if incident.cause.state == "full-disk")
 
 
+@pytest.mark.slow
 def test_node_has_one_paragraph_for_each_of_its_own_faults(fleet: SimulatedFleet) -> None:
     view = fleet.view()
     shown = paragraphs(print_faults, node_faults(view, node_of(view, "tokyo-1")))

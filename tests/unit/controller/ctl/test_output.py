@@ -133,6 +133,7 @@ def test_older_controller_gets_an_explanation_and_no_false_reassurance(cut: Flee
         assert f"  {NO_ACTION}" not in lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verbose", [False, True])
 @pytest.mark.parametrize("width", [40, 80])
 def test_output_fits_the_terminal(cut: FleetView, width: int, verbose: bool) -> None:

@@ -223,6 +223,7 @@ def test_screen_without_data_shows_waiting_message_or_error() -> None:
     assert "nowhere" in render_screen(WatchState(connection_error="nowhere"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (160, 50)])
 def test_screen_states_how_many_rows_of_a_large_fleet_do_not_fit(width: int, height: int) -> None:
     fleet = samples.large()
@@ -237,6 +238,7 @@ def test_screen_states_how_many_rows_of_a_large_fleet_do_not_fit(width: int, hei
     assert nodes_rest == f"and {100 - nodes} more, all healthy"
 
 
+@pytest.mark.slow
 def test_site_matrix_counts_impaired_links_between_sites() -> None:
     fleet = samples.large()
     site_of = {node.name: node.site for node in fleet.nodes}

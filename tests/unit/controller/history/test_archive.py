@@ -40,6 +40,7 @@ def test_archive_does_not_sample_the_same_report_twice(make_harness: HarnessFact
     assert len(samples) == 5, "four, and the one from before"
 
 
+@pytest.mark.slow
 def test_samples_are_rolled_up_into_minutes_and_hours(make_harness: HarnessFactory) -> None:
     harness = make_harness("a")
     for value in (1.0, 3.0):
@@ -57,6 +58,7 @@ def test_samples_are_rolled_up_into_minutes_and_hours(make_harness: HarnessFacto
     assert (column.low, column.high) == ([1.0], [3.0])
 
 
+@pytest.mark.slow
 def test_charts_include_the_newest_samples_at_every_resolution(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(3600 + 700)
@@ -67,6 +69,7 @@ def test_charts_include_the_newest_samples_at_every_resolution(make_harness: Har
         assert set(loads) == {1.0}, f"at {step} s"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crash", [False, True])
 def test_restart_loses_no_samples_and_crash_only_the_last_minute(make_harness: HarnessFactory, crash: bool) -> None:
     harness = make_harness()
@@ -91,6 +94,7 @@ def test_calm_node_leaves_no_gap_in_charts_until_it_stops_reporting(make_harness
     assert harness.loads(START, START + 90, 10) == [1.0] * 7 + [None] * 2
 
 
+@pytest.mark.slow
 def test_days_of_downtime_appear_as_a_gap_in_charts(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(1750)
@@ -168,6 +172,7 @@ def test_oldest_rows_are_pruned_when_archive_exceeds_size_limit(
     assert recent == [1.0] * 10, "what is new is kept"
 
 
+@pytest.mark.slow
 def test_pair_history_shows_path_shares_and_round_trip_times(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(1800)
@@ -216,6 +221,7 @@ def test_chart_uses_the_finest_resolution_that_suits_the_length_and_age_of_its_t
 # --- disk failures ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_archive_memory_stays_bounded_while_disk_is_broken(make_harness: HarnessFactory, tmp_path: Path) -> None:
     harness = make_harness()
     database = harness.archive._database

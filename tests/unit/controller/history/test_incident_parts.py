@@ -67,6 +67,7 @@ def roughly(state: bytes) -> Any:
     return json.loads(state, parse_float=lambda text: pytest.approx(float(text), abs=1e-4))
 
 
+@pytest.mark.slow
 def test_only_the_changed_incident_is_written(states: list[bytes], opened: StoreOpener, database: DatabaseFile) -> None:
     store = opened(database)
     save(store, states[0])
@@ -81,6 +82,7 @@ def test_only_the_changed_incident_is_written(states: list[bytes], opened: Store
     assert len(store.load_state("incidents")) < 1000
 
 
+@pytest.mark.slow
 def test_whole_state_is_restored_after_a_crash(
     states: list[bytes], opened: StoreOpener, database: DatabaseFile
 ) -> None:
@@ -109,6 +111,7 @@ def test_damaged_part_loses_only_its_own_incident(
     assert "corrupt" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", RELEASES, ids=lambda archive: archive.parent.name)
 def test_incidents_of_an_earlier_release_are_restored(
     archive: Path, opened: StoreOpener, database: DatabaseFile

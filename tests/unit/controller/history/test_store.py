@@ -243,6 +243,7 @@ def test_expired_rows_are_pruned_at_startup(opened: StoreOpener, database: Datab
     assert reopened.events(HistoryQuery(10)) == [recent]
 
 
+@pytest.mark.slow
 def test_rows_beyond_the_row_limit_are_pruned(opened: StoreOpener, database: DatabaseFile) -> None:
     store = opened(database, keep_rows=1000)
     for _ in range(5000):
@@ -272,6 +273,7 @@ def test_pruning_rows_frees_disk_space(opened: StoreOpener, database: DatabaseFi
     assert database.size() < before / 3
 
 
+@pytest.mark.slow
 def test_database_size_stays_bounded_under_heavy_writes(opened: StoreOpener, database: DatabaseFile) -> None:
     store = opened(database, keep_rows=1000)
     largest = 0

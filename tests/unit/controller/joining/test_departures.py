@@ -96,6 +96,7 @@ def test_node_whose_join_line_expired_unused_loses_its_rules(fleet: FleetWithRul
     assert fleet.named_after(departures)[:2] == [{"a", "b"}] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "joined", "is_loaded"),
     [((), (), True), (NODES, (), True), (("a", "b"), ("c",), True), (("a", "b"), (), False)],

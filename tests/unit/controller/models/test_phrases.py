@@ -28,5 +28,6 @@ def test_ordinary_names_are_unchanged(name: str) -> None:
     assert printable(name) == name
 
 
+@pytest.mark.slow
 def test_no_character_breaks_the_line() -> None:
     assert len(printable("".join(map(chr, range(sys.maxunicode + 1)))).encode().decode().splitlines()) == 1

@@ -55,6 +55,7 @@ def test_a_batch_that_came_back_on_the_new_version_is_healthy(fleet: RolloutHarn
     assert troubles(fleet, before, "a", "b") == []
 
 
+@pytest.mark.slow
 def test_agent_restart_causes_no_failover(fleet: RolloutHarness) -> None:
     """Shows that failover need not be paused during an upgrade.
 
@@ -239,6 +240,7 @@ def test_batch_passes_once_it_has_stayed_healthy_for_long_enough(fleet: RolloutH
     assert 10 <= elapsed_s < 20
 
 
+@pytest.mark.slow
 def test_batch_that_times_out_fails_with_its_most_recent_problems(fleet: RolloutHarness) -> None:
     gate = start_gate(fleet, "a")
     fleet.stop("a")
@@ -248,6 +250,7 @@ def test_batch_that_times_out_fails_with_its_most_recent_problems(fleet: Rollout
     assert f"a is offline: {wording.AGENT_STOPPED}" in gate.failure_reasons()
 
 
+@pytest.mark.slow
 def test_crash_looping_agent_never_passes_the_health_check(fleet: RolloutHarness) -> None:
     """After each start the agent is healthy for one check, but it never stays healthy for the required time."""
     gate = start_gate(fleet, "a")

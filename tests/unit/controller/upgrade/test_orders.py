@@ -131,6 +131,7 @@ def harness(monkeypatch):
     return UpgradeHarness()
 
 
+@pytest.mark.slow
 def test_fleet_is_upgraded_one_node_at_a_time(harness):
     harness.run(dry_run=True)
     assert (harness.versions, harness.ledger) == ([OLD] * 3, [])
@@ -143,6 +144,7 @@ def test_fleet_is_upgraded_one_node_at_a_time(harness):
     assert harness.versions == [NEW, OLD, NEW]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["silent", "refused"])
 def test_a_node_that_fails_is_rolled_back_and_the_rollout_stops(harness, fault):
     harness.nodes["b"].fault = fault
@@ -189,6 +191,7 @@ def test_upgrade_during_open_incident_needs_a_recorded_reason(harness):
     assert ["this fixes it" in note for note in harness.notes] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("resumed", "versions"), [(True, [NEW] * 3), (False, [NEW, OLD, OLD])])
 def test_node_being_upgraded_rolls_back_unless_an_interrupted_rollout_is_resumed(harness, resumed, versions):
     harness.interrupt = lambda: harness.nodes["b"].on_trial

@@ -27,6 +27,7 @@ def test_nothing_is_shown_while_the_backup_follows_the_rules(state):
     assert (view_of(fleet).faults, fleet.survival()) == ((), fleet_with(None).survival())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("access", "severity", "expected"),
     [

@@ -71,6 +71,7 @@ def test_failover_is_a_warning_for_the_pairs_and_the_node_whose_overlay_died() -
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("undervoltage", [False, True], ids=["only problem", "second problem"])
 def test_node_counts_as_hot_only_above_its_own_temperature_threshold(
     monkeypatch: pytest.MonkeyPatch, undervoltage: bool
@@ -88,6 +89,7 @@ def test_node_counts_as_hot_only_above_its_own_temperature_threshold(
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fault", "state"), [("power_off", "node down"), ("cut_broker", "cut off")])
 def test_metrics_become_stale_when_a_node_stops_reporting(fault: str, state: str) -> None:
     fleet = SimulatedFleet(THREE)
@@ -98,6 +100,7 @@ def test_metrics_become_stale_when_a_node_stops_reporting(fault: str, state: str
     assert [(node.name, node.liveness.state) for node in fleet.view().nodes if node.stale] == [("tokyo-1", state)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["power_off", "cut_broker"])
 def test_headline_does_not_call_a_silent_node_hot(monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
     report_everywhere(monkeypatch, temperature_c=85.0)
@@ -214,6 +217,7 @@ def test_etcd_member_is_rated_by_its_report_unless_its_node_is_gone(liveness, et
     assert (member.severity, member.slow_read) == (severity, slow_read)
 
 
+@pytest.mark.slow
 def test_snapshot_includes_the_severities_of_quorum_and_failover() -> None:
     view = run_scene(scenes.quorum_lost).view()
     assert (view.quorum.severity, view.failover_severity) == (CRITICAL, OK)

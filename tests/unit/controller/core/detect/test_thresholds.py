@@ -87,6 +87,7 @@ def test_a_disk_that_fills_is_reported_until_there_is_room() -> None:
     assert harness.machine_verdict() == ("", "")
 
 
+@pytest.mark.slow
 def test_temperature_over_threshold_is_reported_only_when_it_lasts() -> None:
     harness = ThresholdHarness()
     harness.set_thresholds(Threshold(temperature_c=85.0), Threshold(scope="site", target="a", temperature_c=70.0))
@@ -116,6 +117,7 @@ def test_sensor_uses_its_default_threshold_unless_one_is_configured() -> None:
     assert harness.machine_verdict() == ("high-fan-speed", "It is 8000 rpm (threshold 7000 rpm).")
 
 
+@pytest.mark.slow
 def test_load_threshold_applies_only_to_its_target_node() -> None:
     def load(*thresholds: Threshold) -> str:
         harness = ThresholdHarness()
@@ -129,6 +131,7 @@ def test_load_threshold_applies_only_to_its_target_node() -> None:
     assert load(Threshold(scope="node", target="a", load_per_core=30.0)) == "normal"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("measured", "reason"),
     [

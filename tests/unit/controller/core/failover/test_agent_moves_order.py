@@ -127,6 +127,7 @@ def test_failover_record_is_the_same_for_every_message_order(others: tuple[str, 
         assert record_for_order(order, gap_s) == expected, order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"adopt_reflex": False}, {"max_moves": 2}], ids=str)
 def test_failover_by_the_agents_is_recorded_even_if_settings_restrict_moves(settings: dict[str, Any]) -> None:
     for order in permutations(["a's move", "a's event", "b's event"]):

@@ -36,6 +36,7 @@ def copy_permits(harness: ControllerHarness) -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_agents_may_not_fail_over_by_themselves_during_a_pause() -> None:
     harness = ControllerHarness()
     assert permits(harness) == ALL
@@ -90,6 +91,7 @@ def test_agents_may_not_fail_over_while_a_move_is_being_verified_or_soon_after_i
     assert permits(harness) == ALL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, {"max_moves": 2}], ids=["with permits", "above the move limit"])
 def test_pause_stops_copies_at_once_and_across_a_restart(settings) -> None:
     harness = ControllerHarness(**settings)

@@ -238,6 +238,7 @@ def test_lost_quorum_moves_members_only_to_a_better_path(backup: LinkState) -> N
 STATES = st.sampled_from([UP, DOWN, DEGRADED, SUSPECT, LinkState.UNKNOWN])
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(
     st.lists(

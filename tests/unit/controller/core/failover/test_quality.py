@@ -69,6 +69,7 @@ def test_degraded_path_is_left_only_after_the_configured_delay(degradation: str)
     assert any("99% of messages within" in line for line in decision.evidence)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("degradation", DEGRADATIONS)
 def test_pair_fails_back_after_primary_quality_recovers(degradation: str) -> None:
     harness = harness_with_baseline(failback_hold_s=60.0)
@@ -81,6 +82,7 @@ def test_pair_fails_back_after_primary_quality_recovers(degradation: str) -> Non
     assert kinds(harness.run(5)) == ["failback"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("degradation", DEGRADATIONS)
 def test_short_bursts_of_poor_quality_cause_no_move(degradation: str) -> None:
     harness = harness_with_baseline()
@@ -91,6 +93,7 @@ def test_short_bursts_of_poor_quality_cause_no_move(degradation: str) -> None:
         assert kinds(harness.run(20)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("degradation", DEGRADATIONS)
 def test_no_move_when_backup_is_equally_degraded(degradation: str) -> None:
     harness = harness_with_baseline()

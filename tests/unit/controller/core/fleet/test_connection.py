@@ -215,6 +215,7 @@ def test_relay_is_not_blamed_when_only_one_relayed_node_is_unreachable() -> None
     assert harness.open_codes == ["link lima-1/backup down"]
 
 
+@pytest.mark.slow
 def test_links_that_stay_down_after_their_node_recovers_are_blamed_on_the_dead_relay() -> None:
     harness = RelayHarness()
     harness.down.add("tokyo-1")
@@ -269,6 +270,7 @@ def test_pair_that_was_always_on_derp_moves_to_a_direct_backup_only_in_auto_mode
     assert [decision.kind for decision in harness.run(400)] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "expected"), [("auto", ["failover"]), ("recommend", ["recommend"])])
 def test_a_pair_that_lost_its_direct_connection_takes_any_better_backup(mode: Any, expected: list[str]) -> None:
     harness = PolicyHarness(quality=QualityConfig(mode=mode))

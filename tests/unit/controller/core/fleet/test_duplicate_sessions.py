@@ -177,6 +177,7 @@ def test_two_agents_with_the_same_name_cause_one_notification(seed: int) -> None
     assert harness.open == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", share(range(4)))
 def test_stopping_one_of_two_agents_with_the_same_name_is_not_taken_for_a_reboot(seed: int) -> None:
     notifications, harness = make_harnesses(seed=seed)
@@ -226,6 +227,7 @@ def test_restart_loop_of_duplicate_agents_is_not_reported_as_reboots() -> None:
     assert notification_kinds(notifications.sent) == ["began"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("downtime_s", [1.0, 3.0, 6.0])
 def test_fast_reboot_is_notified_once_within_15_seconds(downtime_s: float) -> None:
     notifications, harness = make_harnesses()

@@ -46,6 +46,7 @@ def test_low_memory_is_a_warning_that_does_not_flap(cluster: EtcdHarness) -> Non
     assert cluster.notifications[-1].what == "over"
 
 
+@pytest.mark.slow
 def test_short_memory_peak_raises_no_warning(cluster: EtcdHarness) -> None:
     cluster.add_report_fields("a", system=memory(0.99))
     cluster.run(20)
@@ -53,6 +54,7 @@ def test_short_memory_peak_raises_no_warning(cluster: EtcdHarness) -> None:
     assert not cluster.collect_notifications(60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("threshold", "used", "severity"), [(0.8, 0.85, Severity.WARNING), (1.0, 0.99, Severity.OK)])
 def test_configured_memory_threshold_replaces_the_default(
     cluster: EtcdHarness, threshold: float, used: float, severity: Severity
@@ -118,6 +120,7 @@ def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: EtcdHarnes
     assert cluster.engine.quorum_verdict.facts.oom_killed == ()
 
 
+@pytest.mark.slow
 def test_lost_quorum_notification_names_the_oom_kill(cluster: EtcdHarness) -> None:
     cluster.stop_etcd("b")
     cluster.run(60)
@@ -128,6 +131,7 @@ def test_lost_quorum_notification_names_the_oom_kill(cluster: EtcdHarness) -> No
     assert "critical: etcd has lost quorum (out of memory on a)" in notification
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("node", "apart_s"), [("b", 0.0), ("a", 60.0)], ids=["another node", "a minute later"])
 def test_unrelated_etcd_stop_is_not_blamed_on_oom_kill(cluster: EtcdHarness, node: str, apart_s: float) -> None:
     cluster.add_report_fields("a", system=memory(kills=1))
@@ -138,6 +142,7 @@ def test_unrelated_etcd_stop_is_not_blamed_on_oom_kill(cluster: EtcdHarness, nod
     assert {view.cause.kind for view in cluster.incidents.open(cluster.now)} == {"machine", "quorum"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seen_after_s", [0.0, 10.0])
 def test_dead_overlay_incident_names_oom_kill_of_tailscaled(cluster: EtcdHarness, seen_after_s: float) -> None:
     cluster.cut("overlay", "a--b", "a--c")

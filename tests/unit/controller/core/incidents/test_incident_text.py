@@ -126,6 +126,7 @@ def test_load_from_process_named_like_etcd_is_a_separate_incident() -> None:
     assert len(harness.open) == 2
 
 
+@pytest.mark.slow
 def test_incidents_do_not_depend_on_the_wording_of_detected_problems() -> None:
     """Detectors describe a problem both in fields and in text. Incidents must be built from the fields alone."""
 

@@ -352,6 +352,7 @@ def test_pause_stops_running_plan_before_its_next_stage() -> None:
     assert harness.is_settled("backup"), "a plan requested during the pause runs"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
 def test_resumed_plan_starts_no_new_moves_during_a_pause(takeover: str) -> None:
     harness = HandoverHarness()
@@ -392,6 +393,7 @@ def test_pause_survives_takeover_and_expires_on_time(takeover: str, scope: str, 
     assert harness.entries("resume")[-1].reason == "the pause expired"
 
 
+@pytest.mark.slow
 def test_pause_ended_by_operator_does_not_return_after_takeover() -> None:
     for takeover in ("disk", "bare", "standby"):
         harness = HandoverHarness()
@@ -545,6 +547,7 @@ def test_replayed_message_does_not_bring_back_a_pause_that_has_ended(takeover: s
     assert harness.orders().pauses == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("takeover", ["disk", "bare", "standby"])
 @pytest.mark.parametrize("ending", ["done", "failed", "paused"])
 def test_finished_plan_is_not_restarted_by_replayed_message(takeover: str, ending: str) -> None:
@@ -736,6 +739,7 @@ def test_interrupted_drill_entries_are_closed_as_aborted() -> None:
     assert [entry.outcome for entry in harness.entries("drill")[:2]] == 2 * [drills_text.CONTROLLER_ENDED]
 
 
+@pytest.mark.slow
 def test_result_is_unknown_only_for_a_pair_that_never_reappears_or_a_plan_without_a_record() -> None:
     harness = HandoverHarness()
     harness.outbox.decision("ann", "switchover", "a--gone", "work", outcome=plans_text.ON_TRIAL)

@@ -133,6 +133,7 @@ def test_drill_succeeds_when_agents_cannot_measure_the_interruption(harness: Dri
     assert "the gap was not measured" in harness.last_result().words
 
 
+@pytest.mark.slow
 def test_fleet_drill_moves_one_pair_at_a_time(harness: DrillHarness) -> None:
     harness.drill("fleet", "")
     seen = set()
@@ -262,6 +263,7 @@ def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> Non
         harness.drill("pair", "a--c")
 
 
+@pytest.mark.slow
 def test_fleet_drill_skips_pairs_whose_backup_is_not_known_to_work(harness: DrillHarness) -> None:
     harness.dead.add(("a--b", "backup"))
     harness.run(3)
@@ -341,6 +343,7 @@ def test_drill_stops_immediately_when_both_paths_die(harness: DrillHarness) -> N
     assert (harness.latest_drill().state, harness.path()) == ("stopped", "overlay")
 
 
+@pytest.mark.slow
 def test_drill_is_refused_while_any_node_is_down(harness: DrillHarness) -> None:
     harness.cut("overlay", "a--c", "b--c")
     harness.cut("backup", "a--c", "b--c")

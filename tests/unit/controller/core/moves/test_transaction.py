@@ -400,6 +400,7 @@ EVENTS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(EVENTS, st.booleans(), st.sets(st.sampled_from("abc"), max_size=2))
 @settings(max_examples=examples(400))
 def test_every_trial_ends_exactly_once_and_in_time_whatever_the_agents_answer(

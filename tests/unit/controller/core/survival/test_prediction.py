@@ -313,6 +313,7 @@ def test_ready_nodes_that_cannot_reach_each_other_are_flagged() -> None:
     assert differences(harness.run()) == {"a2": ["ready-but-unreachable"], "b1": ["ready-but-unreachable"]}
 
 
+@pytest.mark.slow
 def test_missing_or_stale_pod_routes_are_flagged_once_they_persist() -> None:
     harness = SurvivalHarness().run()
     harness.pod_states |= {("a2", "b1"): "no-route", ("b1", "a2"): "down"}

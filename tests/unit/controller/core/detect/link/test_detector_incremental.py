@@ -82,6 +82,7 @@ def apply_step(harness: FleetHarness, step: MessageStep, events: int) -> None:
             harness.deliver(last_will(step.node))
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=40))
 def test_evaluating_only_what_changed_gives_the_same_result_as_evaluating_everything(steps: list[MessageStep]) -> None:
     harness = FleetHarness(*NAMES)

@@ -225,6 +225,7 @@ def test_out_of_order_probes_are_reported_with_their_direction(harness: Impaired
 BUSY = {"system": system(runnable=25, load1=25.0)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("conditions", "austin_link", "expected"),
     [

@@ -589,6 +589,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=25))
 def test_healthy_reports_clear_the_state_of_a_node_whatever_messages_came_before(
     steps: list[tuple[str, str, float]],

@@ -66,6 +66,7 @@ def test_spike_ends_soon_after_the_load_drops() -> None:
     assert "spike" not in after[after.index("normal") :]
 
 
+@pytest.mark.slow
 def test_long_spike_is_reported_for_as_long_as_it_lasts() -> None:
     machine = LoadHarness()
     machine.run(30.0)
@@ -99,6 +100,7 @@ def test_eight_tasks_on_one_core_are_a_spike_but_three_are_not() -> None:
     assert machine.verdict.facts.load == pytest.approx(8, abs=0.5)
 
 
+@pytest.mark.slow
 def test_steadily_busy_machine_is_not_in_a_spike() -> None:
     """The first machine is already busy in its first report.
 
@@ -202,6 +204,7 @@ def test_ongoing_spike_is_reported_again_after_controller_restart(into_s: float)
     assert restart_detector(machine).sample(runnable=1).state == "normal"
 
 
+@pytest.mark.slow
 def test_lasting_load_stays_a_spike_despite_missed_reports_or_a_controller_restart() -> None:
     machine = LoadHarness()
     machine.run(3600.0, runnable=1)
@@ -211,6 +214,7 @@ def test_lasting_load_stays_a_spike_despite_missed_reports_or_a_controller_resta
         assert set(candidate.run(7200.0, runnable=9)) == {"spike"}
 
 
+@pytest.mark.slow
 def test_usual_load_of_a_node_is_remembered_across_controller_restarts() -> None:
     machine = LoadHarness()
     for _ in range(5):
@@ -453,6 +457,7 @@ COUNT = st.one_of(st.none(), st.integers(0, 40), st.integers(0, 2**63 - 1))
 LOAD = st.one_of(st.floats(0, 50), st.floats(0, 1e308))
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.fixed_dictionaries(

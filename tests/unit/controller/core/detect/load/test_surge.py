@@ -38,6 +38,7 @@ class SurgeHarness:
         return detected_s if self.surge.active else None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tasks", "within_s"), [(8, 28.0), (12, 14.0), (15, 8.0), (25, 6.0), (60, 6.0)])
 def test_larger_rise_in_load_is_detected_sooner(tasks: int, within_s: float) -> None:
     node = SurgeHarness()

@@ -32,6 +32,7 @@ class ThrottlingHarness(ControllerHarness):
             self.receive(node, "report", report)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "severity", "expected"),
     [(HOT, Severity.INFO, "Heat slows down the CPU on a"), (UNDERVOLTAGE, Severity.WARNING, "Under-voltage on a")],
@@ -63,6 +64,7 @@ def test_two_second_voltage_dip_is_not_reported() -> None:
     assert summary(harness.engine, harness.now)[1] is Severity.OK
 
 
+@pytest.mark.slow
 def test_repeated_voltage_dips_are_reported_as_one_problem() -> None:
     harness = ThrottlingHarness()
     for _ in range(6):
@@ -77,6 +79,7 @@ def test_repeated_voltage_dips_are_reported_as_one_problem() -> None:
     assert (machine.state, machine.since_s > 60) == ("undervoltage", True)
 
 
+@pytest.mark.slow
 def test_throttling_caused_by_undervoltage_is_not_reported_as_heat() -> None:
     """On low voltage, the Pi's firmware sets both the undervoltage flag and the throttled flag (0x50005)."""
     harness = IncidentHarness(THREE_NODES)
@@ -163,6 +166,7 @@ def test_network_stalls_are_attributed_to_a_single_node(
     assert harness.open == ()
 
 
+@pytest.mark.slow
 def test_occasional_network_stalls_are_not_reported() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.stall_counts = {("a", "b"): (3, 3)}
@@ -170,6 +174,7 @@ def test_occasional_network_stalls_are_not_reported() -> None:
     assert not any(map(harness.machines.verdicts, NODES))
 
 
+@pytest.mark.slow
 def test_throttling_during_a_load_spike_is_part_of_the_same_incident() -> None:
     harness = IncidentHarness(THREE_NODES)
     harness.busy = {"a"}

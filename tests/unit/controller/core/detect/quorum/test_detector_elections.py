@@ -32,6 +32,7 @@ def test_election_with_a_split_vote_is_not_a_lost_quorum(defaults: dict[str, Any
     ]
 
 
+@pytest.mark.slow
 def test_election_among_running_members_sends_no_notification() -> None:
     cluster = EtcdHarness(K3S)
     cluster.set("abc", **NO_LEADER)

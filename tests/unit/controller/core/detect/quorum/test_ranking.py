@@ -152,6 +152,7 @@ def test_problem_table_covers_every_kind_of_etcd_finding() -> None:
     assert {item.code for item in PROBLEMS} - {""} == {item.lower() for item in kinds}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", PROBLEMS, ids=lambda each: each.name)
 def test_each_etcd_problem_alone_sets_headline_and_notification(problem: EtcdProblemCase) -> None:
     cluster = healthy_cluster()
@@ -181,6 +182,7 @@ def test_more_serious_of_two_etcd_problems_is_reported_first(first: EtcdProblemC
         assert second.reason.lower() in cluster.notifications[-1].text.lower()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node_dies_first", [False, True])
 def test_etcd_refusing_writes_is_reported_ahead_of_a_dead_node(node_dies_first: bool) -> None:
     def node_dies(cluster: EtcdHarness) -> None:
@@ -216,6 +218,7 @@ def test_unresponsive_etcd_learner_is_mentioned_but_raises_no_warning() -> None:
     assert cluster.summary[1] is Severity.OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("db_gib", "quota_gib", "expected"),
     [
