@@ -1,4 +1,4 @@
-"""For each row of the table of checks: how to cause its fault, and what its advice must achieve. `owner.py` runs them.
+"""For each check that advises a command: how to cause its fault, and what the command must achieve. See `owner.py`.
 
 Mount points and units have names that the shell would split or change, so that a missing quote fails.
 """
@@ -285,26 +285,18 @@ OWN_KERNEL: Final = (
 # The low threshold leaves memory for the other faults.
 OWN_KERNEL_SETTINGS: Final = "thresholds = [{ memory_used = 0.5 }]\n"
 
-_NO_SENSOR: Final = "no test host has this hardware, and the advice has no command"
 _NEEDS_CLUSTER: Final = "it needs a running Kubernetes, which these hosts do not have"
 _STALLS_TEST_MACHINE: Final = "the machine that runs the tests would have to stall for 20 minutes or more"
 
-# The rows whose advice no test pastes, with the reason.
+# The rows whose commands no test pastes, with the reason.
 NOT_CAUSED: Final = {
     "unknown-service-state/UnknownUnit": "it takes 15 minutes, and is otherwise a consequence of blind-spot/NoSystemd",
-    "undervoltage/Undervoltage": _NO_SENSOR,
-    "thermal-throttling/Throttled": _NO_SENSOR,
-    "high-temperature/HighReading": _NO_SENSOR,
-    "high-nvme-temperature/HighReading": _NO_SENSOR,
-    "high-fan-speed/HighReading": _NO_SENSOR,
-    "worn-disk/WornDisk": _NO_SENSOR,
     "kubernetes-api-failure/ApiServerDown": _NEEDS_CLUSTER,
     "kubernetes-pressure/DiskPressure": _NEEDS_CLUSTER,
     "kubernetes-pressure/NodePressure": _NEEDS_CLUSTER,
     "io-stall/Thrashing": _STALLS_TEST_MACHINE,
     "io-stall/SlowDisk": _STALLS_TEST_MACHINE,
     "busy-cpu/BusyCpu": "all cores of the machine that runs the tests would have to be busy for an hour",
-    "stolen-cpu/StolenCpu": "only a hypervisor can take CPU time away, and the advice has no command",
     "wrong-clock/WrongClock": "a host shares its clock with its controller, and a container cannot set it",
     "no-coordination-server/NoCoordination": "it takes 30 minutes",
     "network-stalls/Stalled": "it needs peers, and the advice has a command only for a host with Wi-Fi",

@@ -16,6 +16,7 @@ from sim.machines import schedule
 from sim.machines.checks import CHECKS, judge
 from sim.machines.fleet import MachineFleet
 from sim.machines.replay import explain
+from unit.controller.core.detect.machine.samples import SAMPLES
 from vagus_agent.collectors.units import UnitProbe
 from vagus_controller.core.detect.machine import checks, detector, fault
 from vagus_controller.core.detect.machine.check import never
@@ -153,7 +154,9 @@ def test_every_check_has_a_mutant() -> None:
     assert {check for check, _, _ in MUTANTS} == CHECKS.keys()
 
 
-def test_schedules_have_every_code_of_the_product() -> None:
-    # The simulated nodes claim no addresses and report no waiting time, and a fan's speed has no default threshold.
-    left_out = {"refused-address", "left-out", "io-stall", "stolen-cpu", "high-fan-speed"}
-    assert {kind.code for kind in schedule.KINDS.values()} == checks.BY_CODE.keys() - left_out
+def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
+    """For the other codes, the unit tests in test_checks.py derive a hidden fault and its recovery from the sample."""
+    # The simulated nodes claim no addresses, their fleet is small, and a fan's speed has no default threshold.
+    left_out = {"refused-address", "left-out", "high-fan-speed"}
+    needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
+    assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()

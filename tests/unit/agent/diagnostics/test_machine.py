@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from unit.controller.core.detect.machine.samples import SAMPLES, Sample
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics.doctor_text import render
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, UNCHECKED, Finding
@@ -15,7 +16,7 @@ from vagus_agent.diagnostics.machine import blind_spots, causes, faults
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_protocol import messages
-from vagus_protocol.messages import Disk, Pressure, System, Throttling, Units, Unread
+from vagus_protocol.messages import Disk, System, Throttling, Units, Unread
 from vagus_protocol.metrics import SENSORS
 
 CONFIG = Config(
@@ -68,33 +69,19 @@ def output(facts: MachineFacts, *failover: Finding, config: Config = CONFIG) -> 
     return render(config, diagnose(facts, *failover), 80, verbose=False)
 
 
+# The doctor does not know the kubelet's limit for a disk.
+SAMPLED = [sample for sample in SAMPLES if sample.readings and sample.facts != "NearEviction"]
+# The cases that the samples of the controller's checks do not cover.
 SHOWN = [
-    ("full-disk", own(disks=(FULL_ROOT,))),
-    ("full-disk", own(disks=(replace(ROOT, inodes_used=1.0),))),
-    ("low-disk-space", own(disks=(replace(ROOT, used=0.93),))),
-    ("read-only-disk", own(disks=(replace(ROOT, read_only=True),))),
     ("read-only-disk", agent(system=replace(HEALTHY, disks=(replace(ROOT, read_only=True),)))),
-    ("missing-mount", own(unread=(Unread(what="/mnt/usb", cause="not-mounted"),))),
     ("missing-mount", failed("mnt-usb.mount")),
-    ("disk-errors", own(disks=(replace(ROOT, errors=3),))),
     ("disk-errors", own(damaged_mounts=(messages.DamagedMount(mount="/pool", errors=1, type="btrfs"),))),
     ("disk-errors", own(unread=(Unread(what="/nas", cause="ESTALE"),))),
-    ("disk-errors", own(unread=(Unread(what="/pool", cause="ENOTCONN"),))),
-    ("worn-disk", own(worn_disks=(messages.WornDisk(device="mmcblk0", life_used=0.9),))),
-    ("unresponsive-device", own(unread=(Unread(what="/nas", cause="hangs"),))),
     ("unwritable-disk", agent(unwritten=messages.Unwritten(what="/var/lib/vagus-agent/state.json", cause="EACCES"))),
-    ("degraded-raid", own(degraded_raids=(messages.DegradedRaid(device="/dev/md0", disks=2, working=1),))),
-    ("degraded-raid", own(degraded_pools=(messages.DegradedPool(type="zfs", name="tank"),))),
     ("out-of-memory", own(oom_kills=2)),
-    ("low-memory", own(memory_bytes=1 << 30, memory_available_bytes=20 << 20)),
-    ("io-stall", own(psi_memory=Pressure(some=0.8, full=0.6))),
-    ("io-stall", own(cpu_iowait=0.75)),
-    ("stolen-cpu", own(cpu_steal=0.9)),
     ("undervoltage", own(throttling=Throttling(undervoltage=True, throttled=True))),
     ("thermal-throttling", own(throttling=Throttling(throttled=True))),
-    ("high-temperature", own(temperature_c=84.0)),
     *((each.state, own(sensors={each.name: each.threshold})) for each in SENSORS if each.threshold is not None),
-    ("full-conntrack-table", own(conntrack_used=0.92)),
     ("dns-failure", MachineFacts(own=state(), agent=state(), dns_works=False)),
     ("wrong-clock", MachineFacts(own=state(), agent=state(), is_clock_synchronized=False)),
     ("no-coordination-server", agent(lacks_coordination=True)),
@@ -102,8 +89,6 @@ SHOWN = [
     ("failed-service", agent(units=Units(restarting=("nginx.service",)))),
     ("failing-check", agent(failing_checks=(messages.Service(name="pihole", ok=False),))),
     ("kubernetes-api-failure", agent(kubernetes_error="connection refused")),
-    ("blind-spot", agent(system=replace(HEALTHY, unread=(CLOSED,)))),
-    ("blind-spot", agent(system=replace(HEALTHY, omitted_mounts=12))),
     ("blind-spot", agent(units=Units(error="no bus"))),
     ("blind-spot", agent(units=Units(omitted=("*",)))),
 ]
@@ -119,7 +104,17 @@ NOT_SHOWN = {
 
 
 def test_every_check_of_the_controller_is_shown_or_excluded_for_a_reason() -> None:
-    assert sorted([*{code for code, _ in SHOWN}, *NOT_SHOWN]) == sorted(BY_CODE)
+    assert {*(sample.code for sample in SAMPLED), *(code for code, _ in SHOWN), *NOT_SHOWN} == BY_CODE.keys()
+
+
+@pytest.mark.parametrize("sample", [sample for sample in SAMPLED if sample.code not in NOT_SHOWN], ids=str)
+def test_doctor_finds_the_same_fault_as_the_controller(sample: Sample) -> None:
+    machine = state(**{"memory_bytes": 4 << 30, **sample.readings})
+    facts = MachineFacts(own=machine, agent=machine)
+    found = [(finding.state, bool(finding.remedy)) for finding in diagnose(facts) if finding.code == sample.code]
+    assert found == [("note", True)], "add the fault to diagnostics/machine/faults.py, or a reason to NOT_SHOWN"
+    assert {BY_CODE[code].family for code in codes(facts)} == {BY_CODE[sample.code].family}
+    assert max(map(len, output(facts).splitlines())) <= 80
 
 
 @pytest.mark.parametrize(("code", "facts"), SHOWN, ids=[code for code, _ in SHOWN])

@@ -94,6 +94,7 @@ class HealthHarness(ControllerHarness):
             fields |= changes
             clock = round(NOON + self.now + fields.pop("clock_ahead_s", 0))
             system = build.system(**{key: fields.pop(key) for key in fields.keys() & System.__struct_fields__})
+            system = fields.pop("system", system)
             self.receive(
                 node,
                 "report",

@@ -6,8 +6,6 @@ import pytest
 
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
-from vagus_controller.core.detect.machine.label_text import FAULT_LABELS, SUBJECT_LABELS
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
 from vagus_controller.views.severity import LIVENESS_LABELS
@@ -21,8 +19,6 @@ def warning(source: str, kind: str, text: str) -> EventEntry:
 
 
 def test_every_code_has_a_label() -> None:
-    assert set(FAULT_LABELS) == set(BY_CODE)
-    assert set(SUBJECT_LABELS) == {check.fixed_subject for check in CHECKS} - {""}
     assert set(LIVENESS_LABELS) == set(LivenessState)
     assert set(CHANNEL_FIELDS) == set(Channel.__struct_fields__) - {"name", "url_file"}
     for limit in LIMITS:

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
 from vagus_protocol.metrics import SENSORS
+
+_ABBREVIATIONS: Final = {"api": "API", "cpu": "CPU", "dns": "DNS", "io": "I/O", "raid": "RAID"}
+
+
+def _words(code: str) -> str:
+    return " ".join(_ABBREVIATIONS.get(word.lower(), word) for word in code.split("-"))
 
 
 def _in_sentence(title: str) -> str:
@@ -13,45 +20,16 @@ def _in_sentence(title: str) -> str:
 
 
 FAULT_LABELS: Final = {
-    "full-disk": "Full disk",
-    "low-disk-space": "Low disk space",
-    "read-only-disk": "Read-only disk",
-    "missing-mount": "Missing mount",
-    "disk-errors": "Disk errors",
-    "worn-disk": "Worn disk",
-    "unresponsive-device": "Unresponsive device",
-    "unwritable-disk": "Unwritable disk",
-    "degraded-raid": "Degraded RAID",
-    "out-of-memory": "Out of memory",
-    "low-memory": "Low memory",
-    "io-stall": "I/O stall",
-    "undervoltage": "Undervoltage",
-    "thermal-throttling": "Thermal throttling",
-    "high-temperature": "High temperature",
-    "refused-address": "Refused address",
-    "left-out": "Left out",
-    "full-conntrack-table": "Full conntrack table",
-    "dns-failure": "DNS failure",
-    "no-coordination-server": "No coordination server",
-    "network-stalls": "Network stalls",
-    "failed-service": "Failed service",
-    "failing-check": "Failing check",
-    "unknown-service-state": "Unknown service state",
-    "kubernetes-api-failure": "Kubernetes API failure",
-    "kubernetes-pressure": "Kubernetes pressure",
-    "busy-cpu": "Busy CPU",
-    "stolen-cpu": "Stolen CPU",
-    "wrong-clock": "Wrong clock",
-    "blind-spot": "Blind spot",
+    **{code: _words(code.capitalize()) for code in BY_CODE},
     **{sensor.state: f"High {_in_sentence(sensor.title)}" for sensor in SENSORS},
 }
 # The subjects that are a fixed word, as they read inside a sentence.
 # Every other subject is the name of a unit, a mount or a device.
 SUBJECT_LABELS: Final = {
+    **{check.fixed_subject: f"the {_words(check.fixed_subject)}" for check in CHECKS if check.fixed_subject},
     "address": "the refused address",
     "agent-state": "the agent's state file",
     "agent-version": "the agent's version",
-    "clock": "the clock",
     "conntrack": "the conntrack table",
     "cpu": "CPU use",
     "dns": "DNS",

@@ -1,6 +1,6 @@
 """The table of everything that vagus checks on a machine. `check.py` explains the columns.
 
-To add a check, add a row to the module for its subject, and a label to `labels.py`. The events, the incident, the
+To add a check, add a row to the module for its subject; CONTRIBUTING.md has the steps. The events, the incident, the
 notifications, the page, the metric and the rule that ignores it need no further code. The doctor has its own checks, in
 the agent's `diagnostics/machine`.
 """

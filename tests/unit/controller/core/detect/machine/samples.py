@@ -23,6 +23,7 @@ from vagus_protocol.messages import (
     RefusedClaim,
     Service,
     Stalls,
+    System,
     Tailscale,
     Throttling,
     Units,
@@ -30,6 +31,10 @@ from vagus_protocol.messages import (
     Unwritten,
     WornDisk,
 )
+
+
+def _prepare_nothing(_harness: HealthHarness) -> None:
+    pass
 
 
 class Sample(NamedTuple):
@@ -41,10 +46,30 @@ class Sample(NamedTuple):
     fields: dict[str, Any] | Callable[[float], dict[str, Any]] = {}  # noqa: RUF012
     # What the other nodes report.
     elsewhere: dict[str, Any] = {}  # noqa: RUF012
-    prepare: Callable[[HealthHarness], None] = lambda _: None
+    prepare: Callable[[HealthHarness], None] = _prepare_nothing
+    # Node a's report after the fault, if the harness's healthy report lacks a field that the check needs.
+    healthy: dict[str, Any] = {}  # noqa: RUF012
 
     def __str__(self) -> str:
         return f"{self.code}-{self.facts}"
+
+    @property
+    def readings(self) -> dict[str, Any]:
+        """The fields of `System` that show the fault by themselves, or {} if it takes more than those."""
+        is_plain = not (callable(self.fields) or self.elsewhere) and self.prepare is _prepare_nothing
+        return self.fields if is_plain and self.fields.keys() <= set(System.__struct_fields__) else {}
+
+    def contradicts(self, other: Sample) -> bool:
+        """Return whether the two samples give one measurement different values."""
+        ours, theirs = _numbers(self), _numbers(other)
+        return any(ours[name] != theirs[name] for name in ours.keys() & theirs.keys())
+
+
+def _numbers(sample: Sample) -> dict[str, float]:
+    fields = sample.fields(0.0) if callable(sample.fields) else sample.fields
+    return {
+        name: value for name, value in (fields | fields.get("sensors", {})).items() if isinstance(value, int | float)
+    }
 
 
 def _disk(mount: str, used: float = 0.4, **fields: Any) -> dict[str, Any]:

@@ -8,10 +8,11 @@ from vagus_controller.core.detect.machine.checks import CHECKS
 FAULTS = (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL)
 
 
-def test_every_check_is_either_pasted_or_excluded_with_a_reason() -> None:
-    """A new row of the table of checks needs an entry in tests/advice_table.py."""
+def test_every_entry_names_a_check_and_is_either_pasted_or_excluded_with_a_reason() -> None:
+    """test_checks.py requires an entry for each check whose advice has a command."""
     pasted = {fault.row for fault in FAULTS}
-    assert sorted((*pasted, *NOT_CAUSED)) == sorted(map(row_name, CHECKS))
+    assert {*pasted, *NOT_CAUSED} <= set(map(row_name, CHECKS))
+    assert pasted.isdisjoint(NOT_CAUSED)
     assert all(NOT_CAUSED.values())
 
 

@@ -7,8 +7,9 @@ from functools import cache
 
 import pytest
 
+from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, SECOND_ROUND, row_name
 from unit.controller.core.detect.machine.samples import SAMPLES, Sample, all_of
-from unit.controller.core.health_harness import HealthHarness
+from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine.check import ETCD_MEMBER, NOT_READY
@@ -34,6 +35,7 @@ EXCLUSIVE = (
     {"low-memory-LowMemory", "io-stall-SlowDisk"},
     {"thermal-throttling-Throttled", "high-temperature-HighReading"},
 )
+IN_ADVICE_TABLE = {*NOT_CAUSED, *(fault.row for fault in (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL))}
 every_sample = pytest.mark.parametrize("sample", SAMPLES, ids=str)
 
 
@@ -68,7 +70,7 @@ def on_a_healthy_node(name: str) -> tuple[Notification, float]:
 
 
 def test_every_row_has_a_sample() -> None:
-    assert [(sample.code, sample.facts) for sample in SAMPLES] == list(ROWS)
+    assert sorted((sample.code, sample.facts) for sample in SAMPLES) == sorted(ROWS)
     assert len(ROWS) == len(CHECKS)
 
 
@@ -86,7 +88,8 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
     sent, lasted_s = start(harness, sample)
     assert (sent.what, sent.faults, sent.cause.state) == ("began", {key(sample): sample.code}, sample.code)
     assert len(f"{sent.title} {sent.text}".split()) <= 70
-    assert "To do: " in sent.text
+    [advice] = [line for line in sent.text.splitlines() if line.startswith("To do: ")]
+    assert "`" not in advice or row_name(row(sample)) in IN_ADVICE_TABLE, "test the command in tests/advice_table.py"
     series = f'vagus_node_fault{{code="{sample.code}",node="a",site="a",subject="{sample.subject}"}} 1'
     assert series.encode() in render_metrics(harness.view, 0, 0)
     assert [each.blocks_upgrade for each in harness.view.incidents] == [row(sample).blocks_upgrade]
@@ -107,6 +110,14 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
     assert "ignored" in closed.title
 
 
+@pytest.mark.parametrize("sample", [sample for sample in SAMPLES if sample.readings], ids=str)
+def test_fault_stays_open_without_readings_and_ends_with_healthy_ones(sample: Sample) -> None:
+    harness = settled_fleet()
+    sent, _ = start(harness, sample)
+    assert "over" not in {each.what for each in harness.live(600, on_a(system=None))}
+    assert ("over", sent.incident) in [(each.what, each.incident) for each in harness.live(900, on_a(**sample.healthy))]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_acknowledged", [False, True], ids=["open", "acknowledged"])
 @every_sample
@@ -116,7 +127,7 @@ def test_new_fault_beside_an_old_one_is_notified_as_on_a_healthy_node(sample: Sa
     if is_acknowledged:
         before.engine.incidents.acknowledge(first.incident, before.now, NOON + before.now, who="owner")
     for new in SAMPLES:
-        if new is old or {str(old), str(new)} in EXCLUSIVE:
+        if new is old or new.contradicts(old) or {str(old), str(new)} in EXCLUSIVE:
             continue
         # The rows of the table are compared by identity, so the copy must share them.
         harness = copy.deepcopy(before, {id(check): check for check in CHECKS})
