@@ -6,14 +6,17 @@ pair that cannot move.
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from unit.controller.core.failover.policy_harness import DOWN, PAIR, UP, PolicyHarness
+from vagus_controller.config import ReportConfig
 from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.leader.predecessor import Predecessor
 from vagus_controller.core.moves.assignments import Assignments
 from vagus_lab.offline import messages as build
-from vagus_protocol.messages import Assignment, Desired, Origin, PeerOffer
+from vagus_protocol.messages import Assignment, Desired, Origin, PeerOffer, RestartOrder
 from vagus_protocol.signing import node_key, open_sealed
 
 KEY = b"f" * 32
@@ -49,6 +52,29 @@ def test_peer_without_any_path_gets_no_assignment() -> None:
     renewed = Assignments("t", "c", KEY).renew("a", harness.fleet, harness.failover, 3)
     assert renewed is not None
     assert open_desired(renewed[0].payload).assignments == {"c": Assignment(path="backup")}
+
+
+def test_node_without_peers_gets_a_restart_order_and_its_withdrawal_but_nothing_else() -> None:
+    harness, assignments = PolicyHarness(), Assignments("t", "c", KEY)
+    harness.fleet.on_presence(build.presence("a", session="s", boot_id="1"), harness.now)
+    renew = partial(assignments.renew, "a", harness.fleet, harness.failover, 3)
+    assert renew() is None
+    for restart, order in (("r1", RestartOrder(id="r1")), ("", None)):
+        renewed = renew(restart=restart)
+        assert renewed is not None
+        assert (open_desired(renewed[0].payload).restart_tailscaled, renewed[1]) == (order, True)
+    assert renew() is None
+
+
+def test_node_without_peers_gets_the_report_settings_and_their_removal() -> None:
+    harness, assignments = PolicyHarness(), Assignments("t", "c", KEY)
+    harness.fleet.on_presence(build.presence("a", session="s", boot_id="1"), harness.now)
+    for mounts in (("/mnt/usb",), None):
+        assignments.set_report(ReportConfig(mounts=mounts) if mounts else ReportConfig())
+        renewed = assignments.renew("a", harness.fleet, harness.failover, 3)
+        assert renewed is not None
+        report = open_desired(renewed[0].payload).report
+        assert (report and report.mounts) == mounts
 
 
 def test_move_is_published_first_as_a_trial_and_then_as_confirmed() -> None:
