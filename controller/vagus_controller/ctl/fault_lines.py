@@ -63,10 +63,11 @@ def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
     """Return all faults of a node, worst first, with the advice for that node."""
     # Controllers before release 0.7 send no titles. They describe these faults in `fleet.faults`.
     health = sorted((fault for fault in node.health if fault.title), key=lambda fault: fault.since_s or 0.0)
+    dormant = {fault.incident for fault in node.dormant_faults}
     entries = [
         describe_fault(fleet, fault, node.name)
         for fault in fleet.faults
-        if (node.name in fault.nodes or fault.kind == "controller")
+        if (node.name in fault.nodes or fault.kind == "controller" or (fault.dormant and fault.incident in dormant))
         and not any(_is_same(fault, node.name, own) for own in health)
     ]
     for own in health:
@@ -99,6 +100,8 @@ def incident_faults(view: IncidentView) -> list[FaultLines]:
                 _began(fault.since_s),
                 _ignore(fault.subject, fault.rule, fault.name),
             ]
+        elif view.state == "open" and view.recurring and fault.is_cause:
+            details = [fault.detail and f"Last time: {fault.detail}", _ignore(fault.subject, fault.rule, "")]
         else:
             details = [fault.detail and f"At the time: {fault.detail}", "It has ended." * (view.state == "open")]
         headline = sentence(fault.title, [fault.subject]) if fault.is_cause else f"As a result, {fault.title}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import Final
 
 from rich.console import Console
 from rich.text import Text
@@ -28,6 +29,8 @@ from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_
 from vagus_controller.models.phrases import count, join_and, rescued_packets, sentence
 from vagus_controller.models.records import IncidentView, Severity, rank
 from vagus_controller.models.views import ChannelView, FaultView
+
+_MAX_OCCURRENCES: Final = 5
 
 
 def print_incidents(
@@ -90,6 +93,8 @@ def print_incident(
     # If a machine's fault is the cause, its details replace the explanation and the fleet's advice.
     is_about_machine = any(trouble.title and trouble.is_cause for trouble in view.troubles)
     is_in_title = bool(machine) and machine[0].headline.lower() == with_stop(view.title).lower()
+    # The title of a recurring fault adds the count.
+    is_in_title |= view.recurring and is_about_machine and len(machine) == 1
     cause = machine.pop(0).details if is_in_title else ()
     if cause or machine:
         faults = [fault for fault in faults if fault.kind not in ("machine", "incident")]
@@ -97,6 +102,7 @@ def print_incident(
         console,
         with_stop(f"Incident {view.id}{'' if is_open else ' is closed. Its title was'}: {view.title}"),
         view.severity if is_open else None,
+        *(_describe_dormant(view) if _is_dormant(view) else ()),
         *cause,
         *(_advice(view, faults) if is_open else [NO_ACTION]),
         sentence(view.did),
@@ -108,6 +114,8 @@ def print_incident(
     if machine:
         console.print()
         print_faults(console, machine)
+    if len(view.occurrences) > 1:
+        _print_occurrences(console, view, every=verbose)
     bullets(console, "Notes", [f"{note.who} wrote on {format_time(note.at)}: {note.text}" for note in view.notes])
     if view.why and not (is_about_machine and all(trouble.title for trouble in view.troubles)):
         heading(console, "Cause" if is_open and not all(each.over for each in view.troubles) else "Cause at the time")
@@ -123,7 +131,31 @@ def print_incident(
         hint(console, "Add --verbose to see the findings and the timeline.")
 
 
+def _is_dormant(view: IncidentView) -> bool:
+    return view.state == "open" and view.recurring and all(trouble.over for trouble in view.troubles)
+
+
+def _describe_dormant(view: IncidentView) -> tuple[str, str]:
+    return "It is not happening now, but keeps returning, so the incident stays open.", view.advice
+
+
+def _print_occurrences(console: Console, view: IncidentView, *, every: bool) -> None:
+    shown = view.occurrences if every else view.occurrences[-_MAX_OCCURRENCES:]
+    heading(console, f"Latest {len(shown)} of {view.times} occurrences" if len(shown) < view.times else "Occurrences")
+    rows = [
+        (
+            format_time(each.at),
+            duration(max(each.lasted_s, 1.0)) + " so far" * each.ongoing,
+            text(each.severity.value, each.severity),
+        )
+        for each in reversed(shown)
+    ]
+    table(console, (TableColumn("began (UTC)"), TableColumn("lasted"), TableColumn("severity")), rows, "")
+
+
 def _advice(view: IncidentView, faults: Sequence[FaultView]) -> list[str]:
+    if _is_dormant(view):
+        return []
     related = [fault for fault in faults if fault.incident == view.id or (view.quorum_lost and fault.kind == "quorum")]
     advice = list(dict.fromkeys(fault.advice for fault in related if fault.advice))
     return advice or ([NO_ACTION] if related else [])
@@ -136,12 +168,17 @@ def _describe(view: IncidentView) -> str:
     if did and view.state == "open" and all(trouble.over for trouble in view.troubles):
         # The title now announces the recovery, which came after the moves.
         did = f"during the incident, {did}"
-    summary, owner = "; ".join(filter(None, (view.title, did))), _describe_owner(view)
+    summary, owner = (
+        "; ".join(filter(None, (view.title, "not happening now" * _is_dormant(view), did))),
+        _describe_owner(view),
+    )
     return f"{with_stop(summary)} {owner}" if owner else summary
 
 
 def _describe_times(view: IncidentView, *, has_start: bool) -> str:
     """`has_start` is whether the lines of the cause already say when it began."""
+    if len(view.occurrences) > 1:
+        return ""
     lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {duration(view.duration_s)}"
     reopened = f" It has reopened {count(view.reopened, 'time')}." if view.reopened else ""
     return reopened.lstrip() if has_start else f"It began on {format_time(view.at)} UTC, and {lasted}.{reopened}"

@@ -14,8 +14,8 @@ from rich.text import Text
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import explain, hint, print_wrapped, verb
 from vagus_controller.ctl.ratings import (
-    apart_from_ignored,
     current_system,
+    health_caveat,
     is_stale,
     node_label,
     node_severity,
@@ -139,6 +139,7 @@ def describe_problems(node: NodeView) -> list[str]:
         for verdict in node.verdicts
         if verdict.severity is not Severity.OK and not (titles and verdict is node.machine)
     ]
+    titles += [fault.title for fault in node.dormant_faults]
     titles += [f"ignored: {fault.title}" for fault in node.ignored_faults]
     return [*notes, *limit_lines(titles, _MAX_FAULTS), *(f"drift: {item}" for item in node.drift)]
 
@@ -195,7 +196,7 @@ def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
     troubled = [node for node in nodes if rank(node_severity(node)) > rank(Severity.INFO)]
     if not troubled:
         subject = "The only node is" if len(nodes) == 1 else f"All {len(nodes)} nodes that have reported are"
-        print_wrapped(console, f"{subject} healthy{apart_from_ignored(nodes)}.", Severity.OK)
+        print_wrapped(console, f"{subject} healthy{health_caveat(nodes)}.", Severity.OK)
         return
     troubled.sort(key=lambda node: -rank(node_severity(node)))
     if all(node.liveness.state == "unknown" for node in troubled):

@@ -6,7 +6,7 @@ value from the other data in the response. Do not add new severity rules here. T
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 from vagus_controller.models.phrases import count, path_label, path_name
@@ -101,7 +101,11 @@ def current_system(node: NodeView) -> System | None:
     return None if node.report is None or is_stale(node) else node.report.system
 
 
-def apart_from_ignored(nodes: Iterable[NodeView]) -> str:
+def health_caveat(nodes: Sequence[NodeView]) -> str:
     """Return the clause that must follow a claim that these nodes are healthy, or "" if none is needed."""
     ignored = sum(len(node.ignored_faults) for node in nodes)
-    return f", apart from {count(ignored, 'ignored fault')}" if ignored else ""
+    recurring = len({fault.incident for node in nodes for fault in node.dormant_faults})
+    parts = [
+        count(number, f"{kind} fault") for kind, number in (("recurring", recurring), ("ignored", ignored)) if number
+    ]
+    return f", apart from {' and '.join(parts)}" if parts else ""

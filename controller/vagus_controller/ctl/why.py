@@ -13,7 +13,7 @@ from vagus_controller.ctl.fault_lines import ignored_faults, node_faults, print_
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_doubts, print_wrapped, with_stop
 from vagus_controller.ctl.quorum import print_quorum
-from vagus_controller.ctl.ratings import apart_from_ignored, is_stale, node_severity
+from vagus_controller.ctl.ratings import health_caveat, is_stale, node_severity
 from vagus_controller.ctl.status import print_overview
 from vagus_controller.ctl.tables import duration, print_copies, print_links, print_verdicts, table
 from vagus_controller.ctl.timeline import as_entry, print_timeline
@@ -62,7 +62,7 @@ def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: 
     elif troubled:
         print_wrapped(console, f"{node.name} is healthy, but not all of its links are.")
     else:
-        explain(console, f"{node.name} and its links are healthy{apart_from_ignored([node])}.", Severity.OK, NO_ACTION)
+        explain(console, f"{node.name} and its links are healthy{health_caveat([node])}.", Severity.OK, NO_ACTION)
     if node.ignored_faults:
         console.print()
         print_faults(console, ignored_faults(node))

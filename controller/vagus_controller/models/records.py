@@ -300,7 +300,7 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's problems that have
     not cleared yet. `causes` counts how many of these problems are causes. The other problems are consequences.
     `blocks_upgrade` is false if the incident holds only faults of a machine that an upgrade cannot affect. It is None
-    if the controller is older than 0.7. `times` and `recurring` are as in `IncidentView`.
+    if the controller is older than 0.7. `times`, `recurring` and `advice` are as in `IncidentView`.
     """
 
     id: int
@@ -316,6 +316,7 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     blocks_upgrade: bool | None = None
     times: int = 1
     recurring: bool = False
+    advice: str = ""
 
 
 class IncidentView(View, frozen=True, kw_only=True):

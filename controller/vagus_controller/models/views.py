@@ -84,6 +84,13 @@ class HealthFaultView(View, frozen=True, kw_only=True):
     rule: str = ""
 
 
+class DormantFaultView(View, frozen=True, kw_only=True):
+    """A recurring fault between two occurrences."""
+
+    incident: int
+    title: str
+
+
 class NodeView(View, frozen=True, kw_only=True):
     """The current state of one node.
 
@@ -134,6 +141,8 @@ class NodeView(View, frozen=True, kw_only=True):
     # The present faults that a rule ignores, and for each name in `ignored`, a phrase that says what it covers.
     ignored_faults: tuple[HealthFaultView, ...] = ()
     coverage: dict[str, str] = field(default_factory=dict)
+    # The recurring faults of the node, its site or its pairs that are not present now. `severity` leaves them out.
+    dormant_faults: tuple[DormantFaultView, ...] = ()
     # Whether vagus only monitors the node, and never moves its traffic.
     monitored: bool = False
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
@@ -498,6 +507,8 @@ class FaultView(View, frozen=True, kw_only=True):
     For a link fault, `path` is the affected path ("" means all), and `pairs` counts the affected pairs. For absent
     nodes, `pairs` counts the pairs that used these nodes as a relay. `incident` is the number of the fault's open
     incident, once there is one. If several nodes share the fault, `advice_by_node` has each node's own advice.
+
+    `dormant` is true for a recurring fault between two occurrences. Its `nodes` are then empty, because they work now.
     """
 
     kind: FaultKind
@@ -514,6 +525,7 @@ class FaultView(View, frozen=True, kw_only=True):
     since_s: float | None = None
     incident: int | None = None
     advice_by_node: dict[str, str] = field(default_factory=dict)
+    dormant: bool = False
 
 
 class AvailabilitySlot(View, frozen=True, kw_only=True):

@@ -235,6 +235,7 @@ def _node_state_changed(sent: NodeView, view: NodeView) -> bool:
         or (sent.hot, sent.low_memory, sent.full_disk) != (view.hot, view.low_memory, view.full_disk)
         or (sent.ignored, sent.required) != (view.ignored, view.required)
         or [each.title for each in sent.ignored_faults] != [each.title for each in view.ignored_faults]
+        or sent.dormant_faults != view.dormant_faults
         or sent.online != view.online
         or sent.drift != view.drift
         or [each.pairs for each in sent.relaying] != [each.pairs for each in view.relaying]

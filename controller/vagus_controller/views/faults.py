@@ -23,6 +23,7 @@ from vagus_controller.core.fleet import access, access_text
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
+from vagus_controller.views.dormant_faults import dormant_faults, is_dormant
 from vagus_controller.views.etcd_faults import with_etcd
 from vagus_controller.views.fault_draft import FaultDraft, gone_nodes, members
 from vagus_controller.views.link_faults import LinkFaults
@@ -55,7 +56,7 @@ def find_faults(
     drafts += _cluster_faults(engine)
     # Problems with access rules can last for months, so they come after any other fault of the same severity.
     drafts = [*with_etcd(engine, _worst_first(drafts), now), *_access_faults(engine), *size_faults(engine, now)]
-    drafts = _worst_first(_with_incidents(engine, drafts, incidents, now))
+    drafts = _worst_first([*_with_incidents(engine, drafts, incidents, now), *dormant_faults(engine, incidents, now)])
     acknowledged = {each.id for each in incidents if each.acknowledged_by}
     return tuple(_view(engine, draft, now, acknowledged) for draft in drafts)
 
@@ -109,6 +110,7 @@ def _view(engine: Engine, fault: FaultDraft, now: float, acknowledged: Container
         since_s=None if fault.started_at is None else max(now - fault.started_at, 0.0),
         incident=fault.incident.id if fault.incident else incident,
         advice_by_node=dict(fault.advice_by_node) if len(fault.nodes) > 1 else {},
+        dormant=fault.incident is not None and is_dormant(fault.incident),
     )
 
 

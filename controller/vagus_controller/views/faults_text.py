@@ -392,6 +392,11 @@ def incident(brief: IncidentBrief, pairs: Sequence[Pair], nodes: Container[str])
     return FaultText(phrases.sentence(brief.title, nodes).removesuffix("."), advice, brief.did, "Degraded" * is_link)
 
 
+def dormant(brief: IncidentBrief, nodes: Container[str]) -> FaultText:
+    advice = brief.advice or f"See incident {brief.id} for details."
+    return FaultText(phrases.sentence(brief.title, nodes).removesuffix("."), advice, "it is not happening now")
+
+
 def etcd_outcome(etcd: EtcdSummary) -> str:
     """Return a few words about etcd's state, to be appended to the sentence that describes a node or link fault."""
     match etcd.state, etcd.leader:

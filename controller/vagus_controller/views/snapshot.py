@@ -25,6 +25,7 @@ from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import IncidentBrief, Severity
 from vagus_controller.models.views import (
     AgentView,
+    DormantFaultView,
     FaultView,
     FleetView,
     HealthFaultView,
@@ -44,6 +45,7 @@ from vagus_controller.models.views import (
 )
 from vagus_controller.views.copies import copies_view
 from vagus_controller.views.delivery import with_delivery_faults
+from vagus_controller.views.dormant_faults import dormant_by_node
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.pair_summary import summarize
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
@@ -83,6 +85,10 @@ class EngineSnapshot:
     @cached_property
     def _faults_by_node(self) -> dict[str, list[FaultView]]:
         return faults_by_node(self._faults)
+
+    @cached_property
+    def _dormant_by_node(self) -> dict[str, list[DormantFaultView]]:
+        return dormant_by_node(self._engine, self._faults)
 
     @cached_property
     def _situation(self) -> Situation:
@@ -128,7 +134,7 @@ class EngineSnapshot:
     def node(self, name: str) -> NodeView:
         engine = self._engine
         return rate_node(
-            _node_view(engine, name, self._now),
+            _node_view(engine, name, self._now, self._dormant_by_node.get(name, ())),
             self._faults_by_node.get(name, ()),
             [verdict.state for verdict in engine.machines.verdicts(name)],
             silent=is_silent(engine, name, self._now),
@@ -197,7 +203,7 @@ def summary(
     return headline(engine, find_faults(engine, now, at, incidents))
 
 
-def _node_view(engine: Engine, name: str, now: float) -> NodeView:
+def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantFaultView]) -> NodeView:
     state = engine.fleet.nodes[name]
     presence, report, observed = state.presence, state.report, state.observed
     unknown = VerdictView(
@@ -234,6 +240,7 @@ def _node_view(engine: Engine, name: str, now: float) -> NodeView:
             for each, rule in engine.machines.ignored(name)
         ),
         coverage={rule: machine_text.coverage(rule) for rule in rules.ignored},
+        dormant_faults=tuple(dormant),
         required=rules.required,
         monitored=monitoring.covers_node(engine.fleet, name),
         temperature_limit_c=engine.machines.temperature_limit(name, system)

@@ -72,7 +72,7 @@ export class CauseChart {
   async draw(incident, fleet) {
     const source = sourceOf(incident, fleet);
     this.#root.hidden = !source;
-    const since = Math.max(0, Math.floor(incident.at - MARGIN_S));
+    const since = Math.max(0, Math.floor(Math.min(incident.at, incident.occurrences[0]?.at ?? Infinity) - MARGIN_S));
     const until = REFRESH_S * Math.ceil(Math.min(Math.max(serverTime(), incident.at), (incident.ended_at ?? Infinity) + MARGIN_S) / REFRESH_S);
     const request = JSON.stringify([source, since, until, incident.ended_at]);
     if (!source || request === this.#requested) return;
@@ -82,7 +82,8 @@ export class CauseChart {
     try {
       const data = isPair ? ofPair(await api.pairHistory(subject, { since, until })) : ofNode(await api.machineHistory(subject, { since, until }));
       if (request !== this.#requested) return;
-      const spans = [{ from: incident.at, until: incident.ended_at, severity: incident.worst, words: 'this incident' }];
+      const occurrences = incident.occurrences.map(({ at, lasted_s: lastedS, severity, ongoing }) => ({ from: at, until: ongoing ? null : at + lastedS, severity, words: 'this incident' }));
+      const spans = occurrences.length > 1 ? occurrences : [{ from: incident.at, until: incident.ended_at, severity: incident.worst, words: 'this incident' }];
       for (const chart of this.#charts.values()) chart.element.toggleAttribute('hidden', true);
       for (const metric of metrics) {
         const { series, title, ...options } = describeChart(data, metric);

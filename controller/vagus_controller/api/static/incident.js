@@ -10,6 +10,7 @@ import { onRuleClick } from './health.js';
 import { entryBody, when } from './history.js';
 import { causesOf, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
+import { isDormant, occurrenceList } from './occurrences.js';
 import { MOODS, page } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
 import { labelled, whatIsNext, whatToDo } from './summary.js';
@@ -61,6 +62,9 @@ function draw(fleet) {
   replaceChildren(place('name'), h('span', {}, withCode(sentence(incident.title, incident.subject))));
   replaceChildren(place('actions'), ...actions(fleet));
   replaceChildren(place('standing'), ...standingBody(fleet));
+  place('occurrences-card').hidden = incident.occurrences.length < 2;
+  place('occurrences-title').textContent = plural(incident.times, 'occurrence');
+  replaceChildren(place('occurrences'), ...occurrenceList(incident, heard));
   drawCause(fleet);
   chart.draw(incident, fleet);
   const groups = groupSteps(incident.timeline).reverse();
@@ -84,7 +88,8 @@ function standingBody(fleet) {
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
-    why && h('p', {}, withCode(why)),
+    isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'It is not happening now, but keeps returning, so the incident stays open.'),
+    why && (isDormant(incident) ? labelled('At the time', withCode(why)) : h('p', {}, withCode(why))),
     deeds.length > 0 && h('p', { 'data-key': 'did' }, withCode(deeds.join(' '))),
     open && whatToDo(advice(faults, rows)),
     faultList(rows),
@@ -108,7 +113,7 @@ function describeTimes(withStart, severity) {
   const { at, ended_at: endedAt, reopened, worst } = incident;
   return [
     withStart ? ['The incident was opened at ', when(at), endedAt && [', and ended at ', when(endedAt)], '.'] : endedAt && ['The incident ended at ', when(endedAt), '.'],
-    reopened > 0 && ` It came back ${reopened === 1 ? 'once' : `${reopened} times`}.`,
+    reopened > 0 && incident.occurrences.length < 2 && ` It came back ${reopened === 1 ? 'once' : `${reopened} times`}.`,
     worst !== severity && ` Its highest severity was “${known(worst)}”.`,
   ].filter(Boolean);
 }
@@ -120,6 +125,7 @@ function belongsToIncident(fault) {
 
 // Return the advice that the `rows` of the machine faults do not already give.
 function advice(faults, rows) {
+  if (isDormant(incident)) return incident.advice;
   if (incident.troubles.every((one) => one.over) && !faults.length) return 'nothing. The incident closes by itself.';
   const rest = rows.length ? faults.filter(({ kind }) => kind !== 'machine' && kind !== 'incident') : faults;
   return [...new Set(rest.map((fault) => fault.advice))].join(' ').trim();
@@ -134,7 +140,7 @@ function drawCause(fleet) {
   const causesLeft = causesOf(incident) - listedCauses;
   const isListedAbove = listedCauses > 0 && !causes.length;
   const similar = Math.max(causes.length - CAUSES_SHOWN, 0) + causesLeft;
-  const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst));
+  const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst), isDormant(incident));
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
   place('cause-card').hidden = isListedAbove && !(others.length + left + similar);
   place('cause-title').textContent = isListedAbove ? 'Other problems' : 'Cause';

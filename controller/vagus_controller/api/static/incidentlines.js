@@ -5,6 +5,7 @@ import { h, icon, withCode } from './dom.js';
 import { atMost, closed, duration, known, sentence, subjectWords } from './format.js';
 import { ignoreButton } from './health.js';
 import { when } from './history.js';
+import { isDormant } from './occurrences.js';
 import { named } from './store.js';
 
 export const incidentUrl = (id) => `/incidents/${id}`;
@@ -52,6 +53,7 @@ function line(one, heard) {
         'Began at ',
         when(one.at),
         '. ',
+        isDormant(one) && 'It is not happening now. ',
         one.did && withCode(`${closed(sentence(one.did))} `),
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
       ),
@@ -73,12 +75,12 @@ export function machineRows(incident, fleet) {
     const isIgnored = node?.ignored.includes(rule);
     return {
       key: `${one.subject} ${one.state} ${one.name}`,
-      severity: isIgnored ? 'info' : isOver ? 'ok' : one.severity,
+      severity: isIgnored || isDormant(incident) ? 'info' : isOver ? 'ok' : one.severity,
       // The page's heading already names the cause.
-      title: one.title !== incident.title ? one.title : faults.length > 1 ? 'Cause' : '',
+      title: one.title !== incident.title && !(incident.recurring && one.is_cause) ? one.title : faults.length > 1 ? 'Cause' : '',
       facts: [
         describeStart(one, incident),
-        isIgnored ? 'ignored' : isOver && incident.state === 'open' && 'ended',
+        isIgnored ? 'ignored' : isOver && incident.state === 'open' && !isDormant(incident) && 'ended',
         node && one.is_cause && h('a', { href: `/nodes/${encodeURIComponent(node.name)}` }, `Show ${node.name}`),
       ],
       detail: detail && isOver ? `At the time: ${detail}` : detail,
@@ -89,18 +91,19 @@ export function machineRows(incident, fleet) {
 }
 
 // `since_s` counts up to the moment at which the record was made, which is known only while the incident is open.
-function describeStart(one, { state, at, duration_s: durationS, troubles }) {
+function describeStart(one, { state, at, duration_s: durationS, troubles, occurrences }) {
+  if (one.is_cause && occurrences.length > 1) return ['Last occurred at ', when(occurrences.at(-1).at)];
   if (state === 'open') return [one.is_cause ? 'Began at ' : 'Followed at ', when(at + durationS - one.since_s)];
   const laterS = troubles.find((other) => other.is_cause)?.since_s - one.since_s;
   return !one.is_cause && laterS >= 1 ? `Followed ${duration(laterS)} later` : ['Reported at ', when(at)];
 }
 
 // No icon is worse than `limit`: a link that is down counts as critical on its own, even if its traffic has moved.
-export function troubleList(troubles, fleet, heard, limit) {
-  return h('ul.incident-lines', {}, troubles.map((one) => trouble(one, fleet, heard, limit)));
+export function troubleList(troubles, fleet, heard, limit, mayReturn = false) {
+  return h('ul.incident-lines', {}, troubles.map((one) => trouble(one, fleet, heard, limit, mayReturn)));
 }
 
-function trouble(one, fleet, heard, limit) {
+function trouble(one, fleet, heard, limit, mayReturn) {
   const severity = one.over ? 'ok' : atMost(known(one.severity), limit);
   return h(
     'li',
@@ -109,7 +112,7 @@ function trouble(one, fleet, heard, limit) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? 'has recovered' : ['has had this problem for ', since(one.since_s, heard), ':'])),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? (mayReturn ? 'is fine for now' : 'has recovered') : ['has had this problem for ', since(one.since_s, heard), ':'])),
       h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Before that, vagus reported “${one.reason}”` : sentence(one.reason, one.subject)))),
     ),
   );

@@ -131,7 +131,8 @@ function faultsOf(fleet, pairs) {
   const related = fleet.faults.filter(
     (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sitesOf(fleet, pair)))),
   );
-  return { own, related };
+  const recurring = named(fleet.nodes, name)?.dormant_faults.map(({ incident }) => incident) ?? [];
+  return { own, related: [...related, ...fleet.faults.filter(({ dormant, incident }) => dormant && recurring.includes(incident))] };
 }
 
 function standing(fleet, node, pairs, { own, related }, rows) {
@@ -139,9 +140,9 @@ function standing(fleet, node, pairs, { own, related }, rows) {
   const severity = worst([node.severity, ...related.filter((fault) => isLinkFault(fault) && !fault.nodes.length).map((fault) => known(fault.severity))]);
   // The row of an absent node has its verdict. Advice quotes the verdict of a fault's first node, or each node's own.
   const quoted = own.filter((fault) => fault.kind === 'liveness' || (fault.advice && (fault.nodes[0] === name || name in fault.advice_by_node))).map(({ kind }) => kind);
-  const remarks = notes(node, node.health.length || own.some(machineOf) ? [...quoted, 'machine'] : quoted);
+  const remarks = notes(node, [...quoted, 'dormant', ...(node.health.length || own.some(machineOf) ? ['machine'] : [])]);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs, node.ignored_faults.length))),
+    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs, node))),
     faultList(rows),
     h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : describe(node, pairs, own)),
     whatIsNext(pairs, [...own, ...related].filter((fault) => adviceFor(name, fault))),
@@ -150,10 +151,11 @@ function standing(fleet, node, pairs, { own, related }, rows) {
 }
 
 // "All well" describes the fleet, and a healthy node may still have a peer with a problem.
-function heading(severity, pairs, ignored) {
+function heading(severity, pairs, { ignored_faults: ignored, dormant_faults: dormant }) {
   if (severity !== 'ok') return MOODS[severity];
   if (pairs.some((pair) => pair.cut_off)) return 'Healthy, but cannot reach every peer';
-  return ignored ? `Healthy, apart from ${plural(ignored, 'ignored fault')}` : 'This node is healthy';
+  if (dormant.length) return 'Working now, but a fault keeps returning';
+  return ignored.length ? `Healthy, apart from ${plural(ignored.length, 'ignored fault')}` : 'This node is healthy';
 }
 
 const LIVENESS = {

@@ -146,6 +146,7 @@ export function notes(node, kinds = []) {
     found.push(...faults.slice(0, MOST_FAULTS).map(({ severity, title }) => [known(severity), closed(sentence(title))]));
     if (faults.length > MOST_FAULTS) found.push([known(faults[MOST_FAULTS].severity), `${plural(faults.length - MOST_FAULTS, 'more fault')}.`]);
   }
+  if (!kinds.includes('dormant')) found.push(...(node.dormant_faults ?? []).map(({ title }) => ['warning', closed(title)]));
   for (const drift of node.drift) found.push(['warning', `Route drift: ${closed(drift)}`]);
   const tailscale = node.report?.tailscale;
   if (tailscale?.error) found.push(['warning', `Tailscale: ${closed(tailscale.error)}`]);

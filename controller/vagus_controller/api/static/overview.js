@@ -12,9 +12,9 @@ import { unreportedNodes } from './unreported.js';
 
 const MOST_INCIDENTS = 5;
 
-// Return the open incidents, except those of machine faults: the headline says all there is to say about these.
+// Return the open incidents, except those of machine faults and dormant ones: the headline says all there is to say about these.
 export function unlistedIncidents({ incidents, faults }) {
-  const listed = faults.filter(({ kind }) => kind === 'machine');
+  const listed = faults.filter(({ kind, dormant }) => kind === 'machine' || dormant);
   const ids = new Set(listed.map(({ incident }) => incident));
   const sharing = new Set(listed.flatMap(({ nodes }) => (nodes.length > 1 ? nodes : [])));
   return incidents.filter(({ id, cause }) => !ids.has(id) && !(cause.kind === 'machine' && sharing.has(cause.target)));

@@ -1,0 +1,35 @@
+"""Shows the recurring incidents whose fault is not present at the moment."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from vagus_controller.core.engine import Engine
+from vagus_controller.models.records import IncidentBrief
+from vagus_controller.models.views import DormantFaultView, FaultView
+from vagus_controller.views import faults_text as text
+from vagus_controller.views.fault_draft import FaultDraft, members
+
+
+def is_dormant(incident: IncidentBrief) -> bool:
+    return incident.recurring and not incident.troubles
+
+
+def dormant_faults(engine: Engine, incidents: Iterable[IncidentBrief], now: float) -> Iterator[FaultDraft]:
+    for brief in filter(is_dormant, incidents):
+        cause = brief.cause
+        draft = FaultDraft("incident", (), text.dormant(brief, engine.fleet.nodes), incident=brief)
+        if cause.scope != "apart" and cause.target:
+            draft = draft._replace(scope=cause.scope, targets=(cause.target,))
+        yield draft._replace(started_at=now - brief.age_s)
+
+
+def dormant_by_node(engine: Engine, faults: Iterable[FaultView]) -> dict[str, list[DormantFaultView]]:
+    by_node = defaultdict(list)
+    for fault in faults:
+        if fault.dormant and fault.incident is not None:
+            is_pair = fault.scope == "pair"
+            for node in fault.targets[0].split("--") if is_pair else members(engine, fault.scope, fault.targets):
+                by_node[node].append(DormantFaultView(incident=fault.incident, title=fault.title))
+    return by_node
