@@ -13,7 +13,7 @@ import { pathLabel, pathName } from './pathlabels.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
-import { faultLink, labelled, whatIsNext, whatToDo } from './summary.js';
+import { faultLines, faultLink, labelled, whatIsNext, whatToDo } from './summary.js';
 import { Timeline } from './timeline.js';
 import { transport } from './transports.js';
 
@@ -103,6 +103,7 @@ function standingBody(fleet, pair) {
     // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
     whatToDo(summary.advice || fault?.advice),
     whatIsNext([pair], fault && !summary.advice ? [fault] : []),
+    ...faultLines(fleet.faults.filter(({ dormant, targets }) => dormant && targets.includes(pair.name))),
     h(`p.${pair.drill?.ok === false ? 'warn-text' : 'muted'}`, { 'data-key': 'drill', 'data-failover': true }, lastDrill(pair.drill)),
   ];
 }
