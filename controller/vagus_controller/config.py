@@ -6,7 +6,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from msgspec import Struct, defstruct
+from msgspec import UNSET, Struct, UnsetType, defstruct
 
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.tailscale import TAILSCALE_RANGES
@@ -350,9 +350,11 @@ class Channel(Section, frozen=True, kw_only=True, omit_defaults=True):
     quiet: tuple[str, ...] = ()
     quiet_severities: tuple[Literal["unknown", "warning", "critical"], ...] = ("critical",)
     # A node or line that is back within this many seconds causes no notification. A lost quorum does not wait.
-    wait_s: float = 60.0
+    # If unset, the wait depends on the node (see `core/notifications/wait.py`).
+    wait_s: float | UnsetType = UNSET
     # Seconds between reminders for an open incident that nobody has acknowledged. 0 disables reminders.
-    repeat_s: float = 14_400.0
+    # If unset, the interval depends on the severity (see `core/notifications/reminders.py`).
+    repeat_s: float | UnsetType = UNSET
     # Whether to send a notification when an incident ends.
     recovery: bool = True
 

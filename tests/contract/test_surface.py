@@ -22,6 +22,12 @@ RELEASES = sorted(SURFACE.glob("*.json"))
 # Incompatible changes that are allowed, each with the reason why the earlier release was wrong. List only bug fixes
 # here; behaviour that worked must not change.
 ACCEPTED_CHANGES: dict[str, str] = {
+    "setting notify.channel[].wait_s of the controller was 60.0 by default, not 'automatic'": (
+        "The monitored nodes of a large fleet flooded the channels with brief outages; other nodes still get 60 s"
+    ),
+    "setting notify.channel[].repeat_s of the controller was 14400.0 by default, not 'automatic'": (
+        "A warning was repeated six times a day; a critical incident still is"
+    ),
     "variable vagus_secrets_file was 'vagus-secrets.yml' by default, not ''": (
         "Ansible read it as an inventory there; where a file of that name is, it is still the one that counts"
     ),

@@ -46,6 +46,8 @@ def _defaults(kind: type[msgspec.Struct], prefix: str = "") -> dict[str, str]:
         default = (
             "required"
             if field.required
+            else "automatic"
+            if field.default is msgspec.UNSET
             else "none"
             if field.default is None
             else f"`{_format_default(field.default, key)}`"

@@ -18,7 +18,7 @@ from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline.modelled_fleet import HUB, ModelledFleet
 
 NODE = "pi-012"
-# The seconds until a fleet with every pair reports a node in each state, including the default wait of a channel.
+# The seconds until a fleet with every pair reports a node in each state, including a channel's wait of a minute.
 NOTIFIED_WITHIN_S = {"node down": 86, "offline": 102}
 
 
@@ -28,6 +28,11 @@ def settled(folder: Path, size: int, *, cluster: int = 0) -> ModelledFleet:
     fleet.grow(size, site_size=5)
     fleet.run(50)
     return fleet
+
+
+def wait_one_minute(fleet: ModelledFleet) -> None:
+    [owner] = fleet.config.notify.channel
+    fleet.engine.incidents.policy.reconfigure(replace(fleet.config.notify, channel=(replace(owner, wait_s=60.0),)))
 
 
 def peers(fleet: ModelledFleet) -> dict[str, set[str]]:
@@ -88,6 +93,7 @@ def test_notification_separates_a_dead_node_from_a_crashed_agent(
     for name in (site if with_it == "site" else fleet.agents[NODE].peers) - {NODE}:
         fleet.agents[name].has_power = False
     setattr(fleet.agents[NODE], fault, False)
+    wait_one_minute(fleet)
     fleet.run(NOTIFIED_WITHIN_S[state])
     assert notified(fleet, NODE) == [state]
 
@@ -124,6 +130,7 @@ def test_hub_watches_kiosks_that_cannot_reach_each_other(tmp_path: Path) -> None
 
     dead, crashed, *_ = (name for name, each in found.items() if not each)
     fleet.agents[dead].has_power = fleet.agents[crashed].is_running = False
+    wait_one_minute(fleet)
     fleet.run(NOTIFIED_WITHIN_S["offline"])
     assert [notified(fleet, name) for name in (dead, crashed)] == [["node down"], ["offline"]]
 
@@ -131,10 +138,26 @@ def test_hub_watches_kiosks_that_cannot_reach_each_other(tmp_path: Path) -> None
 def test_failed_tailscale_is_blamed_on_its_node(tmp_path: Path) -> None:
     fleet = settled(tmp_path, 25)
     fleet.agents[NODE].has_overlay = False
+    wait_one_minute(fleet)
     fleet.run(NOTIFIED_WITHIN_S["node down"])
     assert [(sent.cause.kind, sent.cause.scope, sent.cause.target) for _, sent in fleet.delivered] == [
         ("link", "node", NODE)
     ]
+
+
+def test_only_monitored_nodes_get_minutes_to_return(tmp_path: Path) -> None:
+    fleet = settled(tmp_path, 24, cluster=3)
+    site = [f"pi-{number:03}" for number in range(20, 24)]
+    for name in ("pi-001", NODE, "pi-007", *site):
+        fleet.agents[name].has_power = False
+    for name in ("pi-007", *site):
+        fleet.after(280, fleet.resume, name)
+    fleet.agents["pi-016"].has_overlay = False
+
+    for seconds, expected in ((86, ["pi-001"]), (150, []), (60, ["pi-016"]), (60, [NODE])):
+        fleet.delivered.clear()
+        fleet.run(seconds)
+        assert [sent.cause.target for _, sent in fleet.delivered if sent.what == "began"] == expected
 
 
 def test_page_warns_before_the_history_is_full(tmp_path: Path) -> None:

@@ -58,7 +58,7 @@ def test_cluster_still_moves_and_alerts_after_all_monitored_nodes_lose_power(fle
     fleet.run(60)
     for name in fleet.agents.keys() - cluster:
         fleet.agents[name].has_power = False
-    fleet.run(240)
+    fleet.run(240 if size <= 20 else 360)
     assert fleet.engine.observer.state == "connected"
     assert "critical" in {notification.severity for _, notification in fleet.delivered}
 

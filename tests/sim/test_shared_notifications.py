@@ -24,6 +24,8 @@ Change = Callable[[ModelledFleet, str], object]
 def settled(folder: Path, size: int = 25, **channel: object) -> ModelledFleet:
     fleet = ModelledFleet(folder)
     [owner] = fleet.config.notify.channel
+    # The default wait of five minutes would make these tests much slower.
+    owner = replace(owner, wait_s=60.0)
     fleet.config = replace(fleet.config, notify=replace(fleet.config.notify, channel=(replace(owner, **channel),)))
     fleet.engine.incidents.policy.reconfigure(fleet.config.notify)
     fleet.grow(size, site_size=5)

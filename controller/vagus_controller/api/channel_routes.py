@@ -37,7 +37,7 @@ class TestAsk(RequestModel, frozen=True, kw_only=True):
 class ChannelChangeAsk(RequestModel, frozen=True, kw_only=True):
     """A request to change a notification channel, with the fields of `[[notify.channel]]`.
 
-    Omitted fields are unchanged; a new channel gets the defaults.
+    Omitted fields are unchanged; a new channel gets the defaults. Null makes `wait_s` or `repeat_s` automatic.
     """
 
     url: Url | UnsetType = UNSET
@@ -46,8 +46,8 @@ class ChannelChangeAsk(RequestModel, frozen=True, kw_only=True):
     sites: Sites | UnsetType = UNSET
     quiet: QuietHours | UnsetType = UNSET
     quiet_severities: Severities | UnsetType = UNSET
-    wait_s: Annotated[float, Meta(ge=0, le=3600)] | UnsetType = UNSET
-    repeat_s: RepeatInterval | UnsetType = UNSET
+    wait_s: Annotated[float, Meta(ge=0, le=3600)] | UnsetType | None = UNSET
+    repeat_s: RepeatInterval | UnsetType | None = UNSET
     recovery: bool | UnsetType = UNSET
 
 
@@ -99,7 +99,7 @@ def channel_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRou
 
 
 def _provided_fields(data: ChannelChangeAsk) -> dict[str, Any]:
-    return {key: value for key, value in asdict(data).items() if value is not UNSET}
+    return {key: UNSET if value is None else value for key, value in asdict(data).items() if value is not UNSET}
 
 
 async def _validate_channel(channel: Channel) -> Channel:

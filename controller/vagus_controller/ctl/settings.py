@@ -82,11 +82,13 @@ Quiet = Annotated[
 ]
 Repeat = Annotated[
     str | None,
-    typer.Option("--repeat", metavar="DURATION", help="Time between reminders, such as 4h. Use 0s for none."),
+    typer.Option(
+        "--repeat", metavar="DURATION", help="Time between reminders, such as 4h. Use 0s for none. The default is auto."
+    ),
 ]
 Wait = Annotated[
     str | None,
-    typer.Option("--wait", metavar="DURATION", help="Ignore outages that end within this time. The default is 1m."),
+    typer.Option("--wait", metavar="DURATION", help="Ignore outages that end within this time. The default is auto."),
 ]
 Recovery = Annotated[
     bool | None, typer.Option("--recovery/--no-recovery", help="Also notify when an incident is resolved.")
@@ -106,9 +108,9 @@ def channel_body(
     lists = {"severities": severities, "kinds": kinds, "sites": sites, "quiet": quiet}
     body: dict[str, Any] = {key: [value for value in values if value] for key, values in lists.items() if values}
     if repeat is not None:
-        body["repeat_s"] = parse_duration(repeat, "--repeat")
+        body["repeat_s"] = None if repeat == "auto" else parse_duration(repeat, "--repeat")
     if wait is not None:
-        body["wait_s"] = parse_duration(wait, "--wait")
+        body["wait_s"] = None if wait == "auto" else parse_duration(wait, "--wait")
     if recovery is not None:
         body["recovery"] = recovery
     return body

@@ -432,6 +432,9 @@ class ChannelView(View, frozen=True, kw_only=True):
 
     `quiet_hours` lists all quiet periods. `quiet` is the period that applies now, or "". `in_file` means that the
     channel can be changed only in the settings file.
+
+    `automatic_wait` and `automatic_repeat` mean that the channel sets no value, so vagus chooses one for each incident.
+    `wait_s` and `repeat_s` are then the shortest that it chooses.
     """
 
     name: str
@@ -441,6 +444,8 @@ class ChannelView(View, frozen=True, kw_only=True):
     sites: tuple[str, ...]
     repeat_s: float
     wait_s: float = 0.0
+    automatic_repeat: bool = False
+    automatic_wait: bool = False
     quiet: str
     state: Literal["idle", "works", "fails"]
     waiting: int

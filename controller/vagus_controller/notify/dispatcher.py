@@ -22,8 +22,12 @@ from math import inf
 from time import monotonic
 from typing import Final
 
+from msgspec import UNSET
+
 from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.reminders import DEFAULT_REPEAT_S
+from vagus_controller.core.notifications.wait import DEFAULT_WAIT_S
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest
@@ -216,8 +220,10 @@ class _ChannelWorker:
                 severities=channel.severities,
                 kinds=channel.kinds,
                 sites=channel.sites,
-                repeat_s=channel.repeat_s,
-                wait_s=channel.wait_s,
+                repeat_s=DEFAULT_REPEAT_S if channel.repeat_s is UNSET else channel.repeat_s,
+                wait_s=DEFAULT_WAIT_S if channel.wait_s is UNSET else channel.wait_s,
+                automatic_repeat=channel.repeat_s is UNSET,
+                automatic_wait=channel.wait_s is UNSET,
                 quiet=quiet,
                 state="fails" if self.failure else "works" if self.record.sent else "idle",
                 waiting=len(self._waiting),

@@ -8,6 +8,7 @@ import re
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from vagus_controller.accounts.access import load_password
@@ -463,9 +464,9 @@ def _check_channel(channel: Channel, report_error: ErrorSink) -> None:
         report_error("severities", "must not be empty: the channel would receive nothing")
     for index, at in enumerate(channel.quiet):
         _check_hours(at, element("quiet", index), report_error)
-    if not 0 <= channel.wait_s <= 3600:
+    if channel.wait_s is not UNSET and not 0 <= channel.wait_s <= 3600:
         report_error("wait_s", f"must be between 0 and 3600, not {format_value(channel.wait_s)}")
-    if channel.repeat_s and not 60 <= channel.repeat_s <= 604_800:
+    if channel.repeat_s is not UNSET and channel.repeat_s and not 60 <= channel.repeat_s <= 604_800:
         report_error("repeat_s", f"must be 0 (never), or between 60 and 604800, not {format_value(channel.repeat_s)}")
 
 

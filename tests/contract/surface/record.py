@@ -194,7 +194,7 @@ def _setting_keys(kind: type[msgspec.Struct], prefix: str) -> Iterator[tuple[str
     for field in msgspec.structs.fields(kind):
         key, inner, is_list = prefix + field.encode_name, _struct_type(field.type), get_origin(field.type) is tuple
         if inner is None or is_list:
-            default = "required" if field.required else field.default
+            default = "required" if field.required else "automatic" if field.default is msgspec.UNSET else field.default
             yield key, msgspec.to_builtins({} if default is msgspec.NODEFAULT else default, enc_hook=str)
         if inner is not None:
             yield from _setting_keys(inner, f"{key}[]." if is_list else f"{key}.")

@@ -86,10 +86,10 @@ function open(channel) {
   service.replaceChildren(...(channel ? [new Option('Unchanged')] : []), ...SERVICES.map(({ title }) => new Option(title)));
   drawService();
   for (const field of FIELDS) check(field, channel?.[field] ?? (field === 'severities' ? ['critical', 'warning'] : []));
-  const every = String(channel?.repeat_s ?? 14400);
+  const every = channel && !channel.automatic_repeat ? String(channel.repeat_s) : '';
   if (![...repeat.options].some((option) => option.value === every)) repeat.append(new Option(`every ${duration(Number(every))}`, every));
   repeat.value = every;
-  const waitS = String(channel?.wait_s ?? 60);
+  const waitS = channel && !channel.automatic_wait ? String(channel.wait_s) : '';
   if (![...wait.options].some((option) => option.value === waitS)) wait.append(new Option(duration(Number(waitS)), waitS));
   wait.value = waitS;
   recovery.checked = channel?.recovery ?? true;
@@ -130,6 +130,9 @@ form.querySelector('[data-cancel]').addEventListener('click', () => {
   form.hidden = true;
 });
 
+// The API takes null for "automatic".
+const chosenSeconds = (select) => (select.value === '' ? null : Number(select.value));
+
 function settings() {
   const { repeat, wait, recovery, hasQuiet, from, to, zone, critical } = form.elements;
   const found = Object.fromEntries(FIELDS.map((field) => [field, checked(field)]));
@@ -137,7 +140,7 @@ function settings() {
   if (service) found.url = serviceUrl(service, place('service-fields'));
   if (!hasQuiet.checked) found.quiet = [];
   else if (!keepsQuiet()) found.quiet = [at(daysOf(days), from.value, to.value, zone.value)];
-  return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: Number(repeat.value), wait_s: Number(wait.value), recovery: recovery.checked };
+  return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: chosenSeconds(repeat), wait_s: chosenSeconds(wait), recovery: recovery.checked };
 }
 
 form.addEventListener('submit', async (event) => {

@@ -55,6 +55,7 @@ from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.incidents import blips, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentState
+from vagus_controller.core.incidents.peripheral import is_peripheral
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
 from vagus_controller.core.incidents.saved import SavedIncident, from_saved, restored_record, split_machines, to_saved
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
@@ -227,7 +228,8 @@ class Incidents:
         return [self._report(incident, now) for incident in changed.values()]
 
     def _report(self, incident: Incident, now: float) -> IncidentReport:
-        return incident.report(now, self._episodes, traffic_flows=self._traffic_flows)
+        report = incident.report(now, self._episodes, traffic_flows=self._traffic_flows)
+        return msgspec.structs.replace(report, is_peripheral=self.is_large_fleet and is_peripheral(report, self._fleet))
 
     def _apply_assessment(self, now: float) -> None:
         assessment = self._assessor.current

@@ -96,6 +96,8 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     episodes: dict[str, tuple[float, ...]] = field(default_factory=dict)
     # Whether the cause is a fault that its node already had when it joined the fleet.
     at_joining: bool = False
+    # Whether the incident concerns only monitored nodes of a large fleet (see `peripheral.py`).
+    is_peripheral: bool = False
     # The nodes whose links probably failed because the kernel killed their tailscaled for lack of memory.
     tailscale_killed_on: tuple[str, ...] = ()
     restarts: tuple[RestartNote, ...] = ()

@@ -10,7 +10,7 @@ from vagus_controller.config import Channel, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import quiet_hours
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
-from vagus_controller.core.notifications import holds_text
+from vagus_controller.core.notifications import holds_text, wait
 from vagus_controller.core.notifications.mutes import active_mutes, is_muted
 from vagus_controller.core.notifications.sent import SentLog
 from vagus_controller.core.notifications.suppression import DueNotification, Suppression, suppression_reason
@@ -54,7 +54,8 @@ class Holds:
         if reason is None:
             self._explain(channel, view, "")
         elif self._is_unreported(channel, view):
-            self._explain(channel, view, holds_text.suppressed(channel, reason, ongoing=bool(view.faults)))
+            why = holds_text.suppressed(channel.name, reason, wait.wait_s(channel, view), ongoing=bool(view.faults))
+            self._explain(channel, view, why)
         return reason
 
     def due(

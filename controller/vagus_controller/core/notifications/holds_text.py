@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.config import Channel
 from vagus_controller.core.notifications.suppression import Suppression
 from vagus_controller.models.durations import seconds
 
@@ -22,9 +21,9 @@ def filtered(channel: str) -> str:
     return f'The channel "{channel}" was not notified, because it takes other severities, kinds or sites.'
 
 
-def suppressed(channel: Channel, reason: Suppression, *, ongoing: bool) -> str:
+def suppressed(channel: str, reason: Suppression, wait_s: float, *, ongoing: bool) -> str:
     """Say why a channel has had no notification of an incident."""
     if reason is Suppression.BLIP and ongoing:
-        return f'The channel "{channel.name}" will be notified if this outlasts its wait of {seconds(channel.wait_s)}.'
-    because = _SUPPRESSED.get(reason, f"this did not outlast its wait of {seconds(channel.wait_s)}")
-    return f'The channel "{channel.name}" was not notified, because {because}.'
+        return f'The channel "{channel}" will be notified if this outlasts its wait of {seconds(wait_s)}.'
+    because = _SUPPRESSED.get(reason, f"this did not outlast its wait of {seconds(wait_s)}")
+    return f'The channel "{channel}" was not notified, because {because}.'

@@ -165,7 +165,7 @@ class ChannelNews:
                 urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
                 is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
                 waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
-                waits[key] = max(waits[key], wait.full_wait_s(channel.wait_s) * fault.can_be_blip)
+                waits[key] = max(waits[key], wait.full_wait_s(wait.wait_s(channel, view)) * fault.can_be_blip)
         if wanted:
             waits |= dict.fromkeys(advice_keys(view) - sent.advice, _NEW_FAULT_DELAY_S)
         if not waits:
@@ -186,7 +186,7 @@ class ChannelNews:
         def counts(fault: IncidentFault) -> bool:
             # If the cause has ended, a dead link is about to get an explanation or an incident of its own.
             is_placed = has_cause or fault.traffic is None
-            return is_placed and not fault.implied and wait.has_lasted(fault, settings.wait_s, now)
+            return is_placed and not fault.implied and wait.has_lasted(fault, wait.wait_s(settings, view), now)
 
         lasting = losses_of(view, counts)
         lost = [loss for loss in lasting if not self.losses.is_known(channel, loss, now)]

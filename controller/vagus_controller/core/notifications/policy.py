@@ -167,7 +167,7 @@ class NotificationPolicy:
         """Return whether the notification is held back."""
         waits = kind != "over" and self._is_waiting(channel, view, now)
         reason = self._holds.reason(channel, view, kind, now, wall, routine_spike=routine_spike, may_be_blip=waits)
-        if reason is Suppression.BLIP:
+        if reason is Suppression.BLIP and not wait.has_minutes_left(channel, view, now):
             self._waves.expect(channel.name, view)
         if reason is None and kind != "over" and not view.faults:
             # The faults have cleared before their first notification, so the channel gets only "over".
@@ -180,9 +180,9 @@ class NotificationPolicy:
             # The cause ended while it waited for a shared message, so it was no blip. Report it once its side effects
             # have ended too, or have moved to incidents of their own.
             return bool(view.faults)
-        return wait.is_waiting(view, channel.wait_s, now) and (
+        return wait.is_waiting(view, wait.wait_s(channel, view), now) and (
             view.severity is Severity.CRITICAL
-            or not self._news.has_overdue_approval(view, set(), wait.full_wait_s(channel.wait_s), now)
+            or not self._news.has_overdue_approval(view, set(), wait.full_wait_s(wait.wait_s(channel, view)), now)
         )
 
     def _join_wave(self, channel: str, view: IncidentReport, kind: NotificationKind) -> bool:

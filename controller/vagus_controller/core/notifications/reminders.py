@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from msgspec import UNSET
+
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.report import IncidentReport
@@ -9,6 +13,21 @@ from vagus_controller.core.notifications.routing import ChannelFilter
 from vagus_controller.core.notifications.sent import SentLog
 from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
 from vagus_controller.core.notifications.waves import Waves
+from vagus_controller.models.records import Severity
+
+# The seconds between reminders on a channel that sets none. A warning slows down after its first reminder.
+DEFAULT_REPEAT_S: Final = 14_400.0
+_SLOW_REPEAT_S: Final = 86_400.0
+
+
+def repeat_s(channel: Channel, view: IncidentReport, sent_at: float) -> float:
+    """Return the seconds from the notification at `sent_at` to the next reminder, or 0 for no reminder."""
+    if channel.repeat_s is not UNSET:
+        return channel.repeat_s
+    if view.severity is Severity.CRITICAL or view.as_of is None:
+        return DEFAULT_REPEAT_S
+    opened_at = view.as_of - view.duration_s
+    return DEFAULT_REPEAT_S if sent_at - opened_at < DEFAULT_REPEAT_S else _SLOW_REPEAT_S
 
 
 class Reminders:
@@ -23,7 +42,9 @@ class Reminders:
         if sent is None or sent.over or not view.faults or view.acknowledged_by:
             return False
         confirms = sent.unconfirmed and now - max(sent.at, self._standby.leads_since) >= CONFIRM_S
-        is_due = 0 < channel.repeat_s <= now - sent.at or self._waves.is_reminding(channel.name, view.id)
+        is_due = 0 < repeat_s(channel, view, sent.at) <= now - sent.at or self._waves.is_reminding(
+            channel.name, view.id
+        )
         return (confirms or (is_due and _has_reminders(view))) and self._filter.wants(channel, view)
 
 

@@ -40,7 +40,7 @@ class RepeatedBlips:
             # The channel has just been notified of this incident, so a second warning can wait.
             return 0
         reported = sent.faults or {} if sent is not None else {}
-        repeated = {key: n for key, n in _repeated(view, channel.wait_s).items() if key not in reported}
+        repeated = {key: n for key, n in _repeated(view, wait.wait_s(channel, view)).items() if key not in reported}
         if all(loss_key(channel.name, key) in self._warned_at for key in repeated):
             return 0
         return max(repeated.values())

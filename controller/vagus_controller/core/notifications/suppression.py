@@ -102,7 +102,7 @@ def _harms_others(due: DueNotification, covers: Callable[[str], bool]) -> bool:
     """Return whether nodes that are not covered have a lasting outage, for example because they lost their relay."""
     return any(
         not any(map(covers, nodes_of((fault.kind, fault.subject)) or ("",)))
-        and wait.has_lasted(fault, due.channel.wait_s, due.now)
+        and wait.has_lasted(fault, wait.wait_s(due.channel, due.incident), due.now)
         for fault in critical_consequences(due.incident)
     )
 

@@ -8,12 +8,29 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec import UNSET
+
+from vagus_controller.config import Channel
 from vagus_controller.core.detect.liveness.detector import OFFLINE_S
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.models.records import Severity, rank
 
+# The waits in seconds of a channel that sets none. Among many monitored nodes, some always drop out for a few minutes
+# and return by themselves. A node that keeps reporting is not rebooting or rejoining its Wi-Fi, so its links get less.
+DEFAULT_WAIT_S: Final = 60.0
+_MONITORED_NODE_WAIT_S: Final = 300.0
+_MONITORED_LINK_WAIT_S: Final = 240.0
 # When a line is back, its tunnels and agents need up to this many seconds to reconnect. They are added to the wait.
 _RECONNECT_S: Final = 15.0
+
+
+def wait_s(channel: Channel, report: IncidentReport) -> float:
+    """Return the channel's effective wait for the incident."""
+    if channel.wait_s is not UNSET:
+        return channel.wait_s
+    if not report.is_peripheral:
+        return DEFAULT_WAIT_S
+    return _MONITORED_LINK_WAIT_S if report.cause.kind == "link" else _MONITORED_NODE_WAIT_S
 
 
 def full_wait_s(wait_s: float) -> float:
@@ -27,6 +44,13 @@ def has_lasted(fault: IncidentFault, wait_s: float, now: float) -> bool:
     # sending a warning.
     is_reconnecting = fault.severity is not Severity.CRITICAL and now - fault.implied_at < min(wait_s, _RECONNECT_S)
     return fault.measured and not is_reconnecting and now - fault.rated_at >= full_wait_s(wait_s)
+
+
+def has_minutes_left(channel: Channel, report: IncidentReport, now: float) -> bool:
+    """Return whether the longer wait of monitored nodes is far from over, so no other message should wait for them."""
+    if channel.wait_s is not UNSET or not report.is_peripheral:
+        return False
+    return is_waiting(report, wait_s(channel, report), now + full_wait_s(DEFAULT_WAIT_S))
 
 
 def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:

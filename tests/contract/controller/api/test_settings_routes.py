@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -23,6 +24,7 @@ from contract.vagusctl import vagusctl
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from settings_under_test import FILE_CONFIG
 from vagus_controller.config import Channel, NotifyConfig, Threshold
+from vagus_controller.ctl.settings import channel_body
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
@@ -117,6 +119,20 @@ def test_vagusctl_adds_removes_and_restores_maintenance_windows(
 
 
 CHANNEL = {"name": "ops", "severities": ["critical"], "quiet": ["* 22:00-06:00"]}
+
+
+def test_wait_and_reminders_are_stored_only_while_they_are_explicit(api_server: ApiServer, api: httpx.Client) -> None:
+    def stored() -> dict[str, float]:
+        [channel] = json.loads(msgspec.json.encode(api_server.settings.config.notify.channel))
+        return {key: value for key, value in channel.items() if key in explicit}
+
+    explicit = {"wait_s": 60, "repeat_s": 14_400}
+    api.post("/notifications", json={"name": "ops", "url": "json://127.0.0.1:9", "wait_s": None}).raise_for_status()
+    assert stored() == {}
+    api.put("/notifications/ops", json=explicit).raise_for_status()
+    assert stored() == explicit
+    api.put("/notifications/ops", json=channel_body(None, None, None, None, None, None, wait="auto")).raise_for_status()
+    assert stored() == {"repeat_s": 14_400}
 
 
 def test_url_of_a_notification_channel_is_stored_privately_and_never_returned(

@@ -264,7 +264,7 @@ def test_reminder_during_a_rebuild_does_not_advise_to_replace_a_disk(machine: Ma
     machine.write("proc/mdstat", MIRROR)
     assert "replace" in machine.live()
     machine.write("proc/mdstat", MIRROR + "      [==>....]  recovery = 12.4% (240/1942) finish=540.8min\n")
-    sent = machine.live(machine.fleet.config.notify.channel[0].repeat_s)
+    sent = machine.live(4 * 3600)
     assert ("leave all disks connected" in sent, "replace" in sent) == (True, False)
 
 

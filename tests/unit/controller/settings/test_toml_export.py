@@ -6,6 +6,7 @@ from pathlib import Path
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec import UNSET
 
 import vagus_controller
 from vagus_controller.config import Channel, Threshold, Window
@@ -32,7 +33,7 @@ CHANNELS = st.builds(
     sites=st.lists(TEXTS, max_size=2).map(tuple),
     quiet=st.sampled_from([(), ("* 22:00-06:00",)]),
     quiet_severities=st.sampled_from([(), ("critical",)]),
-    repeat_s=st.sampled_from([0.0, 60.0, 14_400.0, 90.5]),
+    repeat_s=st.sampled_from([UNSET, 0.0, 60.0, 14_400.0, 90.5]),
     recovery=st.booleans(),
 )
 

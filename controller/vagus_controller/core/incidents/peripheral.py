@@ -1,0 +1,32 @@
+"""Recognises incidents that concern only monitored nodes. In a large fleet, these nodes get longer to return."""
+
+from __future__ import annotations
+
+from vagus_controller.core.assessment.problem import nodes_of
+from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.incidents.report import IncidentReport
+
+
+def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
+    """Return whether the cause lies with monitored nodes that run no etcd, and has no effect beyond their links."""
+
+    def is_monitored(node: str) -> bool:
+        return monitoring.covers_node(fleet, node) and not fleet.nodes[node].runs_etcd
+
+    ongoing = [(fault.kind, fault.subject) for fault in report.faults.values()]
+    ends = [nodes_of(key) for key in ongoing or [(trouble.kind, trouble.subject) for trouble in report.troubles]]
+    # One monitored end is enough for a link, because the witness at the other end can be any node.
+    if not all(any(map(is_monitored, nodes)) for nodes in ends):
+        return False
+    involved = {node for nodes in ends for node in nodes}
+    match report.cause.scope:
+        case "pair":
+            return True
+        case "node":
+            return is_monitored(report.cause.target)
+        case "site":
+            return all(is_monitored(node) for node in involved if fleet.site_of(node) == report.cause.target)
+        case "sites":
+            return all(map(is_monitored, involved))
+    return False
