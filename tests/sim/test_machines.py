@@ -25,6 +25,7 @@ from vagus_controller.core.incidents import lifecycle, machine_causes
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.policy import NotificationPolicy
+from vagus_controller.history.saved_state import StatePersistence
 from vagus_lab.soak.schedule import TimedFault
 
 Patch = Callable[[pytest.MonkeyPatch], None]
@@ -37,6 +38,8 @@ CASES = {
     "lasting consequence": "disk-full:oslo:100:300 unit-stops:oslo:130:1000",
     "voltage dips": "voltage-dips:oslo:100:500",
     "crash before sending": "raid:oslo:100:700 crash-before-send::200:100",
+    # Seed 57 found this case.
+    "early crash": "controller-crash::130:220 unmounted:berlin:230:400 low-memory:berlin:300:330",
     "summary waits": "channel-down::0:700 raid:oslo:0:400 conntrack:oslo:0:1000",
     "acknowledged neighbour": "job-fails:oslo:100:4100 raid:oslo:200:4000 ack-job-fails:oslo:400:10",
     "unreadable sensor": "hot:oslo:100:900 sensors-fail:oslo:500:300",
@@ -108,6 +111,7 @@ MUTANTS: list[tuple[str, str, Patch]] = [
     ("missed-fault", "lasting consequence", never_releases_a_consequence),
     ("missed-fault", "voltage dips", changes_row("undervoltage", "timing", lambda t: t._replace(comes_and_goes=False))),
     ("missed-fault", "crash before sending", forgets_unsent_notifications),
+    ("missed-fault", "early crash", sets(StatePersistence, "tick", lambda *_: None)),
     ("missed-fault", "summary waits", sets(NotificationPolicy, "on_queued", lambda *_: None)),
     ("missed-fault", "shared server", changes_row("no-coordination-server", "shorter_hold", lambda _: None)),
     ("missed-reminder", "acknowledged neighbour", acknowledges_every_incident),

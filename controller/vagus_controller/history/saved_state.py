@@ -22,6 +22,8 @@ from vagus_protocol.messages import Peering
 log = logging.getLogger("vagus")
 
 _BASELINE_SAVE_INTERVAL_S: Final = 600.0
+# While many nodes join, the known machines are saved at most once in this many seconds.
+_JOIN_SAVE_INTERVAL_S: Final = 10.0
 
 
 class StatePersistence:
@@ -34,6 +36,7 @@ class StatePersistence:
         self._faults = OpenFaults(engine.machines, engine.certificates)
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
+        self._joined_saved, self._joined_due = 0, 0.0
 
     def restore(self) -> None:
         """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt."""
@@ -110,3 +113,8 @@ class StatePersistence:
     def tick(self, now: float) -> None:
         if now >= self._baselines_due:
             self.save_baselines(now)
+        machines = self._engine.machines
+        if machines.joined != self._joined_saved and now >= self._joined_due:
+            # After a crash, an unsaved node would count as joining again, and its faults would wait for each other.
+            self._joined_saved, self._joined_due = machines.joined, now + _JOIN_SAVE_INTERVAL_S
+            self._store.save_state("health", machines.dump_state(now))

@@ -67,6 +67,8 @@ class MachineDetector:
         self._witnesses = Witnesses(self._is_reporting)
         self._refusals: Mapping[str, Sequence[ClaimRefusal]] = {}
         self._updates: list[Verdict] = []
+        # The number of nodes that have joined the fleet since this process started.
+        self.joined = 0
         self.reconfigure(rules)
 
     def reconfigure(self, rules: tuple[HealthRule, ...]) -> None:
@@ -120,6 +122,7 @@ class MachineDetector:
         machine = self._machines[node]
         if not (machine.has_reported or machine.was_known):
             machine.tracker.joined_at = now
+            self.joined += 1
         machine.trends.observe(report, now)
         self._witnesses.observe(report)
         for service in report.services:
