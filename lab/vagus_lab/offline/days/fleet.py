@@ -33,7 +33,7 @@ _MIDNIGHT: Final = 1_900_022_400.0
 # The nodes join this many seconds before the first midnight.
 _SETUP_S: Final = 600
 # Seconds between the controller's ticks, by the seconds since the last event.
-_PERIODS: Final = {0: 1, 24: 5, 120: 15, 600: 100}
+_PERIODS: Final = {0: 2, 24: 10, 120: 30, 600: 300}
 _SEEN_BY_PEERS: Final = NO_POWER | NO_LINE | NO_ETCD | {"tailscale-down"}
 
 

@@ -20,7 +20,7 @@ from vagus_protocol import topics
 from vagus_protocol.codec import encode
 
 # Seconds between reports, by the seconds since the last change. The controller accepts at most 300.
-_PERIODS: Final = {0: 2, 24: 10, 80: 30, 330: 300}
+_PERIODS: Final = {0: 2, 16: 10, 60: 30, 330: 300}
 # The machine's uptime when its agent starts.
 _BOOT_S: Final = 12.0
 # The range of seconds after which the broker notices a broken connection.
