@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
-from statistics import median
+from statistics import mean
 from typing import Final, NamedTuple
 
 from vagus_lab.offline.days import schedule
@@ -25,8 +25,10 @@ _START_S: Final = 3 * MINUTE
 _CLEARLY: Final = 3
 # A run of occurrences may send two alerts with their recoveries, the news that the fault recurs, and its end.
 _PER_RUN: Final = 6
-# A single occurrence or a worsening may send an alert and a recovery.
-_PER_OCCURRENCE: Final = 2
+# A worsening, or a pause that looks like the end, may send another alert and another recovery.
+_PER_CHANGE: Final = 2
+# A fault that has stayed away for longer may begin a new run.
+_REMEMBERED_S: Final = 2 * DAY
 
 
 class Failure(NamedTuple):
@@ -130,16 +132,13 @@ def _flood(story: _Story) -> _Findings:
     if not story.faults:
         return
     gaps = [later.start - earlier.end for earlier, later in pairwise(story.faults)]
-    runs = [1]
-    for gap in gaps:
-        if gap > min(max(_CLEARLY * median(gaps), HOUR), 2 * DAY):
-            runs.append(0)
-        runs[-1] += 1
+    runs = 1 + sum(gap > _REMEMBERED_S for gap in gaps)
+    pauses = sum(_CLEARLY * mean(gaps[:index]) < gap <= _REMEMBERED_S for index, gap in enumerate(gaps) if index)
     worsenings = sum(
         FAULTS[fault.kind].is_news or fault.seconds > max(2 * story.longest_before(fault), story.within_s(fault))
         for fault in story.faults[1:]
     )
-    allowed = sum(min(_PER_OCCURRENCE * run, _PER_RUN) for run in runs) + _PER_OCCURRENCE * worsenings
+    allowed = min(_PER_RUN * runs + _PER_CHANGE * (pauses + worsenings), _PER_CHANGE * len(story.faults) + 1)
     sent = [each for each in story.messages if each.what != "lasts"]
     if len(sent) > allowed:
         yield sent[allowed].at, f"{len(sent)} messages about {len(story.faults)} faults; {allowed} are allowed"
