@@ -28,6 +28,7 @@ from vagus_lab.offline.days.schedule import CONTROLLER_DOWN, NO_ETCD, NO_LINE, N
 from vagus_lab.offline.modelled_fleet import ModelledFleet
 from vagus_lab.offline.store import SimStore
 from vagus_lab.soak.schedule import TimedFault
+from vagus_protocol import path_names
 
 _MIDNIGHT: Final = 1_900_022_400.0
 # The nodes join this many seconds before the first midnight.
@@ -39,7 +40,11 @@ _SEEN_BY_PEERS: Final = NO_POWER | NO_LINE | NO_ETCD | {"tailscale-down"}
 
 def play(scenario: Scenario) -> list[Message]:
     """Return the messages that the owner receives."""
-    with TemporaryDirectory() as folder, patch.object(saved_state, "monotonic"):
+    with (
+        TemporaryDirectory() as folder,
+        patch.object(saved_state, "monotonic"),
+        patch.object(path_names, "_overlay_is_tailscale", new=True),
+    ):
         fleet = _ScheduledFleet(Path(folder), scenario)
         fleet.run(_SETUP_S + scenario.seconds)
         return fleet.messages
