@@ -107,6 +107,8 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     forgetful_tailscaled: tuple[str, ...] = ()
     # Those of these nodes that allow restarts of tailscaled, but for which vagus plans none.
     unrepaired: tuple[str, ...] = ()
+    # Those whose tailscaled vagus is about to restart, or is restarting.
+    awaiting_restart: tuple[str, ...] = ()
     # True if the link became slow or lossy while one of its nodes was overloaded.
     has_busy_end: bool = False
 
@@ -117,6 +119,10 @@ def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:
 
 def stuck_tailscaled(facts: Facts) -> tuple[str, ...]:
     return facts.hung_tailscaled + facts.forgetful_tailscaled if isinstance(facts, LinkFacts) else ()
+
+
+def awaiting_restart(facts: Facts) -> tuple[str, ...]:
+    return facts.awaiting_restart if isinstance(facts, LinkFacts) else ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

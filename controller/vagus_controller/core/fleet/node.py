@@ -36,6 +36,8 @@ class RepairNote(NamedTuple):
 
     text: str
     is_held_back: bool = False
+    # Whether vagus is about to restart it, or is restarting it now.
+    is_planned: bool = False
 
 
 class NodeState:

@@ -15,6 +15,7 @@ incident of the cause. These causes are recognised. The words in quotes are stor
 - etcd's quorum suffers because a member stopped when its node ran out of memory ("etcd member").
 - High load on a node that is now silent belongs to the node's outage ("silent node").
 - A node has high load because a quorum or link problem keeps its processes busy ("extra work").
+- A node's DNS fails because its tailscaled is stuck, which has also cut its links ("bad path").
 - A machine is hot because it has high load ("load").
 - A service or a Kubernetes Node has failed because of another fault of its machine, such as a full disk ("machine
   fault"). An incident that an operator has acknowledged takes no such consequence, which would otherwise go unnoticed.
@@ -43,7 +44,7 @@ from typing import Final
 
 from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents import machine_causes, partitions
@@ -362,6 +363,14 @@ class Correlation:
         for cause in self._machine_troubles(trouble.subject):
             if machine_causes.can_cause(cause, trouble) and self._incident_by_key[cause.key].is_unanswered:
                 yield cause.key, "machine fault"
+        if machine_causes.is_dns_failure(trouble):
+            for key, because in self._troubled_links(("",), *self._fleet.pairs_of(trouble.subject)):
+                incident = self._incident_by_key[key]
+                link = incident.troubles[key]
+                # The result of a repair is sent even for an acknowledged incident.
+                is_repairing = incident.record.state == "open" and trouble.subject in awaiting_restart(link.facts)
+                if machine_causes.has_stopped_dns(link, trouble) and (incident.is_unanswered or is_repairing):
+                    yield key, because
 
     def _silent_nodes(self, nodes: Iterable[str], unplaced: Collection[Key]) -> Iterator[tuple[Key, Because]]:
         for node in nodes:

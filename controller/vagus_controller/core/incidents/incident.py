@@ -17,7 +17,7 @@ from vagus_controller.core.detect.machine.variants import rule_name
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
-from vagus_controller.core.incidents import blips, spikes
+from vagus_controller.core.incidents import blips, machine_causes, spikes
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport, RestartNote
@@ -603,6 +603,8 @@ class Incident:
     def _is_implied(self, trouble: Trouble) -> bool:
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
             return trouble.rated.implied or not self.is_cause(trouble)
+        if machine_causes.awaits_repair(trouble, self.troubles.values()):
+            return True
         return trouble.rated.implied or (trouble.because == "silent node" and not trouble.measured)
 
     def brief(self, now: float) -> IncidentBrief:

@@ -1,11 +1,15 @@
-"""Decides whether a machine fault caused another problem on the same node, using the checks' `explains` column."""
+"""Decides what a machine fault has caused on its node, using the checks' `explains` column, and what has caused it."""
 
 from __future__ import annotations
 
-from vagus_controller.core.detect.machine.check import ETCD_MEMBER, NOT_READY
+from collections.abc import Iterable
+
+from vagus_controller.core.detect.machine.check import ETCD_MEMBER, LASTING, NOT_READY
 from vagus_controller.core.detect.machine.checks.hardware import HEAT
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
+from vagus_controller.core.detect.machine.checks.network import DnsFailure
 from vagus_controller.core.detect.machine.fault import explains
+from vagus_controller.core.detect.verdict import awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
 
 
@@ -15,6 +19,24 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
         return False
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
     return explains(cause.fault.check, cause.fault.subject, code, subject, effect.started_at - cause.started_at)
+
+
+def is_dns_failure(trouble: Trouble) -> bool:
+    return trouble.state == "dns-failure"
+
+
+def has_stopped_dns(link: Trouble, dns: Trouble) -> bool:
+    """Return whether a stuck tailscaled, which usually is the node's name server, explains both problems."""
+    return dns.subject in stuck_tailscaled(link.facts) and dns.started_at >= link.started_at - LASTING.hold_s
+
+
+def awaits_repair(effect: Trouble, troubles: Iterable[Trouble]) -> bool:
+    """Return whether vagus is about to restart the tailscaled behind `effect`. `troubles` share its incident."""
+    if effect.fault is None or is_heat(effect):
+        return False
+    # One node's DNS fault stands for all nodes without DNS, and the others may have a different cause.
+    nodes = effect.fault.facts.nodes if isinstance(effect.fault.facts, DnsFailure) else (effect.subject,)
+    return {node for each in troubles if each.ended_at is None for node in awaiting_restart(each.facts)} >= set(nodes)
 
 
 def can_stop_etcd(trouble: Trouble) -> bool:

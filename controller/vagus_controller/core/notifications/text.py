@@ -16,7 +16,7 @@ from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, lockouts_of, stuck_tailscaled
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart, lockouts_of, stuck_tailscaled
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident_text import (
@@ -152,12 +152,13 @@ def _alert(
     details = _unstated(_details(view, list(view.faults.values()) if is_full else changes.new), *stated)
     also = _unstated([*etcd_facts(view).others, *_consequences(view) * is_full], *stated, *details)
     is_routine = view.harmless and any(spikes.causes(each.facts) for each in view.faults.values())
+    is_repairing = any(awaiting_restart(each.facts) for each in view.faults.values())
     parts = {
         "New": _sentences(view, *limit_lines(new, _MAX_LISTED)),
         "Recovered": join_limited(map(_subject, changes.recovered)),
         "Repair": " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts),
-        # New advice is the news of an update, so it goes above the impact.
-        **({"To do": to_do} if kind == "update" and changes.advice else {}),
+        # New advice is the news of an update, so it goes above the impact. So does a repair by vagus.
+        **({"To do": to_do} if (kind == "update" and changes.advice) or is_repairing else {}),
         "Impact": effect,
         "To do": to_do,
         "Failover": _response(view) if view.moved and kind != "lasts" else "",
@@ -173,7 +174,7 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
     if kind == "worse" and changes.more_severe:
         # The title starts with the most serious effect, which is the news.
         return view.title
-    if new:
+    if new and not (kind == "update" and changes.restarts):
         rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
         return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title
     if kind == "update" and changes.advice:
@@ -341,7 +342,7 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     calm = view.traffic_flows and all(
         item.kind == "link" and item.measured and not (item.in_use or item.implied) for item in faults
     )
-    calm = calm and not any(lockouts_of(item.facts) for item in faults)
+    calm = calm and not any(lockouts_of(item.facts) or awaiting_restart(item.facts) for item in faults)
     return _sentences(
         view,
         advice.NOT_URGENT * (calm and not unproven_ends(faults) and not view.awaiting),
@@ -357,7 +358,11 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
 
 
 def _without_repeated_restarts(faults: Sequence[IncidentFault]) -> Iterator[IncidentFault]:
-    """Skip a link between two stuck tailscaled daemons if other links already have the advice for both nodes."""
+    """Skip a link between two stuck tailscaled daemons, and a node's DNS, if other links already have their advice."""
+    nodes_stuck = {node for fault in faults for node in stuck_tailscaled(fault.facts)}
+    faults = [
+        fault for fault in faults if fault.state != "dns-failure" or parse_fault(fault.subject)[0] not in nodes_stuck
+    ]
     stuck = [stuck_tailscaled(fault.facts) for fault in faults]
     covered = {nodes[0] for nodes in stuck if len(nodes) == 1}
     return (fault for fault, nodes in zip(faults, stuck, strict=True) if len(nodes) < 2 or not covered >= set(nodes))

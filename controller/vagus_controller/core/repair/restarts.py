@@ -147,11 +147,11 @@ class Restarts:
     def _note(self, node: str, hindrance: Hindrance | None) -> RepairNote:
         """Return what the incident should say about a restart of the node's tailscaled."""
         if self._running is not None and self._running.node == node:
-            return RepairNote(text.RESTARTING)
+            return RepairNote(text.restarting(node), is_planned=True)
         if hindrance is None:
             states = [each.state for each in self.attempts if each.node == node]
             is_retry = bool(states) and states[-1] is not RestartState.HELPED
-            return RepairNote(text.planned(node, STUCK_S, is_retry=is_retry))
+            return RepairNote(text.planned(node, STUCK_S, is_retry=is_retry), is_planned=True)
         is_allowed = hindrance is not RestartOutcome.NOT_ALLOWED
         return RepairNote(text.not_planned(node, hindrance), is_held_back=is_allowed)
 

@@ -14,7 +14,6 @@ from vagus_protocol.messages import RestartOutcome, RestartState
 BY_OPERATOR: Final = "ordered by an operator"
 INHERITED: Final = "ordered before this controller took the lead"
 HANDED_OVER: Final = "unknown: another controller took the lead, and records the result"
-RESTARTING: Final = "vagus has ordered a restart, and is waiting for the result"
 _TURN_ON: Final = "run `sudo vagus-agent setup --repair-tailscale` on {node}"
 _BY_HAND: Final = "run `sudo systemctl restart tailscaled` on {node}"
 _READ_LOG: Final = "check `sudo journalctl -u tailscaled` and `tailscale status` on {node}"
@@ -65,9 +64,13 @@ def _explain(node: str, hindrance: Hindrance | None) -> tuple[str, str]:
 
 
 def planned(node: str, wait_s: float, *, is_retry: bool) -> str:
-    if is_retry:
-        return f"Otherwise vagus tries again after {seconds(wait_s)}"
-    return f"Otherwise vagus does that after {seconds(wait_s)}, or at once if you run `sudo vagusctl repair {node}`"
+    return (
+        f"vagus will restart tailscaled on {node}{' again' * is_retry} after {seconds(wait_s)}, and report the result"
+    )
+
+
+def restarting(node: str) -> str:
+    return f"vagus is restarting tailscaled on {node}, and will report the result"
 
 
 def not_planned(node: str, hindrance: Hindrance) -> str:

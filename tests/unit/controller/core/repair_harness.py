@@ -84,10 +84,14 @@ class RepairHarness(ControllerHarness):
         state = LinkState.UNKNOWN if (peer, node) in self.unlisted else LinkState.DOWN
         return replace(link, state=state, unlisted=True, proven_s=None)
 
+    def more_fields(self, node: str) -> dict[str, Any]:
+        return {}
+
     def report(self, *nodes: str) -> None:
         for node in nodes or self.nodes:
             self.seq += 1
             fields = {"links": self.links(node), "tailscale": self.tailscale[node], "repair": self.repair[node]}
+            fields |= self.more_fields(node)
             if node not in self.silent:
                 self.receive(node, "report", build.report(node, self.seq, event_seq=self.seq, **fields))
 

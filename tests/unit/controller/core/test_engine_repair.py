@@ -81,7 +81,7 @@ def test_stuck_tailscaled_is_restarted_and_one_notification_reports_it(fault, no
     [entry], [incident] = fleet.entries("restart"), fleet.outbox.incident_views.values()
     assert (entry.who, entry.subject, entry.outcome) == ("vagus", "a", "done: Tailscale carries traffic again")
     assert [each.what for each in fleet.notifications] == ["began", "over"]
-    assert "`sudo vagusctl repair a`" in fleet.notifications[0].text
+    assert fleet.notifications[0].text.startswith("To do: vagus will restart tailscaled on a after 3 min")
     assert incident.repair == "vagus restarted tailscaled on a, and Tailscale carries traffic again."
     assert repair_lines(fleet) == [("over", f"Repair: {incident.repair}")]
 
@@ -399,7 +399,7 @@ def test_alert_names_the_tailscaled_that_forgot_its_peers(repair):
     [notification], [fault] = fleet.notifications, find_faults(fleet.engine, fleet.now)
     for advice in (notification.text, fault.advice, fleet.pair("a--b").summary.advice):
         assert "tailscaled on a has forgotten its peers" in advice
-        assert BY_HAND in advice
+        assert (BY_HAND in advice) != bool(repair and repair.allowed)
         assert (TURN_ON in advice) == (repair == Repair())
 
 
@@ -408,7 +408,7 @@ def test_alert_about_two_stuck_nodes_advises_each_restart_once():
     fleet.hang("b")
     fleet.run(90)
     [notification] = fleet.notifications
-    assert [notification.text.count(f"`sudo vagusctl repair {node}`") for node in "abc"] == [1, 1, 0]
+    assert [notification.text.count(f"will restart tailscaled on {node}") for node in "abc"] == [1, 1, 0]
 
 
 def test_node_is_not_blamed_when_its_only_peer_left_the_tailnet():

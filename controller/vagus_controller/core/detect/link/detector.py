@@ -325,6 +325,7 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         lockouts=lockouts,
         hung_tailscaled=hung,
         forgetful_tailscaled=forgetful,
+        awaiting_restart=tuple(node for node, note in notes.items() if note.is_planned),
         unrepaired=tuple(node for node, note in notes.items() if note.is_held_back),
         has_busy_end=link.overload is not None,
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,

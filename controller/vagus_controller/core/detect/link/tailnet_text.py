@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
@@ -45,18 +45,26 @@ def lockout_remedy(lockout: Lockout) -> str:
 
 
 def restart_tailscaled(fleet: Fleet, hung: Sequence[str], forgetful: Sequence[str]) -> str:
-    """Return the fault, its fix and what vagus does about it, as sentences without the last full stop.
+    """Return the restarts that vagus plans, and then those left to the owner, as sentences without the last full stop.
 
     Return "" if no node is `hung` or `forgetful`.
     """
+    notes = {node: note for node in (*hung, *forgetful) if (note := fleet.repair_notes.get(node))}
+    plans = {node: note.text for node, note in notes.items() if note.is_planned}
+    sentences = [*list(plans.values())[:3], *_stuck(hung, forgetful, plans)]
+    if by_hand := _stuck(hung, forgetful, {*hung, *forgetful} - plans.keys()):
+        reasons = dict.fromkeys(note.text for note in notes.values() if not note.is_planned)
+        sentences += [*by_hand, "Run `sudo systemctl restart tailscaled` there", *list(reasons)[:3]]
+    return ". ".join(sentences)
+
+
+def _stuck(hung: Sequence[str], forgetful: Sequence[str], only: Container[str]) -> list[str]:
+    hung, forgetful = ([node for node in nodes if node in only] for nodes in (hung, forgetful))
     faults = (
         f"tailscaled does not answer on {join_limited(hung)}" * bool(hung),
         f"tailscaled on {join_limited(forgetful)} has forgotten its peers, which still list it" * bool(forgetful),
     )
-    if not any(faults):
-        return ""
-    notes = dict.fromkeys(note.text for node in (*hung, *forgetful) if (note := fleet.repair_notes.get(node)))
-    return ". ".join((*filter(None, faults), "Run `sudo systemctl restart tailscaled` there", *list(notes)[:3]))
+    return list(filter(None, faults))
 
 
 def connect_pair(fleet: Fleet, pair: Pair) -> str:

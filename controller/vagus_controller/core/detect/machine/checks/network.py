@@ -100,8 +100,13 @@ def _no_dns(seen: Observation) -> Iterator[tuple[str, DnsFailure]]:
     """If all of the node's links are down too, their incident covers this."""
     report = seen.report
     is_lost = report.dns is False and {link.state for link in report.links} != {LinkState.DOWN}
-    if nodes := nodes_without(seen, "dns-failure", "dns", is_lost=is_lost):
-        yield "dns", DnsFailure(nodes, bool(report.tailscale and report.tailscale.error))
+    silent_path = report.tailscale.path if report.tailscale and report.tailscale.error else ""
+    # A stuck tailscaled is this node's own fault, and must not stand for a name server that other nodes have lost.
+    states = (link.state for link in report.links if link.path == silent_path)
+    is_own = is_lost and set(states) - {LinkState.UNKNOWN} == {LinkState.DOWN}
+    nodes = nodes_without(seen, "dns-failure", "dns", is_lost=is_lost and not is_own)
+    if nodes or is_own:
+        yield "dns", DnsFailure(nodes or (seen.node,), bool(silent_path))
 
 
 def _no_coordination(seen: Observation) -> Iterator[tuple[str, NoCoordination]]:
