@@ -21,6 +21,6 @@ def make_settings_store(
     standby_reason: Callable[[], str] = str,
     clock: Callable[[], float] = time.time,
 ) -> SettingsStore:
-    store = SettingsStore(directory, file_config, apply, audit, clock, standby_reason)
+    store = SettingsStore(directory, file_config, apply, lambda *entry, **_: audit(*entry), clock, standby_reason)
     store.read()
     return store

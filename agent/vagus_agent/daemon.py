@@ -383,7 +383,7 @@ class Agent:
             on_peers=self._on_tailscale_peers,
             on_listings=self._sockets.set_listings,
             on_devices=self._claims.set_devices,
-            warn=partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING),
+            warn=lambda text, state: self._events.publish(EventKind.TAILSCALE, text, logging.WARNING, details=state),
             on_change=partial(self._wake, wakeups.TAILSCALE_CHANGED),
         )
         warn = partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING)

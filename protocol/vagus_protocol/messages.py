@@ -975,6 +975,15 @@ class EventKind(StrEnum):
     AGENT = "agent"
 
 
+class EventDetails(Message, frozen=True, kw_only=True):
+    """The new state of Tailscale or etcd, which an event's text describes."""
+
+    tailscale_state: Text = ""
+    tailscale_error: Text = ""
+    etcd_term: Count | None = None
+    etcd_leader: Text = ""
+
+
 class Event(Payload, frozen=True, kw_only=True):
     node: Name
     session: Text
@@ -990,6 +999,7 @@ class Event(Payload, frozen=True, kw_only=True):
     links: tuple[Link, ...] = ()
     # True if a newer link event about the same peer is queued behind this one. `links` then describes the past.
     superseded: bool = False
+    details: EventDetails | None = None
 
 
 # --- desired and observed ------------------------------------------------------------------------------------------

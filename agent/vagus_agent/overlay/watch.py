@@ -22,7 +22,7 @@ from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
 from vagus_agent.overlay.peer_list import Listing, PeerList
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
-from vagus_protocol.messages import Tailscale
+from vagus_protocol.messages import EventDetails, Tailscale
 
 # Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
 PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]]], Awaitable[None]]
@@ -47,7 +47,7 @@ class TailscaleWatch:
         on_peers: PeersCallback,
         on_devices: DevicesCallback,
         on_listings: Callable[[str, Mapping[str, Listing]], None],
-        warn: Callable[[str], None],
+        warn: Callable[[str, EventDetails], None],
         on_change: Callable[[], None],
     ) -> None:
         self._config = config
@@ -144,7 +144,8 @@ class TailscaleWatch:
     def _report_changes(self, before: Tailscale, after: Tailscale) -> None:
         if (before.backend_state, before.error) != (after.backend_state, after.error):
             text = after.error or f"backend is {after.backend_state}"
-            self._warn(f"tailscale: {text}")
+            details = EventDetails(tailscale_state=after.backend_state, tailscale_error=after.error)
+            self._warn(f"tailscale: {text}", details)
             self._on_change()
         if before.exit_node != after.exit_node:
             # Turning an exit node on or off can affect the other paths too. With an exit node, all traffic that has no

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import Final
 
@@ -13,7 +14,7 @@ from vagus_agent.config import Config
 from vagus_agent.failover.saver import describe_cause
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.uplink import report
-from vagus_protocol.messages import Etcd, Event, EventKind, Link, Service, System, Unwritten
+from vagus_protocol.messages import Etcd, Event, EventDetails, EventKind, Link, Service, System, Unwritten
 from vagus_runtime.rate_limit import RateLimiter
 
 log = logging.getLogger("vagus")
@@ -32,7 +33,9 @@ class EventPublisher:
         self._rate_limiter = RateLimiter()
         self.seq = 0
 
-    def publish(self, kind: EventKind, text: str, level: int = logging.INFO, peer: str = "") -> None:
+    def publish(
+        self, kind: EventKind, text: str, level: int = logging.INFO, peer: str = "", details: EventDetails | None = None
+    ) -> None:
         log.log(level, "%s", text)
         self.seq += 1
         self._send(
@@ -45,6 +48,7 @@ class EventPublisher:
                 text=text[:_MAX_TEXT],
                 warning=level > logging.INFO,
                 peer=peer,
+                details=details,
             )
         )
 
@@ -83,9 +87,10 @@ class HealthEvents:
         text = (
             f"etcd: term {etcd.term}, leader {etcd.leader_id or 'none'}" if etcd.answering else f"etcd: {etcd.reason}"
         )
+        details = EventDetails(etcd_term=etcd.term, etcd_leader=etcd.leader_id) if etcd.answering else None
         with suppress(RuntimeError):
             # A RuntimeError means that the event loop has closed, so the event cannot be published.
-            loop.call_soon_threadsafe(self._events.publish, EventKind.ETCD, text)
+            loop.call_soon_threadsafe(partial(self._events.publish, EventKind.ETCD, text, details=details))
 
     def on_service_change(self, name: str, service: Service) -> None:
         text = f"{name} is responding again" if service.ok else f"{name}: {service.reason}"

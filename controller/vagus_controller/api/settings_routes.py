@@ -281,7 +281,7 @@ def _version_views(settings: SettingsStore) -> list[VersionView]:
             at=version.at,
             who=version.who,
             what=version.what,
-            summary=settings_change(version.what),
+            summary=settings_change(version.what, settings.facts_of(version)),
         )
         for version in settings.versions[::-1]
     ]

@@ -79,6 +79,7 @@ from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.models.records import LastDrill, LedgerEntry, RestartView, Severity
+from vagus_controller.models.row_facts import EventFacts
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
 from vagus_protocol.json_text import from_json
@@ -437,10 +438,12 @@ class Engine:
             self._decide(now, [pair])
         self.outbox.notices(notices)
         if node in self.fleet.nodes and self._should_record(event):
-            severity = _event_severity(event)
-            self.outbox.event(
-                node, event.kind.value, subject(node, event.peer, event.path), engine_text.agent_event(event), severity
-            )
+            about = subject(node, event.peer, event.path)
+            row = node, event.kind.value, about, engine_text.agent_event(event), _event_severity(event)
+            if event.details is None:
+                self.outbox.event(*row)
+            else:
+                self.outbox.event_with_facts(*row, EventFacts(details=event.details, age_s=event.age_s))
 
     def _should_record(self, event: Event) -> bool:
         """Return whether to record the event in the history.

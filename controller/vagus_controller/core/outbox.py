@@ -8,6 +8,7 @@ from typing import Protocol
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.models.records import LedgerEntry, Severity
+from vagus_controller.models.row_facts import EventFacts
 
 
 class Outbox(Protocol):
@@ -25,6 +26,11 @@ class Outbox(Protocol):
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = ...) -> None:
         """Record an event in the history."""
+
+    def event_with_facts(
+        self, source: str, kind: str, subject: str, text: str, severity: Severity, facts: EventFacts
+    ) -> None:
+        """Record an event, together with the codes and values that its text contains."""
 
     def notices(self, notices: Iterable[Notice]) -> None:
         """Record each notice as an event in the history."""

@@ -17,8 +17,8 @@ import msgspec
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.models import verdict_event
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.row_facts import EventFacts, SettingsFacts
 from vagus_controller.models.views import HistoryUpdate
 from vagus_runtime.rate_limit import RateLimiter
 
@@ -46,8 +46,14 @@ class EventLog:
         self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
+        # The text of an older agent may contain codes, so its facts are unknown rather than empty.
+        self.event_with_facts(source, kind, subject, text, severity, EventFacts() if source == "controller" else None)
+
+    def event_with_facts(
+        self, source: str, kind: str, subject: str, text: str, severity: Severity, facts: EventFacts | None
+    ) -> None:
         entry = self._store.record_event(
-            at=self.clock(), source=source, kind=kind, subject=subject, text=text, severity=severity
+            at=self.clock(), source=source, kind=kind, subject=subject, text=text, severity=severity, facts=facts
         )
         self._changes += 1
         self._broadcast(HistoryUpdate(self._changes, "event", entry))
@@ -68,7 +74,15 @@ class EventLog:
             self.event("controller", kind, who, text + notice, Severity.WARNING)
 
     def decision(
-        self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = "done"
+        self,
+        who: str,
+        action: str,
+        subject: str,
+        reason: str,
+        *,
+        evidence: Sequence[str] = (),
+        outcome: str = "done",
+        facts: SettingsFacts | None = None,
     ) -> LedgerEntry:
         entry = self._store.record_ledger(
             at=self.clock(),
@@ -78,6 +92,7 @@ class EventLog:
             reason=reason,
             evidence=tuple(evidence),
             outcome=outcome,
+            facts=(facts or SettingsFacts()) if action == "settings" else None,
         )
         self._changes += 1
         self._broadcast(HistoryUpdate(self._changes, "ledger", entry))
@@ -111,8 +126,10 @@ class EventLog:
                 self._unrecorded.add(key)
                 continue
             self._unrecorded.discard(key)
-            text = verdict_event.encode(verdict.state, verdict.reason)
-            self.event("controller", verdict.kind, verdict.subject, text, verdict.severity)
+            # Earlier releases and clients of the API rely on this form of the text.
+            text = f"{verdict.state}: {verdict.reason}"
+            facts = EventFacts(state=verdict.state, reason=verdict.reason)
+            self.event_with_facts("controller", verdict.kind, verdict.subject, text, verdict.severity, facts)
 
     def incident(self, incident: IncidentView) -> None:
         self._store.record_incident(incident)

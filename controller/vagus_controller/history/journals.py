@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 import sqlalchemy as sa
+from sqlalchemy.exc import DBAPIError
 
 from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.records import IncidentView, LedgerEntry
@@ -36,6 +38,8 @@ events = sa.Table(
     sa.Column("subject", sa.String, nullable=False),
     sa.Column("text", sa.String, nullable=False),
     sa.Column("severity", sa.String, nullable=False),
+    # Releases before 0.8 ignore this column, and leave it NULL.
+    sa.Column("facts", sa.JSON(none_as_null=True)),
 )
 ledger = sa.Table(
     "ledger",
@@ -48,6 +52,7 @@ ledger = sa.Table(
     sa.Column("reason", sa.String, nullable=False),
     sa.Column("evidence", sa.JSON, nullable=False),
     sa.Column("outcome", sa.String, nullable=False),
+    sa.Column("facts", sa.JSON(none_as_null=True)),
 )
 
 # One row per incident, rewritten whenever the incident changes. The columns match fields of `IncidentView`.
@@ -127,6 +132,8 @@ class Journal(Generic[E]):
     def __init__(self, table: sa.Table, kind: type[E]) -> None:
         self.table = table
         self.kind = kind
+        # The columns that the database has.
+        self.columns = list(table.c)
         # The highest stored ID is unknown until the database is open. Until then, start from the current time in
         # milliseconds. That number is higher than any stored ID, so IDs never decrease.
         self.next_id = int(max(time.time(), MIN_VALID_TIME) * 1000)
@@ -134,6 +141,24 @@ class Journal(Generic[E]):
         self.waiting: dict[int, E] = {}
         self.outcomes: dict[int, str] = {}
         self.lost = 0
+
+    def add_facts_column(self, connection: sa.Connection) -> None:
+        """Add the column `facts` to a table that a release before 0.8 has created.
+
+        That fails on a read-only disk, or if another database user owns the table. The table is then used as it is.
+        """
+        columns = list(self.table.c)
+        if all(column["name"] != "facts" for column in sa.inspect(connection).get_columns(self.table.name)):
+            try:
+                # In PostgreSQL, an error would abort the whole transaction.
+                with nullcontext() if connection.dialect.name == "sqlite" else connection.begin_nested():
+                    connection.exec_driver_sql(f"ALTER TABLE {self.table.name} ADD COLUMN facts JSON")
+            except DBAPIError:
+                columns = [column for column in columns if column.name != "facts"]
+        self.columns = columns
+
+    def rows(self, entries: list[E]) -> list[dict[str, Any]]:
+        return [{column.key: row[column.key] for column in self.columns} for row in map(to_row, entries)]
 
     def allocate_id(self) -> int:
         self.used = True
@@ -161,7 +186,7 @@ class Journal(Generic[E]):
 
     def query(self, wanted: HistoryQuery) -> sa.Select[Any]:
         columns = self.table.c
-        query = sa.select(self.table).order_by(columns.id.desc()).limit(wanted.limit)
+        query = sa.select(*self.columns).order_by(columns.id.desc()).limit(wanted.limit)
         if wanted.before is not None:
             query = query.where(columns.id < wanted.before)
         if wanted.subject is not None:

@@ -28,6 +28,7 @@ from vagus_controller.history import journals
 from vagus_controller.history.database import Database, close_engine
 from vagus_controller.history.journals import E, Journal, from_row, to_row
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
+from vagus_controller.models.row_facts import EventFacts, SettingsFacts
 from vagus_controller.models.views import EventEntry, HistoryQuery
 
 log = logging.getLogger("vagus.store")
@@ -144,6 +145,8 @@ class HistoryStore:
                 connection.scalar(sa.select(sa.func.max(source.table.c.id))) or self._database.newest_id(source.table)
                 for source in self._journals
             ]
+            self._events.add_facts_column(connection)
+            self._ledger.add_facts_column(connection)
         with self._lock:
             for journal, newest in zip(self._journals, last, strict=True):
                 journal.next_id = max(journal.next_id, newest + 1) if journal.used else newest + 1
@@ -155,7 +158,15 @@ class HistoryStore:
     # --- writing -------------------------------------------------------------------------------------------------
 
     def record_event(
-        self, *, at: float, source: str, kind: str, subject: str, text: str, severity: Severity
+        self,
+        *,
+        at: float,
+        source: str,
+        kind: str,
+        subject: str,
+        text: str,
+        severity: Severity,
+        facts: EventFacts | None = None,
     ) -> EventEntry:
         with self._lock:
             entry = self._events.add(
@@ -167,6 +178,7 @@ class HistoryStore:
                     subject=subject,
                     text=text,
                     severity=severity,
+                    facts=facts,
                 )
             )
             self._wake.notify()
@@ -182,6 +194,7 @@ class HistoryStore:
         reason: str,
         evidence: tuple[str, ...],
         outcome: str,
+        facts: SettingsFacts | None = None,
     ) -> LedgerEntry:
         with self._lock:
             entry = self._ledger.add(
@@ -194,6 +207,7 @@ class HistoryStore:
                     reason=reason,
                     evidence=evidence,
                     outcome=outcome,
+                    facts=facts,
                 )
             )
             self._wake.notify()
@@ -282,7 +296,7 @@ class HistoryStore:
     def open_entries(self, open_outcomes: Collection[str]) -> list[LedgerEntry]:
         """Return the recent ledger entries on disk whose outcome is one of `open_outcomes`, oldest first."""
         ledger = journals.ledger.c
-        recent = sa.select(journals.ledger).where(ledger.id >= self._ledger.next_id - journals.MAX_WAITING)
+        recent = sa.select(*self._ledger.columns).where(ledger.id >= self._ledger.next_id - journals.MAX_WAITING)
         rows = self._read(recent.where(ledger.outcome.in_(open_outcomes)).order_by(ledger.id))
         return [from_row(row, LedgerEntry) for row in rows]
 
@@ -449,7 +463,7 @@ class HistoryStore:
         with self._engine.begin() as connection:
             for journal, entries in batches:
                 if entries:
-                    connection.execute(self._insert(journal.table), [to_row(entry) for entry in entries])
+                    connection.execute(self._insert(journal.table), journal.rows(entries))
             for entry_id, outcome in outcomes.items():
                 connection.execute(
                     sa.update(journals.ledger)

@@ -19,6 +19,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from vagus_controller.models.row_facts import SettingsFacts
+
 # Limits on operators' requests: the duration of a pause in seconds, and the length of a reason.
 MIN_PAUSE_S: Final = 1.0
 MAX_PAUSE_S: Final = 30 * 86_400.0
@@ -397,6 +399,8 @@ class LedgerEntry(View, frozen=True, kw_only=True):
     reason: str
     evidence: tuple[str, ...]
     outcome: str
+    # Only for the action "settings". None in entries from before release 0.8.
+    facts: SettingsFacts | None = None
 
 
 class Refused(Exception):

@@ -27,6 +27,7 @@ from vagus_controller.models.records import (
     Severity,
     View,
 )
+from vagus_controller.models.row_facts import EventFacts
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Verification
 
@@ -651,6 +652,8 @@ class EventEntry(View, frozen=True, kw_only=True):
     subject: str
     text: str
     severity: Severity
+    # None in entries from before release 0.8, and if an agent has sent only text.
+    facts: EventFacts | None = None
 
 
 # The `action` values of ledger (audit log) entries about accounts: sign-ins, sign-outs, and changes to users and

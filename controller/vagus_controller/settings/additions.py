@@ -21,6 +21,7 @@ from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
+from vagus_controller.models.row_facts import SettingsFacts
 from vagus_protocol.messages import Mute, WindowOrder
 
 _MAX_VERSIONS: Final = 50
@@ -66,6 +67,8 @@ class SettingsHistory(Struct, frozen=True, kw_only=True):
     kept: tuple[SettingsVersion, ...] = ()
     # Mutes belong to no version, so that restoring a version neither ends nor revives one.
     mutes: tuple[Mute, ...] = ()
+    # The facts of each version's `what`, by number. Release 0.7 would warn about a new field within a version.
+    facts: dict[int, SettingsFacts] = {}
 
     @property
     def current(self) -> Additions:
@@ -82,9 +85,13 @@ class SettingsHistory(Struct, frozen=True, kw_only=True):
             return Additions()
         return {version.number: version.additions for version in self.kept}[number]
 
-    def with_version(self, additions: Additions, *, at: float, who: str, what: str) -> SettingsHistory:
+    def with_version(
+        self, additions: Additions, *, at: float, who: str, what: str, facts: SettingsFacts
+    ) -> SettingsHistory:
         new = SettingsVersion(number=self.number + 1, at=at, who=who, what=what, additions=additions)
-        return replace(self, kept=(*self.kept, new)[-_MAX_VERSIONS:])
+        kept = (*self.kept, new)[-_MAX_VERSIONS:]
+        earlier = {number: each for number, each in self.facts.items() if number >= kept[0].number}
+        return replace(self, kept=kept, facts=earlier | {new.number: facts})
 
 
 # A function that takes the current settings and the new version's number, and returns the changed settings. It may

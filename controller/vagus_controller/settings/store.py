@@ -27,6 +27,7 @@ from vagus_controller.models.durations import seconds
 from vagus_controller.models.hours import parse, with_zone
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
+from vagus_controller.models.row_facts import SettingsFacts
 from vagus_controller.models.views import WindowView
 from vagus_controller.settings.additions import (
     Additions,
@@ -66,6 +67,7 @@ URLS_DIRECTORY: Final = "channels"
 # previous release must still read this file. So do not raise the version, and add nothing that the previous release
 # rejects: put new data into a new file. See "Stored formats and protocols" in docs/contributing/architecture.md.
 VERSION: Final = 1
+_NO_FACTS: Final = SettingsFacts()
 _MAX_MUTES: Final = 200
 _OMISSION_REMEDY: Final = "If a newer release wrote it, upgrade again. Otherwise set it again"
 
@@ -76,7 +78,7 @@ WithUrl = TypeVar("WithUrl", Channel, HeartbeatConfig)
 class SettingsAudit(Protocol):
     """A callback that records a settings change in the ledger (the audit log)."""
 
-    def __call__(self, who: str, action: str, subject: str, reason: str) -> object: ...
+    def __call__(self, who: str, action: str, subject: str, reason: str, *, facts: SettingsFacts = ...) -> object: ...
 
 
 class SettingsStore:
@@ -164,6 +166,10 @@ class SettingsStore:
         """The stored settings versions, oldest first."""
         return self._versions.kept
 
+    def facts_of(self, version: SettingsVersion) -> SettingsFacts | None:
+        """Return the facts of `version.what`, or None if a release before 0.8 has saved the version."""
+        return self._versions.facts.get(version.number)
+
     async def restore(self, number: int, *, who: str, authorize: Callable[[], object] = lambda: None) -> None:
         """Restore an earlier version of the settings. Raises KeyError if that version is not stored.
 
@@ -183,7 +189,9 @@ class SettingsStore:
 
         await self._commit(change, f"settings of version {number} restored", "fleet", who)
 
-    async def _commit(self, change: SettingsChange, description: str, subject: str, who: str) -> None:
+    async def _commit(
+        self, change: SettingsChange, description: str, subject: str, who: str, facts: SettingsFacts = _NO_FACTS
+    ) -> None:
         """Save a change as a new version, apply it and record it in the ledger.
 
         Raises KeyError, `Refused` and `SaveError`.
@@ -192,8 +200,8 @@ class SettingsStore:
             self._require_loaded()
             before = self._versions
             additions = change(before.current, before.number + 1)
-            await self._save(before.with_version(additions, at=self._clock(), who=who, what=description))
-        self._audit(who, "settings", subject, description)
+            await self._save(before.with_version(additions, at=self._clock(), who=who, what=description, facts=facts))
+        self._audit(who, "settings", subject, description, facts=facts)
 
     def _require_loaded(self) -> None:
         if self._load_error:
@@ -252,9 +260,10 @@ class SettingsStore:
         changed = [field for field in Channel.__struct_fields__ if getattr(stored, field) != getattr(before, field)]
         if not changed:
             return
-        field_names = ", ".join("url" if field == "url_file" else field for field in changed)
-        description = f"notification channel {channel.name} changed: {field_names}"
-        await self._commit(change_channel(stored), description, channel.name, who)
+        fields = tuple("url" if field == "url_file" else field for field in changed)
+        description = f"notification channel {channel.name} changed: {', '.join(fields)}"
+        facts = SettingsFacts(table="channel", change="changed", name=channel.name, fields=fields)
+        await self._commit(change_channel(stored), description, channel.name, who, facts)
 
     async def remove_channel(self, name: str, *, who: str) -> None:
         """Remove a notification channel. Raises KeyError if there is none with this name."""
@@ -308,7 +317,8 @@ class SettingsStore:
         limits = threshold.limits
         values = ", ".join(f"{key} {value:g}" for key, value in limits.items())
         description = f"thresholds for {covered(threshold)} set: {values}"
-        await self._commit(set_threshold(threshold), description, threshold.target or "fleet", who)
+        facts = SettingsFacts(table="thresholds", change="set", place=covered(threshold), limits=dict(limits))
+        await self._commit(set_threshold(threshold), description, threshold.target or "fleet", who, facts)
 
     async def change_limits(self, scope: Scope, target: str, values: dict[str, float | None], *, who: str) -> None:
         """Set some thresholds of a target and keep its others. A value of None removes that threshold."""
@@ -316,7 +326,8 @@ class SettingsStore:
         entry = Threshold(scope=scope, target=target)
         changes = ", ".join(f"{key} removed" if value is None else f"{key} {value:g}" for key, value in values.items())
         description = f"thresholds for {covered(entry)} changed: {changes}"
-        await self._commit(change_limits(entry, values), description, target or "fleet", who)
+        facts = SettingsFacts(table="thresholds", change="changed", place=covered(entry), limits=values)
+        await self._commit(change_limits(entry, values), description, target or "fleet", who, facts)
 
     async def remove_threshold(self, scope: str, target: str, *, who: str) -> None:
         self._require_editable(scope, target)
@@ -333,14 +344,17 @@ class SettingsStore:
     async def set_health_rule(self, rule: HealthRule, *, who: str) -> None:
         self._require_editable_rule(rule)
         if rule not in self._versions.current.health:
-            description = f"{rule.name} {'ignored' if rule.action == 'ignore' else 'required'} for {covered(rule)}"
-            await self._commit(set_health_rule(rule), description, rule.target or "fleet", who)
+            change = "ignored" if rule.action == "ignore" else "required"
+            description = f"{rule.name} {change} for {covered(rule)}"
+            facts = SettingsFacts(table="health", change=change, place=covered(rule), name=rule.name)
+            await self._commit(set_health_rule(rule), description, rule.target or "fleet", who, facts)
 
     async def remove_health_rule(self, rule: HealthRule, *, who: str) -> None:
         """Remove the rule that has the same scope, target and name as `rule`."""
         self._require_editable_rule(rule)
         description = f"rule about {rule.name} removed for {covered(rule)}"
-        await self._commit(remove_health_rule(rule), description, rule.target or "fleet", who)
+        facts = SettingsFacts(table="health", change="removed", place=covered(rule), name=rule.name)
+        await self._commit(remove_health_rule(rule), description, rule.target or "fleet", who, facts)
 
     def _require_editable_rule(self, rule: HealthRule) -> None:
         if rule_key(rule) in map(rule_key, self.file_config.health):

@@ -7,6 +7,7 @@ delivering. Any other entry with an invalid value is skipped, because a guess co
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -14,6 +15,7 @@ from msgspec import Struct
 
 from vagus_controller.config import Channel, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.models.hours import parse
+from vagus_controller.models.row_facts import SettingsFacts
 from vagus_controller.settings.additions import Additions, SettingsHistory, SettingsVersion
 from vagus_protocol.messages import Mute
 from vagus_protocol.schemas import prepared
@@ -30,6 +32,7 @@ class SettingsDocument(Struct, frozen=True, kw_only=True):
     v: int = 1
     kept: tuple[Any, ...] = ()
     mutes: Any = ()
+    facts: Any = None
 
 
 class DecodedSettings(Struct, frozen=True, kw_only=True):
@@ -45,7 +48,7 @@ class DecodedSettings(Struct, frozen=True, kw_only=True):
     def encode(self, history: SettingsHistory) -> bytes:
         """Encode a changed history. Its older versions stay whole, so that a newer release can restore them."""
         kept = tuple(self.originals.get(version.number, version) for version in history.kept)
-        return msgspec.json.encode(SettingsDocument(v=history.v, kept=kept, mutes=history.mutes))
+        return msgspec.json.encode(SettingsDocument(v=history.v, kept=kept, mutes=history.mutes, facts=history.facts))
 
 
 def decode(document: SettingsDocument) -> DecodedSettings:
@@ -62,6 +65,10 @@ def decode(document: SettingsDocument) -> DecodedSettings:
                 originals[version.number] = original
     reader = _EntryReader()
     history = SettingsHistory(v=document.v, kept=tuple(versions), mutes=reader.entries("mute", document.mutes, Mute))
+    # A version without facts is described from its text.
+    with suppress(msgspec.ValidationError):
+        facts = msgspec.convert(document.facts, prepared(dict[int, SettingsFacts]), str_keys=True)
+        history = msgspec.structs.replace(history, facts=facts)
     return DecodedSettings(history=history, omissions=(*omissions, *reader.omissions), originals=originals)
 
 

@@ -1,14 +1,13 @@
 """Puts the codes in a stored event or decision into words.
 
-The stored text stays as it is, because programs read it. Its wording is therefore chosen each time that a row is read,
-which also covers the rows of older releases.
+The stored text stays as it is, because programs read it. The words for people are made from the row's facts each
+time that it is read. `legacy_rows` supplies the facts of older rows.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Container
-from typing import Final, get_args
+from typing import Final
 
 from msgspec.structs import asdict, replace
 
@@ -17,12 +16,13 @@ from vagus_controller.core.detect.link.text import CONDITIONS
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import IGNORED
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
-from vagus_controller.core.detect.verdict import VerdictKind
-from vagus_controller.models import verdict_event
 from vagus_controller.models.history import DecisionView, EventView
 from vagus_controller.models.phrases import path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
+from vagus_controller.models.row_facts import EventFacts, SettingsFacts
 from vagus_controller.models.views import EventEntry, TimelineEntry
+from vagus_controller.views import legacy_rows
+from vagus_protocol.messages import EventDetails
 from vagus_protocol.metrics import LIMITS, SENSORS
 
 _LIVENESS: Final[dict[str, str]] = {
@@ -58,14 +58,9 @@ CHANNEL_FIELDS: Final = {
 _LIMITS: Final = {limit.key: limit for limit in LIMITS}
 _SENSOR_NAMES: Final = {sensor.key: sensor.name for sensor in SENSORS}
 
-_STATE_CODE: Final = re.compile(r"[a-z]+(?:-[a-z]+)*")
-_TAILSCALE_STATE: Final = re.compile(r"tailscale: backend is (\w+)")
-_ETCD_TERM: Final = re.compile(r"etcd: term (\d+), leader (\w+)")
-_THRESHOLDS: Final = re.compile(r"(thresholds .+ (?:set|changed): )(.+)")
-_THRESHOLD: Final = re.compile(r"(\w+) (removed|\d+(?:\.\d+)?)")
-_CHANNEL: Final = re.compile(r"(notification channel \S+ changed: )(.+)")
-_RULE_SET: Final = re.compile(r"(\S+) (ignored|required) for (.+)")
-_RULE_REMOVED: Final = re.compile(r"rule about (\S+) removed for (.+)")
+
+def facts_of(row: EventEntry) -> EventFacts:
+    return row.facts or legacy_rows.event_facts(row)
 
 
 def event_view(row: EventEntry) -> EventView:
@@ -74,7 +69,7 @@ def event_view(row: EventEntry) -> EventView:
 
 
 def decision_view(row: LedgerEntry) -> DecisionView:
-    summary = settings_change(row.reason) if row.action == "settings" else row.reason
+    summary = settings_change(row.reason, row.facts) if row.action == "settings" else row.reason
     return replace(DecisionView(**asdict(row)), summary=summary)
 
 
@@ -84,35 +79,31 @@ def with_summaries(entry: TimelineEntry) -> TimelineEntry:
 
 def severity(row: EventEntry) -> Severity:
     """Return the event's severity. Agents mark every change of Tailscale's state as a warning, even a recovery."""
-    found = _TAILSCALE_STATE.match(row.text) if row.kind == "tailscale" else None
-    return Severity.OK if found and found[1] == "Running" else row.severity
+    details = facts_of(row).details
+    is_running = details is not None and details.tailscale_state == "Running" and not details.tailscale_error
+    return Severity.OK if is_running else row.severity
 
 
 def event(row: EventEntry, names: Container[str]) -> str:
     """Return the event's text with readable labels in place of its codes. `names` are never capitalized."""
-    if row.source == "controller":
-        return _verdict(row, names) if row.kind in get_args(VerdictKind) else row.text
-    if row.kind == "tailscale":
-        return _TAILSCALE_STATE.sub(_tailscale_state, row.text, count=1).replace("tailscale: ", "Tailscale: ", 1)
-    if row.kind == "etcd":
-        return _ETCD_TERM.sub(_etcd_term, row.text, count=1)
-    return row.text
+    facts = facts_of(row)
+    if facts.details is not None and (state := _reported_state(facts.details)):
+        return f"{state} ({facts.age_s:.0f} s ago)" if facts.age_s >= 1 else state
+    return _verdict(row, facts.state, facts.reason, names) if facts.reason else row.text
 
 
-def _tailscale_state(found: re.Match[str]) -> str:
-    state = _TAILSCALE_STATES.get(found[1], f"reports the state `{found[1]}`")
-    return f"Tailscale {state}"
+def _reported_state(details: EventDetails) -> str:
+    if details.tailscale_error:
+        return f"Tailscale: {details.tailscale_error}"
+    if state := details.tailscale_state:
+        return f"Tailscale {_TAILSCALE_STATES.get(state, f'reports the state `{state}`')}"
+    if details.etcd_term is not None:
+        leader = f"the leader `{details.etcd_leader}`" if details.etcd_leader else "no leader"
+        return f"etcd has {leader} in term {details.etcd_term}"
+    return ""
 
 
-def _etcd_term(found: re.Match[str]) -> str:
-    leader = "no leader" if found[2] == "none" else f"the leader `{found[2]}`"
-    return f"etcd has {leader} in term {found[1]}"
-
-
-def _verdict(row: EventEntry, names: Container[str]) -> str:
-    state, reason = verdict_event.decode(row.text)
-    if not reason:
-        return row.text
+def _verdict(row: EventEntry, state: str, reason: str, names: Container[str]) -> str:
     if row.kind == "link":
         if state not in CONDITIONS:
             return row.text
@@ -129,19 +120,23 @@ def _verdict(row: EventEntry, names: Container[str]) -> str:
     if (row.kind, state) == ("machine", IGNORED):
         return f"now ignored: {reason}"
     # The reasons of all other verdicts already name the state.
-    return reason if _STATE_CODE.fullmatch(state) else row.text
+    return reason
 
 
-def settings_change(text: str) -> str:
+def settings_change(text: str, facts: SettingsFacts | None = None) -> str:
     """Return the description of a change of the settings, with labels and units in place of keys."""
-    if found := _THRESHOLDS.fullmatch(text):
-        return found[1] + _THRESHOLD.sub(_threshold, found[2])
-    if found := _CHANNEL.fullmatch(text):
-        return found[1] + ", ".join(CHANNEL_FIELDS.get(key, f"`{key}`") for key in found[2].split(", "))
-    if found := _RULE_SET.fullmatch(text):
-        return f"{_subject(found[1])} is now {found[2]} for {found[3]}"
-    if found := _RULE_REMOVED.fullmatch(text):
-        return f"the rule about {_subject(found[1])} was removed for {found[2]}"
+    facts = facts or legacy_rows.settings_facts(text)
+    match facts.table, facts.change:
+        case "thresholds", change:
+            limits = ", ".join(_threshold(key, value) for key, value in facts.limits.items())
+            return f"thresholds for {facts.place} {change}: {limits}"
+        case "channel", change:
+            fields = ", ".join(CHANNEL_FIELDS.get(key, f"`{key}`") for key in facts.fields)
+            return f"notification channel {facts.name} {change}: {fields}"
+        case "health", "removed":
+            return f"the rule about {_subject(facts.name)} was removed for {facts.place}"
+        case "health", change:
+            return f"{_subject(facts.name)} is now {change} for {facts.place}"
     return text
 
 
@@ -149,11 +144,10 @@ def _subject(name: str) -> str:
     return SUBJECT_LABELS.get(name, f"`{name}`")
 
 
-def _threshold(found: re.Match[str]) -> str:
-    key, value = found.groups()
+def _threshold(key: str, value: float | None) -> str:
     if (limit := _LIMITS.get(key)) is None:
-        return f"`{key}` {value}"
+        return f"`{key}` removed" if value is None else f"`{key}` {value:g}"
     # A sensor's name is its title in lower case, which would misspell NVMe.
     name = SUBJECT_LABELS[sensor] if (sensor := _SENSOR_NAMES.get(key)) else limit.name
-    amount = value if value == "removed" else f"{float(value) * limit.factor:g} {limit.symbol}"
+    amount = "removed" if value is None else f"{value * limit.factor:g} {limit.symbol}"
     return f"{name} {amount}".rstrip()

@@ -7,7 +7,6 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.text import CONDITIONS
-from vagus_controller.models import verdict_event
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
@@ -50,7 +49,7 @@ def event(row: EventEntry, names: Container[str]) -> str:
 def links(rows: Sequence[EventEntry], names: Container[str]) -> str:
     """Describe several paths of one pair that changed together. `names` keep their case."""
     if states := conditions(rows):
-        reasons = (verdict_event.decode(row.text)[1] for row in rows if row.severity is not Severity.OK)
+        reasons = (timeline_rows.facts_of(row).reason for row in rows if row.severity is not Severity.OK)
         return " ".join(dict.fromkeys(sentence(clause, names) for clause in (states, *reasons)))
     return " ".join(dict.fromkeys(sentence(event(row, names), names) for row in rows))
 
@@ -63,7 +62,7 @@ def conditions(rows: Sequence[EventEntry]) -> str:
     """Describe the state of one pair's paths, such as "the overlay is down". Return "" if a row has no known state."""
     if all(row.severity is Severity.OK for row in rows):
         return f"{_paths(rows)} {'is' if len(rows) == 1 else 'are'} up"
-    states = [verdict_event.decode(row.text)[0] for row in rows]
+    states = [timeline_rows.facts_of(row).state for row in rows]
     if not all(state in CONDITIONS for state in states):
         return ""
     plural = {_PLURAL_CONDITIONS.get(state) for state in states}
@@ -94,6 +93,6 @@ def decision(row: LedgerEntry) -> str:
     if row.action == "resume":
         return "automatic moves resumed" if row.who == "vagus" else f"{row.who} resumed automatic moves"
     if row.action == "settings":
-        return timeline_rows.settings_change(row.reason)
+        return timeline_rows.settings_change(row.reason, row.facts)
     text = row.reason if row.action == "accounts" else f"{_ACTIONS.get(row.action, f'{row.action}:')} {row.reason}"
     return text if row.outcome in ("", "done") else f"{text}. {sentence(row.outcome, row.subject.split('--'))}"

@@ -11,6 +11,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import LedgerEntry, Severity
+from vagus_controller.models.row_facts import EventFacts
 
 
 class IncidentTap:
@@ -48,6 +49,11 @@ class IncidentTap:
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
         self._outbox.event(source, kind, subject, text, severity)
+
+    def event_with_facts(
+        self, source: str, kind: str, subject: str, text: str, severity: Severity, facts: EventFacts
+    ) -> None:
+        self._outbox.event_with_facts(source, kind, subject, text, severity, facts)
 
     def notices(self, notices: Iterable[Notice]) -> None:
         self._outbox.notices(notices)

@@ -16,6 +16,7 @@ from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import IncidentView, LedgerEntry, PlanRequest, PlanView, Severity
+from vagus_controller.models.row_facts import EventFacts
 from vagus_controller.models.views import PairView
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline import messages as build
@@ -61,6 +62,11 @@ class MemoryOutbox:
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
         self.events.append(f"{kind} {subject}: {text}")
         self.severities[self.events[-1]] = severity
+
+    def event_with_facts(
+        self, source: str, kind: str, subject: str, text: str, severity: Severity, facts: EventFacts
+    ) -> None:
+        self.event(source, kind, subject, text, severity)
 
     def notices(self, notices: Iterable[Notice]) -> None: ...
     def warn(self, who: str, text: str) -> None: ...
